@@ -32,6 +32,7 @@ from ..protocol.ports.compute import ComputeMode
 from ..protocol.units import MicroCyx, NodeId, parse_cyx, parse_id
 from .owner.config import OwnerConfig
 from .reachability import parse_public_address
+from .scripts.config import ScriptConfig
 from .uplink import checked_uplink
 
 if TYPE_CHECKING:
@@ -233,6 +234,7 @@ class ProviderConfig(PeerConfig):
 
     # The owner's rules
     owner: OwnerConfig = section(OwnerConfig, group=Heading.LIMITS)
+    scripts: ScriptConfig = section(ScriptConfig, group=Heading.LIMITS)
 
     # Models
     hub: tuple[str, ...] = setting(

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 import structlog
 
@@ -32,6 +33,7 @@ from ..protocol.limits.shared import MICRO
 from ..protocol.ports.compute import Compute
 from ..scheduler.node import Node, NodeSettings, Ports, open_node
 from ..scheduler.wire.supervision import plain_nursery
+from ..scheduler.worker.scripts.host import ScriptHost
 from ..status.node import NodeObserver
 from .config import ProviderConfig
 from .decoys import DecoyCompute, is_marked
@@ -50,6 +52,7 @@ from .ports import open_ports
 from .qualification import measure_cpu, qualify_gpus
 from .ray_slots import open_configured_slots
 from .reachability import forward_port, report_reachability
+from .scripts.host import open_script_host
 from .uplink import uplink_bytes_per_s
 
 log = structlog.get_logger()
@@ -132,7 +135,8 @@ async def open_provider(
             as_measured_transport(ports.transport), config.listen, config.upnp, notify, config.public_address
         ) as forwarding,
         _open_compute(config, notify) as (compute, devices),
-        open_node(ports, compute, await final_settings(ports, compute), devices.models, is_audit) as node,
+        _open_scripts(config, folder, ports) as scripts,
+        open_node(ports, compute, await final_settings(ports, compute), devices.models, is_audit, scripts) as node,
         RuleEnforcer(node, compute if isinstance(compute, NodeCompute) else None, rules, notify).running() as enforcer,
         open_discovery(
             as_measured_transport(ports.transport), node.presence, discovery_modes, compute.pools[0]
@@ -180,6 +184,13 @@ def _settings(config: ProviderConfig, peers: tuple[str, ...]) -> NodeSettings:
 
 def cpu_settings_of(config: ProviderConfig) -> CpuSettings:
     return CpuSettings(choose_instructions(config.instructions), config.threads or 1)
+
+
+def _open_scripts(config: ProviderConfig, folder: Path, ports: Ports) -> AbstractAsyncContextManager[ScriptHost | None]:
+    if config.judge_only or config.simulated is not None:
+        return nullcontext()
+    disk_bytes = config.owner.disk_share
+    return open_script_host(folder, ports.members, config.scripts, disk_bytes=disk_bytes, is_on_ray=bool(config.ray))
 
 
 @asynccontextmanager

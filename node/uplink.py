@@ -6,7 +6,7 @@ import math
 from collections.abc import Sequence
 
 from ..protocol.errors import LocalError
-from ..protocol.hosts import is_loopback
+from ..protocol.hosts import is_loopback, is_on_loopback
 
 UPLINK_MBIT_MIN = 0.1
 UPLINK_MBIT_MAX = 1_000_000.0
@@ -27,10 +27,3 @@ def uplink_bytes_per_s(mbit: float | None, listen_host: str, bootstrap: Sequence
     if mbit is not None:
         return round(mbit * BYTES_PER_MBIT)
     return LOOPBACK_BYTES_PER_S if is_loopback(listen_host) and is_on_loopback(bootstrap) else 0
-
-
-def is_on_loopback(bootstrap: Sequence[str]) -> bool:
-    """Return whether there are bootstrap addresses and all of them are loopback addresses."""
-    return bool(bootstrap) and all(
-        address.count("/") > 2 and is_loopback(address.split("/")[2]) for address in bootstrap
-    )

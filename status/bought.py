@@ -16,6 +16,7 @@ from ..client.requester.job_index import JobIndex
 from ..client.requester.status_words import dashboard_status, phase_word
 from ..client.requester.summary import JobSummary, summarise
 from ..ledger.identity_journal import read_journal
+from ..protocol.job_kinds import traits
 from ..protocol.limits.shared import MICRO
 from ..protocol.loss_curve import LossCurve
 from ..protocol.ports.machine import Journal
@@ -50,7 +51,7 @@ def bought_row(summary: JobSummary, identity: str) -> JobRow:
         peer=summary.worker,
         started_at_ms=summary.submitted_at_ms,
         ended_at_ms=summary.completed_at_ms,
-        progress=None if progress_ppm is None else progress_ppm / MICRO,
+        progress=None if progress_ppm is None or traits(summary.kind).counts_seconds else progress_ppm / MICRO,
         price_micro_cyx=summary.price_micro_cyx,
         cost_micro_cyx=summary.cost_micro_cyx,
         locked_micro_cyx=summary.locked_micro_cyx,

@@ -20,6 +20,8 @@ from ..ledger.client.http import open_http_rpc
 from ..ledger.client.ledger import LedgerClient
 from ..protocol.envelope.identity import KeyPair
 from ..protocol.errors import CyxError
+from ..protocol.evidence.verification import NOT_VERIFIED, Verification
+from ..protocol.job_kinds import traits
 from ..protocol.units import NodeId, base58
 from ..scheduler.wire.supervision import plain_nursery
 from .bought import BoughtJobs
@@ -29,8 +31,10 @@ from .limits import IDENTITIES_MAX, JOBS_SHOWN, SYNC_INTERVAL_S
 from .network import NetworkWatcher
 from .record import RECORD_FILE, EarningsAccount, EarningsRecord
 from .running import ask_node, node_url
+from .script_grants import script_consent
 from .status import OPEN_STATUSES, Diagnosis, IdentityStatus, JobRow, NodeReport, Spending, Status, total
 
+_SCRIPT_VERIFICATION = Verification(NOT_VERIFIED, "no juror can repeat a script", jury=False)
 log = structlog.get_logger()
 
 
@@ -277,6 +281,10 @@ class HomeReader:
             findings = report.findings
         else:
             findings = (report or _not_running(name),) if is_node else ()
+        script_homes, damage = script_consent(identity.folder) if is_node else ((), ())
+        findings += tuple(
+            Diagnosis("script_consent", f"{error.message}.", f"To repair it, {error.fix}.") for error in damage
+        )
         return IdentityStatus(
             name=name,
             address=base58(identity.owner(account)),
@@ -285,6 +293,7 @@ class HomeReader:
             balances=account.state.balances if account is not None else None,
             earnings=earnings,
             findings=findings,
+            scripts_from=script_homes,
         )
 
 
@@ -296,6 +305,8 @@ def _not_running(name: str) -> Diagnosis:
 def _with_live_state(row: JobRow, identity: str, running: NodeReport | None) -> JobRow:
     """Correct a stored row with the node's live state, since a killed node cannot record that its job stopped."""
     row = replace(row, identity=identity)
+    if traits(row.kind).counts_seconds:
+        row = replace(row, verification=_SCRIPT_VERIFICATION)
     if row.status not in OPEN_STATUSES:
         return row
     if running is None or row.job_id not in running.open_jobs:

@@ -98,7 +98,8 @@ def waiting_job(job: JobRow, contract: Contract | None, members: Mapping[str, Me
 
     The contract takes precedence over the journal: it names the jurors, and stays current after `submit` has exited.
     """
-    waits_for = job.waits_for or "its next instalment to be computed"
+    counts_seconds = traits(job.kind).counts_seconds
+    waits_for = job.waits_for or ("its script to end" if counts_seconds else "its next instalment to be computed")
     nodes = [job.peer] if job.role == "bought" else []
     if contract is not None and contract.closed:
         if job.role == "bought":
@@ -111,7 +112,7 @@ def waiting_job(job: JobRow, contract: Contract | None, members: Mapping[str, Me
         waits_for = "a majority of its jurors to approve an instalment"
         nodes = [*map(base58, contract.claim.jury)]
     elif contract is not None and job.status == "detached":
-        waits_for = "the worker's next instalment"
+        waits_for = "its script to end" if counts_seconds else "the worker's next instalment"
     awaited = tuple(members[node] for node in nodes if node in members)
     fix = (
         f"`cyxnode job result {job.job_id[:10]}` waits for it and fetches its result."

@@ -208,6 +208,7 @@ class IdentityStatus(Struct, frozen=True, kw_only=True):
     balances: Balances | None = None
     earnings: Earnings | None = None
     findings: tuple[Diagnosis, ...] = ()
+    scripts_from: tuple[str, ...] = ()  # the homes whose scripts its owner allows
 
 
 class Spending(Struct, frozen=True):

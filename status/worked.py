@@ -8,12 +8,15 @@ import trio
 from msgspec.structs import replace
 
 from ..protocol.bounded_dict import BoundedDict
+from ..protocol.causes import shortened
 from ..protocol.contract.accounts import Contract
 from ..protocol.contract.money import claim_price, deposit
+from ..protocol.job_kinds import traits
 from ..protocol.limits.shared import MICRO
 from ..protocol.messages.deal import Progress
 from ..protocol.messages.queue import QueueEntry, QueueState
-from ..protocol.order import AnswerOrder, PredictOrder, TrainOrder, decode_order
+from ..protocol.order import AnswerOrder, PredictOrder, ScriptOrder, TrainOrder, decode_order
+from ..protocol.pool_ids import SCRIPT_POOL
 from ..protocol.units import JobId, base58
 from ..scheduler.contract.events import PAID, JobEvent, Paid, Reached, Troubled
 from ..scheduler.contract.training_metrics import TrainingMetrics
@@ -25,6 +28,7 @@ from .status import ClaimRow, JobRow, OpenContract
 
 JOBS_FOLLOWED_MAX = 256
 EVENTS_MAX = 12
+SCRIPT_NAME_MAX_CHARS = 80
 _WAITS: dict[QueueState, tuple[str, str]] = {
     "downloading": ("its weights", ""),
     "queued": ("a free slot", ""),
@@ -58,6 +62,8 @@ class WorkedJobs:
             return
         row, metrics = self._rows.get(job) or (self._new_row(run.contract), TrainingMetrics())
         match event:
+            case Progress() if traits(row.kind).counts_seconds:
+                pass  # A share of the time limit says nothing about the script's progress.
             case Progress():
                 for moment in event.moments:
                     metrics = metrics.after(event, moment, run.progress.metric_names or ("loss",))
@@ -121,6 +127,8 @@ class WorkedJobs:
     def _new_row(self, contract: Contract) -> JobRow:
         kind = ""
         description = f"job of {contract.terms.units} steps"
+        if contract.terms.pool == SCRIPT_POOL:
+            kind = description = "script"
         record = self.node.records.get(contract.job)
         if record is not None and record.order:  # after a crash the order may still have to be fetched
             order = decode_order(record.order)
@@ -131,6 +139,8 @@ class WorkedJobs:
                 description = f"predictions for {order.units} batch{'es' * (order.units != 1)}"
             elif isinstance(order, AnswerOrder):
                 description = f"inference for {order.units} prompt{'s' * (order.units != 1)}"
+            elif isinstance(order, ScriptOrder):
+                description = f"script {shortened(order.command[0], SCRIPT_NAME_MAX_CHARS)}"
         return JobRow(
             job_id=base58(contract.job),
             role="worked",

@@ -11,10 +11,12 @@ from functools import reduce
 from operator import add
 
 from ...client.record.states import JobState
-from ...common.text import aligned, plain
+from ...common.text import aligned, duration_text, plain
 from ...protocol.evidence.verification import NOT_VERIFIED
+from ...protocol.job_kinds import traits
 from ...protocol.loss_curve import metric_text
 from ...protocol.units import format_cyx, format_sol
+from ...status.script_grants import scripts_text
 from ...status.status import Amounts, Earnings, IdentityStatus, JobRow, SlotRow, Status
 
 BARS = "▁▂▃▄▅▆▇█"
@@ -46,6 +48,8 @@ def _node_lines(identity: IdentityStatus, shows_prices: bool) -> Iterator[str]:
         rate = f", asks {format_cyx(live.rate_micro_cyx_per_s)} CYX/s" if shows_prices else ""
         yield f"{heading}: {live.state}, {live.peers} peer{'s' * (live.peers != 1)}{rate}"
         yield from _table([_slot_row(slot) for slot in live.slots])
+    if identity.scripts_from:
+        yield f"  {scripts_text(identity.scripts_from)}"
     for finding in identity.findings:
         yield f"  ! {finding.text}"
         if finding.fix:
@@ -100,7 +104,9 @@ def _job_lines(status: Status) -> list[str]:
 
 def _contract_line(job: JobRow, shows_prices: bool) -> str:
     parts = [f"{job.paid_units} of {job.units} units {'paid' if shows_prices else 'delivered'}"]
-    if (claim := job.claim) is not None:
+    if traits(job.kind).counts_seconds:
+        parts = [f"a script with a time limit of {duration_text(job.units or 0)}, {NOT_VERIFIED}"]
+    elif (claim := job.claim) is not None:
         deposit = f", with a deposit of {format_cyx(claim.deposit_micro_cyx)} CYX" if shows_prices else ""
         parts.append(f"claim {claim.number} is open for {claim.units} units{deposit}")
     return f"  {job.job_id[:ID_WIDTH]}: {'; '.join([*parts, job.reason] if job.reason else parts)}"

@@ -101,6 +101,7 @@ def show(invite: Path | None, home: Path, offline: bool, as_json: bool) -> None:
     from ...client.network.invite import read_invite
     from ...client.network.joining import read_settings, view_to_verify
     from ...client.network.membership import current_view, joined_invite
+    from ...node.network.homes import own_home_entry
 
     network = read_settings(home, invite, must_ask=True).invite if invite else joined_invite(home)
     if network is None and (own_invite_path := NetworkFolder.of(home).path / CURRENT_INVITE).exists():
@@ -115,9 +116,12 @@ def show(invite: Path | None, home: Path, offline: bool, as_json: bool) -> None:
             failure = error
     # Show the current addresses, since the network may have moved after the invite was written.
     fields = invite_json(current_view(home, network)) | {"verified": not offline and failure is None}
+    own_entry = None if invite else own_home_entry(home, network)
     if as_json:
-        click.echo(json.dumps(fields | {"program_code": code and code.to_json()}))
+        click.echo(json.dumps(fields | {"program_code": code and code.to_json(), "home": own_entry}))
     else:
+        if own_entry is not None:
+            fields["this home"] = f"{own_entry['name']}, with the home fingerprint {own_entry['fingerprint']}"
         if code is not None:
             fields["verified"] = "the settings, but see the warning" if code.warning else True
             fields["program code"] = code.summary

@@ -53,6 +53,24 @@ class NodeConfig(ProviderConfig):
             env=True,
         )
     )
+    scripts_from: tuple[str, ...] = setting(
+        (),
+        "Run the scripts of this member's home, once you have confirmed its fingerprint. A flaw in the GPU driver or "
+        "the kernel would give that member your account. It is remembered, and also applies to a running node. "
+        "Repeatable.",
+        metavar="HOME[:FINGERPRINT]",
+        multiple=True,
+        env=False,
+        group=Heading.LIMITS,
+    )
+    no_scripts_from: tuple[str, ...] = setting(
+        (),
+        "Withdraw that consent, and stop the home's running script. Repeatable.",
+        metavar="HOME",
+        multiple=True,
+        env=False,
+        group=Heading.LIMITS,
+    )
     wait_s: int | None = setting(
         None,
         "Give up if a group's chain is still off after this long, such as 10m; 0 does not wait. With --json, the wait "

@@ -41,6 +41,8 @@ def evict(profile: Profile, job: str, as_json: bool) -> None:
     (job_id,) = answer.matches
     if as_json:
         click.echo(json.dumps({"job_id": job_id, "evicted": True, "had_begun": answer.has_begun}))
+    elif answer.has_begun and answer.is_script:
+        click.echo(f"evicted {job_id}: the script is stopped, and its buyer gets its log and files")
     elif answer.has_begun:
         click.echo(f"evicted {job_id}: the node claims the finished steps, and then closes the contract")
     else:

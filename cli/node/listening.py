@@ -9,7 +9,7 @@ import click
 from ...client.profile import program_id
 from ...node.config import PeerConfig
 from ...node.network.ports import reserved_port
-from ...node.uplink import is_on_loopback
+from ...protocol.hosts import is_on_loopback
 from ..options.settings import BOOTSTRAP_PORT
 
 FIRST_PORT = BOOTSTRAP_PORT + 1

@@ -16,6 +16,7 @@ import trio
 from ...client.network.display import Display
 from ...common.disk_space import ignoring_full_disk
 from ...common.options import options_from
+from ...common.text import plain
 from ...node.expected_gpu import start_with_gpu
 from ...node.owner.chosen_hours import describe_override, forget_chosen_hours
 from ...node.process import NodeProcess
@@ -24,12 +25,14 @@ from ...p2p.limits.transport import STOP_TIMEOUT_S
 from ...protocol.contract.footprint import mbit_text
 from ...protocol.limits.deal import LEAVING_S
 from ...protocol.units import base58, format_cyx
+from ...status.script_grants import script_consent, scripts_text
 from ..options.display import request_prices
 from ..options.paying import send_policy
 from ..options.serving import print_ready, run_with_graceful_stop
 from .chain_wait import wait_for_founder
 from .config import NodeConfig
 from .listening import FIRST_PORT, PORTS_TRIED, join_lines, listen_address
+from .script_consent import apply_script_consent
 from .wsl import check_when_idle
 
 if TYPE_CHECKING:
@@ -45,6 +48,7 @@ log = structlog.get_logger()
 def run(options: NodeConfig) -> None:
     """Run a node: it stakes, bids for jobs, runs them, verifies the work of others, and is paid."""
     ctx = click.get_current_context()
+    apply_script_consent(ctx, options)
     check_when_idle(options, is_new=ctx.get_parameter_source("when_idle") is click.core.ParameterSource.COMMANDLINE)
     is_fixed = ctx.get_parameter_source("stake") is not click.core.ParameterSource.DEFAULT
     if ctx.get_parameter_source("rate") is not click.core.ParameterSource.DEFAULT:
@@ -160,11 +164,14 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
     price = f", for {format_cyx(rate)} CYX/s" if Display(node.party.wire.policy).shows_prices else ""
     folder = options.profile.home / options.profile.name
     hours_override = describe_override(folder, options.owner.hours)
+    script_homes, damaged_consent = script_consent(folder) if node.settings.provider else ((), ())
     lines = [
         f"node {node_id} {'started' if cannot_sell or node.offers.paused else 'ready'}",
         *([cannot_sell] if cannot_sell else []),
         f"computes on {description['device']}, sandbox {description['sandbox']}{price}",
         *slot_lines(node.compute.slots, description),
+        *([plain(scripts_text(script_homes))] if script_homes else []),
+        *(f"warning: {error}" for error in damaged_consent),
         *([hours_override] if hours_override else []),
         *(f"paused: {reason}" for reason in dict.fromkeys(node.offers.paused.values())),
         *(
@@ -198,6 +205,7 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
         rate_micro_per_s=rate,
         hours=None if options.owner.hours is None else str(options.owner.hours),
         cannot_sell=cannot_sell,
+        scripts_from=script_homes,
         sleep_warning=provider.sleep_warning,
     )
     NodeProcess(folder).enter("ready", fields)

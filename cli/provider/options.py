@@ -30,6 +30,10 @@ class UpConfig(NodeConfig):
     yes: bool = setting(False, "Stake without asking.", env=False)
     skip_checks: bool = setting(False, "Do not check the machine and its connection before the first start.")
     reset: bool = setting(
-        False, "Forget the saved options and price.", env=False, is_eager=True, callback=select_settings
+        False,
+        "Forget the saved options and price, and whose scripts are allowed.",
+        env=False,
+        is_eager=True,
+        callback=select_settings,
     )
     keep_stake: bool = setting(False, "Start with the stake that there is, and add none.", env=False, hidden=True)

@@ -5,10 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 import click
+from msgspec.structs import replace
 
+from ...common.text import plain
 from ...node.network import staking
 from ...node.network.provider_service import UserService
 from ...node.process import ProcessRecord
+from ...status.script_grants import script_consent, scripts_text
 from ..options.display import current_display
 from ..options.lingering import offer_lingering
 from ..options.serving import print_ready
@@ -28,6 +31,10 @@ def update_service(options: UpConfig) -> None:
 
 
 def report_already_running(options: UpConfig, record: ProcessRecord, changed: list[str]) -> None:
+    script_homes, damaged_consent = script_consent(options.profile.home / options.profile.name)
+    for error in damaged_consent:
+        click.echo(f"warning: {error}", err=True)
+    record = replace(record, facts=record.facts | {"scripts_from": script_homes})  # The consent can have changed.
     print_ready(
         options.as_json, "\n  ".join(summary(record, "is already running")), **record.facts, already_running=True
     )
@@ -60,6 +67,7 @@ def summary(record: ProcessRecord, state: str) -> list[str]:
         f"node {status['node']} {state} (process {record.pid})",
         *([f"at its start: {status['cannot_sell']}"] if status.get("cannot_sell") else []),
         *([f"warning: {status['sleep_warning']}"] if status.get("sleep_warning") else []),
+        *([plain(scripts_text(status["scripts_from"]))] if status.get("scripts_from") else []),
         *([price] if current_display().shows_prices else []),
         *([f"dashboard {status['dashboard']}"] if status.get("dashboard") else []),
         "`cyxnode status` shows what it does, and `cyxnode down` stops it",

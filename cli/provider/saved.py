@@ -25,8 +25,10 @@ NOT_SAVED = {
     "skip_checks",
     "keep_stake",
     "wait",
+    "scripts_from",
+    "no_scripts_from",
 }
-"""Options that select the node, or that apply to one start only."""
+"""Options that select the node, that apply to one start only, or whose effect is stored elsewhere."""
 
 
 def options_given(ctx: click.Context, sources: Collection[ParameterSource], identity: Path) -> dict[str, Any]:

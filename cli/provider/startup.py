@@ -29,8 +29,8 @@ from ...node.owner.chosen_hours import forget_chosen_hours
 from ...node.process import NodeProcess
 from ...node.provider import check_simulated, cpu_settings_of
 from ...node.saved_choices import SavedChoices
-from ...node.uplink import is_on_loopback
 from ...protocol.errors import CyxError, DeviceFailed, LocalError, TransientError
+from ...protocol.hosts import is_on_loopback
 from ...protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ...protocol.slots import main_slot
 from ...protocol.units import MicroCyx, format_cyx

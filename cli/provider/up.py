@@ -22,6 +22,8 @@ from ...node.owner.chosen_hours import describe_override
 from ...node.process import NodeIsRunning, NodeProcess
 from ...node.saved_choices import SavedChoices
 from ...protocol.errors import LocalError
+from ...status.script_grants import withdraw_all
+from ..node.script_consent import apply_script_consent
 from ..node.wsl import check_when_idle
 from ..options.configured import DISPLAY_NAME, JOIN_RESULT, select_settings
 from ..options.lingering import check_linger
@@ -67,7 +69,7 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
 
     It checks the machine, creates a key, asks before it stakes, measures the hardware, proposes a price unless you give
     --rate, and starts a node. Your options are saved, so a plain `cyxnode up` restarts it. If the node is already
-    running, nothing changes. Stop it with `cyxnode down`.
+    running, only --scripts-from and --no-scripts-from apply. Stop it with `cyxnode down`.
     """
     profile = options.profile
     notify = partial(click.echo, err=options.as_json)
@@ -79,6 +81,9 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
     is_overridden = bool(describe_override(folder, options.owner.hours))
     if is_overridden and "hours" in explicit_options and "hours" not in changed:
         changed.append("hours")
+    if options.reset and NodeProcess(folder).find() is None:
+        withdraw_all(folder)
+    apply_script_consent(ctx, options)
     check_linger(options.linger, service=options.service)
     check_when_idle(options, is_new="when_idle" in changed)
     if (record := wait_until_ready(NodeProcess(folder), notify)) is not None:

@@ -23,9 +23,9 @@ from ...p2p.members.gate import MemberGate
 from ...p2p.transport import Libp2pTransport
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
+from ...protocol.hosts import is_on_loopback
 from ...protocol.units import NodeId
 from ..process import NodeProcess
-from ..uplink import is_on_loopback
 from . import machine
 from .checkup import Check, in_sequence, in_thread, success
 from .discovery import DhtCheck
@@ -33,6 +33,7 @@ from .gpu import check_gpu
 from .models import check_models
 from .network import ChainChecks, PeerChecks
 from .reach import ReachChecks
+from .scripts import check_scripts, has_script_consent
 from .wsl import check_wsl
 
 
@@ -131,6 +132,7 @@ class Examination:
         if not port and self.is_network_local():
             check_port = in_thread(lambda: [success("any port will do, since the network is on this machine alone")])
             check_reachability = in_thread(lambda: [success("no other machine needs to reach this node")])
+        has_consent = has_script_consent(self.folder)
         return (
             Check("python", in_thread(machine.check_python)),
             Check("packages", in_thread(machine.check_packages)),
@@ -143,6 +145,7 @@ class Examination:
                 ),
             ),
             Check("sandbox", in_thread(machine.check_sandbox)),
+            *([Check("scripts", in_thread(lambda: check_scripts(self.folder)))] if has_consent else []),
             Check("gpu", check_gpu, WORKER_START_TIMEOUT_S),
             Check("models", lambda: check_models(self.profile.home, self.profile.name), WORKER_START_TIMEOUT_S),
             *([Check("wsl", in_thread(lambda: check_wsl(port)))] if is_wsl2() else []),

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from ...executor.sandbox.sandbox import choose_sandbox
 from ...ledger.client.policy import SendPolicy
+from ...protocol.hosts import is_on_loopback
 from ..config import ProviderConfig
-from ..uplink import is_on_loopback
 from .checkup import Check
 from .examination import Examination
 

@@ -8,10 +8,14 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
+from ...client.network.address_record import signer_of
+from ...client.network.enrolment import home_key
+from ...client.network.invite import Invite
 from ...client.network.member_file import stored_list
 from ...client.network.membership import joined_invite
+from ...protocol.members.fingerprint import home_fingerprint
 from ...protocol.members.member_list import Home
-from ...protocol.units import base58
+from ...protocol.units import base58, parse_id
 
 if TYPE_CHECKING:
     from ...status.status import MemberRow
@@ -45,6 +49,17 @@ def membership_status(home: Path, providers: Sequence[MemberRow]) -> MembershipS
     listed_nodes = {node for row in (homes + removed if signed.content.closed else homes) for node in row.nodes}
     not_enrolled = tuple(provider.node for provider in providers if provider.node not in listed_nodes)
     return MembershipStatus(closed=signed.content.closed, homes=homes, removed=removed, not_enrolled=not_enrolled)
+
+
+def own_home_entry(home: Path, invite: Invite) -> dict[str, str] | None:
+    """Return the name and the fingerprint of the listed home that has this home's own key, or None."""
+    if (signed := stored_list(home, invite)) is None:
+        return None
+    key = home_key(home).node_id
+    if (entry := next((entry for entry in signed.content.homes if entry.key == key), None)) is None:
+        return None
+    genesis = parse_id(invite.genesis, field="genesis")
+    return {"name": entry.name, "fingerprint": home_fingerprint(entry, genesis, signer_of(invite))}
 
 
 def current_providers(status: MembershipStatus, providers: Sequence[MemberRow]) -> tuple[MemberRow, ...]:

@@ -87,7 +87,8 @@ class OwnerConfig:
         None,
         "Maximum disk space for the data, checkpoints and results of jobs, as in 200G. With less space, verified "
         "jobs write fewer checkpoints to the disk and take longer to replay steps for jurors. "
-        "Checkpoints get half, and downloaded or converted weights count towards the other half. The journal, logs, "
+        "Checkpoints get half, and downloaded or converted weights count towards the other half. The folders and "
+        "caches of scripts have a separate limit of one half. The journal, logs, "
         "added models and a checkpoint in transit are not counted.",
         metavar="SIZE",
         parse=partial(parse_size, field="max-disk", min_mb=DISK_MIN_MB),

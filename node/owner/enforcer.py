@@ -144,4 +144,6 @@ class RuleEnforcer:
         for name in (*thawed, *(slots if thawed else slots - self._frozen)):
             if self._slot_control is not None:
                 self._slot_control.suspend(name, name in slots)
+            if self._node.scripts is not None:
+                self._node.scripts.suspend(name, name in slots)
         self._frozen = slots

@@ -15,6 +15,7 @@ from ...client.programs import RUN_FOLDER
 from ...common.files import write_atomically
 from ...common.ticks import next_tick
 from ...protocol.errors import DiskFull, LocalError
+from ...protocol.pool_ids import SCRIPT_POOL
 from ...protocol.units import base58
 
 if TYPE_CHECKING:
@@ -31,6 +32,7 @@ class EvictionAnswer(msgspec.Struct, frozen=True):
 
     matches: tuple[str, ...]
     has_begun: bool = False
+    is_script: bool = False
 
 
 def evict_by_prefix(node: Node, prefix: str) -> EvictionAnswer:
@@ -40,8 +42,10 @@ def evict_by_prefix(node: Node, prefix: str) -> EvictionAnswer:
     matches = tuple(map(base58, jobs))
     if len(jobs) != 1:
         return EvictionAnswer(matches)
+    run = node.worker.runs.get(jobs[0])
+    is_script = run is not None and run.contract.terms.pool == SCRIPT_POOL
     node.worker.evict(jobs[0])
-    return EvictionAnswer(matches, has_begun=jobs[0] not in node.queued.jobs)
+    return EvictionAnswer(matches, has_begun=jobs[0] not in node.queued.jobs, is_script=is_script)
 
 
 async def serve_evictions(node: Node, folder: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -197,7 +198,9 @@ async def test_a_response_that_is_being_written_is_given_up_for_free_and_earlier
 
 def test_a_job_on_two_gpus_stays_frozen_while_one_of_them_is_hot():
     owner = Owner()
-    enforcer = RuleEnforcer(None, owner, [], print)
+    scripts = Owner()
+    enforcer = RuleEnforcer(SimpleNamespace(scripts=scripts), owner, [], print)
     enforcer._freeze({"gpu0", "gpu1"})
     enforcer._freeze({"gpu1"})
     assert owner.braked[-2:] == ["thawed", "frozen"], "both slots signal the same processes"
+    assert scripts.braked == owner.braked, "a script is frozen like any job"

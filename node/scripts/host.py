@@ -1,0 +1,39 @@
+"""Assembles what a provider needs in order to run scripts, and keeps its folders clean."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+from ...executor.scripts.sandbox import BubblewrapScripts
+from ...executor.scripts.settings import DEFAULT_HOSTS, SandboxSettings
+from ...protocol.ports.members import Members
+from ...scheduler.contract.watcher import NO_JOB
+from ...scheduler.wire.supervision import plain_nursery, supervised
+from ...scheduler.worker.scripts.host import ScriptHost
+from ...status.script_grants import ScriptGrants
+from .config import SCRIPTS_FOLDER, ScriptConfig
+from .consent import OwnerConsent
+from .removals import erase_removed_homes
+
+ON_RAY = "this node sells the machines of a Ray cluster, which cannot run scripts"
+
+
+@asynccontextmanager
+async def open_script_host(
+    folder: Path, members: Members, config: ScriptConfig, *, disk_bytes: int | None, is_on_ray: bool
+) -> AsyncIterator[ScriptHost]:
+    """Yield the consent and the sandbox of the node in `folder`.
+
+    A script's RAM is that of its slots, among which the owner's limit is already divided.
+    """
+    settings = SandboxSettings(hosts=(*DEFAULT_HOSTS, *config.script_host), disk_bytes=disk_bytes)
+    sandbox = BubblewrapScripts(folder / SCRIPTS_FOLDER, lambda: settings)
+    grants = ScriptGrants.of(folder, members)
+    async with plain_nursery() as nursery:
+        nursery.start_soon(supervised, NO_JOB, sandbox.run_upkeep)
+        if grants is not None:
+            nursery.start_soon(supervised, NO_JOB, erase_removed_homes, grants, sandbox.discard_cache)
+        yield ScriptHost(OwnerConsent(grants, config.script_time_limit, ON_RAY if is_on_ray else ""), sandbox)
+        nursery.cancel_scope.cancel()
