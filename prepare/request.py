@@ -96,6 +96,7 @@ def capture_file(spec: TrainSpec, seed: int | None = None) -> tuple[PreparedJob,
     from .jobs.job_file import read_job
     from .jobs.origin import Origin, job_objects
     from .jobs.resolving import spec_of
+    from .script_offer import offering_script_job
     from .spec.graph_request import SUFFIXES
     from .trainers.deferred_weights import has_deferred_weights, load_deferred
     from .trainers.settings import TrainerData
@@ -103,7 +104,7 @@ def capture_file(spec: TrainSpec, seed: int | None = None) -> tuple[PreparedJob,
     spec.check_complete()
     path = Path(spec.value("job"))
     seed = new_seed() if seed is None else seed
-    with seeded(seed):
+    with seeded(seed), offering_script_job(path):
         job, terms = read_job(path, spec.keywords())
         record = FrozenRecord(job.model, seed, has_own_seed=torch.initial_seed() != seed)
         # A graph has its own seed, and a Trainer saves its frozen weights itself.

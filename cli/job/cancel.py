@@ -68,6 +68,10 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
             trio.run(cancel_job, job_index.folder, job_log.job)
             advice = f"`cyxnode job result {job_log.name}` fetches any computed work when it is back"
             return click.echo(f"{job_log.name} is cancelled; {plain(policy.chain_outage)}, and {advice}")
+        if traits(job_log.kind).counts_seconds:
+            from ..submit.script_view import script_lines
+
+            return click.echo("\n".join(script_lines(result, current_display())))
         files = "".join(f"\n{label:13} {path}" for label, path in result.files.items())
         cost = f"; it cost {result.money}" if current_display().shows_prices else ""
         click.echo(f"{result.job} is {result.view.label}{cost}{files}")

@@ -14,6 +14,7 @@ import trio
 from ...client.limits import CHAIN_SURVEY_TIMEOUT_S, ID_SHOWN
 from ...common.text import SILENCE_CAUSES, aligned, plain
 from ...protocol.errors import CyxError, LocalError, TransientError
+from ...protocol.job_kinds import traits
 from ...protocol.units import parse_id
 from .look import job_options
 
@@ -91,7 +92,7 @@ def _job_row(job: QueuedJob) -> tuple[str, ...]:
     return (
         f"{job.member} (you)" if job.own else job.member,
         job.job_id[:ID_SHOWN],
-        plain(job.name) or job.kind,
+        (plain(job.name) or job.kind) + " (not verified)" * traits(job.kind).counts_seconds,
         job.activity.state,
         ", ".join(filter(None, [job.activity.detail, slots])),
     )

@@ -12,6 +12,8 @@ from msgspec import UNSET
 
 from ...client.requester.job_index import RESULTS
 from ...client.requester.saved_checkpoints import checkpoint_files, read_index
+from ...client.scripts.download import file_places
+from ...client.scripts.stored import SCRIPT_FILES, read_stored_result
 from ...common.files import read_or_map
 from ...protocol.envelope import codec
 from ...protocol.envelope.cid import cid_of
@@ -21,6 +23,7 @@ from ...protocol.evidence.receipt import RECEIPT_MAX_BYTES, format_of, open_rece
 from ...protocol.evidence.replies import Replies, Reply
 from ...protocol.evidence.responses import SignedResponse
 from ...protocol.inference import ToolCall
+from ...protocol.scripts import ScriptResult
 from ...scheduler.contract.usage import ResponseOutput
 
 _FIX = "give this job's own result with --result; its buyer gets it with cyxnode job result JOB"
@@ -54,12 +57,33 @@ def check_result(receipt: dict[str, Any], receipt_path: Path, result_path: Path 
     for path in paths:
         if _compare(path, uri):
             checked.append(f"result: {path.name} has the hash that the receipt names")
+            if path.suffix == ".manifest" and (script_result := read_stored_result(path)) is not None:
+                script_check = _check_script_files(path, script_result)
+                checked += script_check.checked
+                not_checked += script_check.not_checked
             continue
         problem = f"{path.name} lacks the token ids that the hash covers, which are saved since release 0.5.0"
         if result_path is not None:
             raise LocalError(problem, field="result", fix="leave out --result")
         not_checked.append(f"the result: {problem}")
     return ResultCheck(tuple(checked), tuple(not_checked))
+
+
+def _check_script_files(manifest: Path, result: ScriptResult) -> ResultCheck:
+    """Hash the log and the files beside a script's manifest. Raises LocalError if one of them differs."""
+    folder = manifest.with_suffix(f".{SCRIPT_FILES['folder']}")
+    places = file_places(folder, result.files)
+    cids = {manifest.with_suffix(".log"): result.log} | {places[entry.path]: entry.cid for entry in result.files}
+    present_paths = list(filter(Path.is_file, cids))
+    for path in present_paths:
+        if cid_of(_read_result(path)) != cids[path]:
+            fix = "move the folder and the log away, and download them again with cyxnode job result JOB"
+            raise LocalError(f"{path} does not have the hash that {manifest.name} names", field="result", fix=fix)
+    missing_count = len(cids) - len(present_paths)
+    return ResultCheck(
+        (f"result: {len(present_paths):,} of the script's {len(cids):,} files, counting its log, have their hashes",),
+        (f"{missing_count:,} of the script's files, which are not beside the receipt",) if missing_count else (),
+    )
 
 
 def _files_beside(receipt_path: Path, job: str) -> tuple[list[Path], list[str]]:
@@ -69,7 +93,7 @@ def _files_beside(receipt_path: Path, job: str) -> tuple[list[Path], list[str]]:
     not_checked = []
     for name in dict.fromkeys((receipt_path.name.removesuffix(".receipt.json"), job)):
         index = read_index(folder, name)
-        for path in filter(Path.exists, (folder / f"{name}.{suffix}" for suffix in RESULTS.values())):
+        for path in filter(Path.exists, (folder / f"{name}.{suffix}" for suffix in (*RESULTS.values(), "manifest"))):
             if index.steps and index.best_step not in (None, index.steps[-1]):
                 not_checked.append(f"{path.name}: it is the best checkpoint, and a receipt covers the last one")
                 paths += [file for step, file in checkpoint_files(folder, name).items() if step == index.steps[-1]]

@@ -20,6 +20,7 @@ from ...client.requester.status_words import status_text
 from ...client.requester.summary import JobPart, JobSummary, PhaseSpan
 from ...common.text import aligned, elapsed_text, plain, unmarked, utc_text
 from ...protocol.evidence.frozen.protocol1 import AuditedAward
+from ...protocol.job_kinds import traits
 from ...protocol.loss_curve import metric_text
 from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.job_log import JobLog
@@ -69,6 +70,8 @@ def list_lines(jobs: list[JobSummary], display: Display = MARKET) -> list[str]:
             facts = [_cost_cell(summary), *(format_cyx(summary.locked_micro_cyx) for _ in locked)]
         else:
             facts = [display.with_names(summary.worker[:8]) or "-", summary.verification.verdict]
+        if display.shows_prices and traits(summary.kind).counts_seconds:
+            description += ", not verified"
         if summary.is_deleted:
             description = f"deleted: {description}"
         cells = (

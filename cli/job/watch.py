@@ -14,12 +14,14 @@ import trio
 
 from ...client.network.display import MARKET, Display
 from ...client.seeds import SeedSources, current_sources, no_peers_error, seeds
+from ...common.text import duration_text
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.envelope import Signed
 from ...protocol.envelope.gossip import STATUS_KINDS, job_topic
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
 from ...protocol.messages.deal import Moment, Progress
+from ...protocol.pool_ids import SCRIPT_POOL
 from ...protocol.ports.ledger import Ledger
 from ...protocol.units import JobId, base58, format_cyx, parse_id
 from ...scheduler.buyer.request import Measured, Stage
@@ -208,6 +210,9 @@ def contract_text(contract: Contract | None, display: Display = MARKET) -> str:
         f"paid, {format_cyx(contract.spent)} of {format_cyx(terms.price)} CYX" if display.shows_prices else "delivered"
     )
     parts = [_state(contract), f"{contract.paid_units} of {terms.units} units {paid}"]
+    if terms.pool == SCRIPT_POOL:
+        work = f"{contract.paid_units} s {paid}" if contract.paid_units else f"for at most {duration_text(terms.units)}"
+        parts[1] = f"a script, {work}, not verified"
     if claim is not None:
         jurors = "1 juror" if len(claim.jury) == 1 else f"{len(claim.jury)} jurors"
         parts.append(f"an instalment of {claim.units} awaits {jurors if claim.jury else 'its jury'}")
@@ -245,6 +250,7 @@ def show_contract(view: JobView, contract: Contract | None) -> None:
     stage = "completed"
     if contract is not None and not contract.closed:
         view.progress.total = contract.terms.units
+        view.progress.counts_seconds = contract.terms.pool == SCRIPT_POOL
         view.progress.is_verified = bool(contract.terms.fee)
         stage = "started"
         if contract.claim is not None:

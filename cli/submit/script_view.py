@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import suppress
-from pathlib import Path
 from typing import Any, TextIO
 
 import trio
@@ -15,13 +14,12 @@ from ...client.requester.progress import Line
 from ...client.requester.result import Result
 from ...client.requester.status_words import status_text
 from ...client.requester.summary import cost_rows
-from ...client.scripts.download import file_places
+from ...client.scripts.download import adapter_folders
 from ...client.scripts.job import shortened_list
-from ...client.scripts.stored import SCRIPT_FILES, read_stored_result
+from ...client.scripts.stored import SCRIPT_FILES
 from ...client.scripts.terminal import OutputFilter
 from ...common.text import plain, size_text
 from ...install import shell_line
-from ...prepare.finetuning.settings import CONFIG, WEIGHTS
 from ...scheduler.buyer.log.phases import Outcome
 from .placing import WITHOUT_RESULT
 from .render import JobView
@@ -102,18 +100,9 @@ def script_lines(result: Result, display: Display) -> list[str]:
         rows.append(("to fetch it", f"cyxnode job result {result.job}"))
     elif result.exit_code is None:
         rows.append(("more", f"cyxnode job explain {result.job}"))
-    rows += [("to chat", f"cyxnode chat --model {shell_line(str(folder))}") for folder in _adapters(result)]
+    adapters = adapter_folders(files)[:ADAPTERS_SHOWN_MAX]
+    rows += [("to chat", shell_line("cyxnode", "chat", "--model", str(folder))) for folder in adapters]
     return [plain(f"{label:13} {text}") for label, text in rows]
-
-
-def _adapters(result: Result) -> list[Path]:
-    """Return the folders of a result that hold a PEFT adapter in safetensors format, the outermost first."""
-    script_result = read_stored_result(result.files.get("manifest"))
-    if script_result is None or "folder" not in result.files:
-        return []
-    paths = file_places(Path(result.files["folder"]).absolute(), script_result.files).values()
-    folders = [path.parent for path in paths if path.name == CONFIG and os.path.isfile(path.with_name(WEIGHTS))]
-    return sorted(folders, key=lambda folder: len(folder.parts))[:ADAPTERS_SHOWN_MAX]
 
 
 def exit_code_of(result: Result) -> int:

@@ -11,6 +11,7 @@ import msgspec
 import trio
 
 from ...common.files import read_or_map
+from ...common.text import plain
 from ...protocol.errors import LocalError, file_errors
 from ...protocol.units import NodeId
 from ...scheduler.buyer.log.job_log import JobLog, read_job_log, read_submissions
@@ -21,6 +22,8 @@ from ..requester.adapter import AdapterPlan, plan_of_job, write_adapter_config, 
 from ..requester.integrity import set_aside_damaged
 from ..requester.job_index import JobIndex
 from ..requester.session import JobSession
+from ..scripts.download import adapter_folders
+from ..scripts.stored import is_script
 from .adapter_folder import base_of, read_adapter
 
 _SUFFIX = re.compile(r"(.+):(?:base|(?:checkpoint|ckpt-step)-([0-9]{1,9}))")
@@ -88,6 +91,9 @@ async def job_adapter(session: JobSession, job_log: JobLog, name: AdapterName) -
         weights = await (_result(session, job) if name.step is None else _checkpoint(session, job, name.step))
         plan = plan_of_job(job_log, session.folder)
         adapter = await trio.to_thread.run_sync(_read_result, plan, weights, name.text)
+    elif is_script(job_log.kind):
+        folder = await _script_adapter(session, job_log.name, name.step)
+        adapter = await trio.to_thread.run_sync(read_adapter, folder, name.text)
     else:
         fix = "give a job of `cyxnode finetune`, or an adapter's folder"
         raise LocalError(f"job {job_log.name[:ID_SHOWN]} is not a fine-tuning", field="model", fix=fix)
@@ -101,6 +107,20 @@ def _combined_adapter(job_index: JobIndex, job_log: JobLog, name: AdapterName) -
         fix = "give the folder of the run's adapter, once the run has ended"
         raise LocalError(f"job {job_log.name[:ID_SHOWN]} is one part of a multi-node run", field="model", fix=fix)
     return Path(folder)
+
+
+async def _script_adapter(session: JobSession, job: str, step: int | None) -> Path:
+    """Return the one adapter that a script has saved outside of its checkpoints, or in the checkpoint of `step`."""
+    result = await session.result(job, checkpoints=step is not None)
+    folders = adapter_folders(result.files)
+    wanted_name = None if step is None else f"checkpoint-{step}"
+    folders = [path for path in folders if (path.name if path.name.startswith("checkpoint-") else None) == wanted_name]
+    if len(folders) == 1:
+        return folders[0]
+    fix = "let the script save a PEFT adapter in safetensors format, or give JOB:checkpoint-STEP"
+    if folders:
+        fix = f"give the folder of one, such as {plain(str(folders[0]))}"
+    raise LocalError(f"job {job[:ID_SHOWN]} has {len(folders) or 'no'} adapters", field="model", fix=fix)
 
 
 async def _result(session: JobSession, job: str) -> Path:

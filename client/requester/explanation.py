@@ -90,6 +90,8 @@ def explain(
         explanation = Explanation(why, advice=(f"download it: cyxnode job result {job_log.name}",))
     elif activity.blocker is not None:
         explanation = _explain_blocker(job_log, activity, activity.blocker, is_detached, shows_prices)
+    elif traits(job_log.kind).counts_seconds and activity.state == JobState.RUNNING:
+        explanation = _explain_running_script(job_log, is_detached=is_detached)
     elif is_detached:
         explanation = _explain_detached(job_log, activity, shows_prices)
     else:
@@ -178,7 +180,8 @@ def _explain_running(job_log: JobLog, now_ms: int, shows_prices: bool) -> Explan
             )
             return Explanation(why, "a bid", until_ms, f"it ends unsold{_cost_suffix(job_log, shows_prices)}", advice)
         case JobPhase.AWARDED:
-            why = "the best bidder won the award: it is downloading the job and testing its first step"
+            trial = "" if traits(job_log.kind).counts_seconds else " and testing its first step"
+            why = f"the best bidder won the award: it is downloading the job{trial}"
             until_ms = job_log.since_ms + int(1_000 * SILENT_WINNER_S)
             then = "the next bidder in the ranking gets an award; the first to start gets the job"
             return Explanation(why, "a node to start", until_ms if now_ms <= until_ms else None, then)
@@ -202,6 +205,17 @@ def _explain_running(job_log: JobLog, now_ms: int, shows_prices: bool) -> Explan
             then = "each approved instalment is paid, and is a checkpoint from which another worker can resume"
             why = f"the worker is computing{_progress_text(job_log, now_ms)}"
             return _add_contract_details(job_log, Explanation(why, "the worker's next claim", then=then))
+
+
+def _explain_running_script(job_log: JobLog, *, is_detached: bool) -> Explanation:
+    name = job_log.name
+    advice = (
+        f"see its output: cyxnode job logs {name} --follow",
+        f"save its files so far: cyxnode job checkpoint {name} --output FOLDER",
+        *[f"wait for it and download its result: cyxnode job result {name}"] * is_detached,
+    )
+    why = "its worker runs the script, or collects its files"
+    return Explanation(why, "the script's end", then="any exit is final", advice=advice)
 
 
 def _explain_blocker(
@@ -299,6 +313,9 @@ def _explain_ended(job_log: JobLog, shows_prices: bool) -> Explanation:
             )
             why = "you have the result" + f", and the worker was paid {payment_text}" * shows_prices
             return Explanation(why, advice=result_advice)
+        case Outcome.FAILED | Outcome.CANCELLED if traits(job_log.kind).counts_seconds and job_log.has_run:
+            advice = (f"see its output: cyxnode job logs {job_log.name}", *result_advice)
+            return Explanation(f"it has ended as {job_log.outcome}: {cause}{cost}", advice=advice)
         case Outcome.STOPPED_EARLY:
             return Explanation(
                 f"`patience` told the worker to stop when {cause}; {delivery}{cost}", advice=result_advice

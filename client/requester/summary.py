@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from ...protocol.envelope import codec
 from ...protocol.errors import RemoteError
 from ...protocol.evidence.verification import Verification
+from ...protocol.job_kinds import traits
 from ...protocol.limits.deal import CLAIM_MAX_BYTES
 from ...protocol.messages.deal import ClaimFile
 from ...protocol.units import base58
@@ -194,7 +195,7 @@ def _result_uri(job_log: JobLog) -> str:
 
 
 def _progress(job_log: JobLog) -> dict[str, int]:
-    if job_log.worked is None or job_log.ended:
+    if job_log.worked is None or job_log.ended or traits(job_log.kind).counts_seconds:
         return {}
     at_ms, report = job_log.worked
     return {

@@ -18,6 +18,7 @@ import trio
 
 from ...common.files import move_durably, replace_file, set_aside, write_atomically
 from ...common.text import size_text
+from ...prepare.finetuning.settings import CONFIG, WEIGHTS
 from ...protocol.envelope.cid import chunks_in
 from ...protocol.errors import DiskFull, LocalError, RemoteError, TransientError, file_errors
 from ...protocol.limits.data import RESULT_MIN_BYTES_PER_S, SERVED_PER_PEER_MAX
@@ -26,7 +27,7 @@ from ...protocol.units import JobId, NodeId
 from ...scheduler.buyer.scripts.output import fetch_script_result, fetch_snapshot
 from ...scheduler.data.service import DataService
 from ...scheduler.wire.supervision import plain_nursery
-from .stored import StoredScript, checkpoint_folder, checkpoint_sizes
+from .stored import StoredScript, checkpoint_folder, checkpoint_sizes, read_stored_result
 
 PARTIAL_SUFFIX = ".partial"
 NAME_MAX_BYTES = 255
@@ -87,6 +88,16 @@ def missing_checkpoints(result: ScriptResult | None, folder: str | None) -> dict
         return {}
     places = file_places(Path(folder), result.files)
     return checkpoint_sizes(entry for entry in result.files if not os.path.lexists(places[entry.path]))
+
+
+def adapter_folders(files: Mapping[str, str]) -> list[Path]:
+    """Return the folders with a PEFT adapter in safetensors format among a script's `Result.files`, outermost first."""
+    result = read_stored_result(files.get("manifest"))
+    if result is None or "folder" not in files:
+        return []
+    paths = file_places(Path(files["folder"]).absolute(), result.files).values()
+    folders = [path.parent for path in paths if path.name == CONFIG and os.path.isfile(path.with_name(WEIGHTS))]
+    return sorted(folders, key=lambda folder: len(folder.parts))
 
 
 def _missing_files(folder: Path, files: Sequence[FileEntry], checkpoints: bool) -> tuple[Path, dict[Path, FileEntry]]:
