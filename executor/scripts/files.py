@@ -76,12 +76,13 @@ async def _write_file(path: Path, entry: FileEntry, blobs: Blobs) -> str:
 
 
 async def collect_files(
-    job_folder: Path, blobs: Blobs, note: Callable[[str], None], *, until_ms: int, waits_for_room: bool
+    job_folder: Path, blobs: Blobs, note: Callable[[str], None], *, until_ms: int, excess_bytes: int | None
 ) -> tuple[FileEntry, ...]:
     """Store the new and changed files as blobs.
 
     `inside/collector.py` opens them in a sandbox that holds nothing else, and hands out their descriptors. A file that
-    does not fit raises DiskFull if `waits_for_room` is set and it could fit later. Otherwise it is left out.
+    could fit later raises DiskFull, unless the job itself has filled the disk. Then waiting would not help, so what does
+    not fit is left out, and `excess_bytes` is how much of the disk's reserve must be freed by deleting large files.
     """
     files = job_folder / "files"
     if not files.is_dir():
@@ -90,6 +91,8 @@ async def collect_files(
     request = {
         "files_max": script_limits.RESULT_FILES_MAX,
         "path_max_bytes": script_limits.PATH_MAX_BYTES,
+        "excess_bytes": excess_bytes or 0,
+        "kept_max_bytes": limits.KEPT_MAX_BYTES,
         "listed_max": limits.LISTED_FILES_MAX,
         "unstored_max_bytes": limits.UNSTORED_MAX_BYTES,
         "archive_max_bytes": shutil.disk_usage(job_folder).free // 2,  # It is copied into a blob.
@@ -115,7 +118,7 @@ async def collect_files(
                                 await _store(message["path"], message["size"], descriptors[0], blobs, until_ms)
                             )
                         except LocalError as error:
-                            if waits_for_room and isinstance(error, DiskFull):
+                            if excess_bytes is None and isinstance(error, DiskFull):
                                 raise
                             left_out_count += 1
                             if left_out_count <= _NOTES_MAX:

@@ -7,6 +7,7 @@ USAGE_POLL_S = 0.5  # of RAM and threads
 DISK_POLL_S = 1.0  # the shortest interval between two measurements of the folders
 DISK_POLL_SHARE = 0.01  # Measuring large folders takes at most this share of the time, unless the disk fills quickly.
 DISK_RESERVE_BYTES = 1024**3  # A script leaves this much free, so that the node can still store its log and records.
+KEPT_MAX_BYTES = 10**7  # Only larger files are deleted from the result of a script that has filled the disk.
 INODES_RESERVE = 10_000
 CACHE_EXPIRY_S = 14 * 86_400  # since the last job of its home
 UPKEEP_INTERVAL_S = 3_600.0

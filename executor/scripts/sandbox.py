@@ -23,7 +23,7 @@ from ...common.hints import bubblewrap_fix
 from ...common.text import size_text
 from ...install import system_install_command
 from ...protocol.causes import shortened
-from ...protocol.errors import DiskFull, with_fix
+from ...protocol.errors import DiskFull, first_error, with_fix
 from ...protocol.ports.machine import Blobs
 from ...protocol.ports.scripts import ScriptLaunch
 from ...protocol.scripts import FileEntry, Manifest, ScriptExit
@@ -107,9 +107,10 @@ class BubblewrapScripts:
         try:
             secrets = json.loads((folder / _SECRETS).read_bytes()) if (folder / _SECRETS).exists() else {}
             script_exit = await script_run.run(secrets, wait_for_stop)
-        except OSError as error:
-            detail = shortened(self.obstacle or f"the sandbox cannot start: {error.strerror}")
-            script_exit = ScriptExit(cause="disk" if is_disk_full(error) else "setup", code=1, detail=detail)
+        except* OSError as errors:
+            error = first_error(errors)
+            detail = shortened(self.obstacle or f"the sandbox has failed: {error}")
+            script_exit = ScriptExit(cause="disk" if is_disk_full(str(error)) else "setup", code=1, detail=detail)
         finally:
             del self._runs[launch.job]
             self._suspended_jobs.discard(launch.job)
@@ -133,11 +134,9 @@ class BubblewrapScripts:
     async def collect(self, job: JobId, inputs: Manifest, blobs: Blobs, *, until_ms: int) -> tuple[FileEntry, ...]:
         """Compare with the digests that `unpack` has recorded of `inputs`, whose blobs may have expired since."""
         folder = self._storage.job_folder(job)
-        waits_for_room = not (folder / _DISK_MARKER).exists()  # Otherwise the job's own files are what takes the room.
+        excess_bytes = max(0, -self._storage.free_bytes()) if (folder / _DISK_MARKER).exists() else None
         with _disk_errors():
-            return await collect_files(
-                folder, blobs, self._log(job).note, until_ms=until_ms, waits_for_room=waits_for_room
-            )
+            return await collect_files(folder, blobs, self._log(job).note, until_ms=until_ms, excess_bytes=excess_bytes)
 
     def note(self, job: JobId, line: str) -> None:
         with ignoring_full_disk():

@@ -193,9 +193,9 @@ class ScriptRun:
             running_s += 0 if self._is_suspended else trio.current_time() - polled_at_s
             self._check_tasks(len(meter.processes()))
             if running_s >= self._launch.time_limit_s:
-                limit = duration_text(self._launch.order.time_limit_s)
+                limit = duration_text(self._launch.time_limit_s)
                 fix = f"ask for more, up to the cap that the owner sets with `{cyxnode_command('up')} --script-time-limit`"
-                self._terminate("timeout", f"the script reached its time limit of {limit}; {fix}")
+                self._terminate("timeout", f"the script reached its time limit after {limit}; {fix}")
 
     async def _watch_usage(self, meter: UsageMeter, sandbox: SandboxProcess) -> None:
         while True:

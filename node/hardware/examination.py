@@ -25,6 +25,7 @@ from ...protocol.units import Precision
 from . import checks, models
 from .completion import check_completion
 from .sandbox_diagnosis import advice_for, blocking_layers, open_runner_without, options_without, plan_without
+from .script import check_script
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +111,7 @@ class GpuExamination:
         if device.type == "cuda":
             fallback = description.get("kernel_fallback", "")
             self._add("kernels", not fallback, fallback or "BLAKE3, Philox and NF4 match the host's libraries")
+        await self.check("sandbox of script jobs", check_script(runner.slot))
         for precision in filter(runner.slot.precisions.__contains__, PRECISIONS):
             await self._check_precision(runner, device, precision)
         await self._check_example(runner, device, "bf16" if "bf16" in runner.slot.precisions else "float32")

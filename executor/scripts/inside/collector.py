@@ -38,6 +38,7 @@ class Collector:
 
     def collect(self, archive: BinaryIO) -> None:
         sizes = dict(self._changed_files())
+        self._delete_excess(sizes)
         paths = sorted(filter(self._has_plain_name, sizes), key=lambda path: (path.count("/"), -sizes[path], path))
         if len(paths) < len(sizes) or len(paths) > self._limits["files_max"]:
             paths = paths[: self._limits["files_max"] - 1]
@@ -79,6 +80,18 @@ class Collector:
                         self._left_out["a link, or not a regular file"].append(path)
                     elif not self._is_unchanged(path, status) and self._admit(path, status):
                         yield path, status.st_size
+
+    def _delete_excess(self, sizes: dict[str, int]) -> None:
+        """Delete the largest files until the disk has its reserve again. Without it, not even the log can be stored."""
+        excess_bytes = self._limits["excess_bytes"]
+        for path in sorted(sizes, key=sizes.__getitem__, reverse=True):
+            if excess_bytes <= 0 or sizes[path] <= self._limits["kept_max_bytes"]:
+                return
+            with self._noting_errors(path):
+                _allow(os.path.dirname(path) or ".", stat.S_IWUSR)
+                os.unlink(path)
+                excess_bytes -= sizes.pop(path)
+                self._left_out["deleted, because the node's disk is full"].append(path)
 
     def _is_unchanged(self, path: str, status: os.stat_result) -> bool:
         size, changed_at_ns, digest = self._inputs.get(path, (-1, 0, ""))

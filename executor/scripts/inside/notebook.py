@@ -25,6 +25,7 @@ class PrintingClient(NotebookClient):
     """A client that also writes each output to the job's log."""
 
     def process_message(self, msg: dict[str, Any], cell: Any, cell_index: int) -> Any:
+        output = super().process_message(msg, cell, cell_index)
         content = msg["content"]
         if msg["msg_type"] == "stream":
             print(content["text"], end="", flush=True)
@@ -32,7 +33,7 @@ class PrintingClient(NotebookClient):
             print(content["data"]["text/plain"], flush=True)
         elif msg["msg_type"] == "error":
             print(*content["traceback"], sep="\n", flush=True)
-        return super().process_message(msg, cell, cell_index)
+        return output
 
 
 def read_notebook(path: Path) -> Any:
@@ -86,7 +87,7 @@ def main() -> None:
     client.km.transport = "ipc"
     client.km.ip = "/tmp/kernel"
     try:
-        client.execute(independent=True)
+        client.execute()
     except CellExecutionError:
         sys.exit(1)
     except DeadKernelError:

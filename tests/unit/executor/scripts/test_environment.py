@@ -1,0 +1,175 @@
+"""A script's Python environment. The node's packages and the index are tiny ones that the test makes."""
+
+from __future__ import annotations
+
+import json
+import sys
+import zipfile
+from importlib.metadata import distribution
+from pathlib import Path
+
+import nbformat
+import pytest
+from support.processes.script_sandbox import THROUGH_PROXY, ScriptNode, needs_bubblewrap, serving
+
+from cyxnode.executor.scripts import mounts, script_run
+
+pytestmark = [needs_bubblewrap, pytest.mark.slow]
+NODE_PACKAGES = [("torch", "2.0"), ("numbers2", "2.0"), ("tables", "1.0", "numbers2>=2"), ("plots", "1.0", "tables")]
+INDEX_PACKAGES = [
+    *[("torch", version) for version in ("1.0", "3.0")],
+    ("numbers2", "1.0"),
+    ("extra", "1.0", "torch"),
+    ("torchvision", "2.0", "torch==2.0"),
+    ("torchvision", "3.0", "torch==3.0"),
+    ("lagging", "0.1"),
+    ("lagging", "5.0", "torch<2"),
+]
+VERSIONS = """
+import importlib, importlib.util, sys
+print(*(importlib.util.find_spec(name) and importlib.import_module(name).version for name in sys.argv[1:]))
+"""
+
+
+def write_wheel(folder: Path, name: str, version: str, *requirements: str) -> Path:
+    information = f"{name}-{version}.dist-info"
+    lines = ["Metadata-Version: 2.1", f"Name: {name}", f"Version: {version}"]
+    files = {
+        f"{name}.py": f"import sys\nversion = {version!r}\ndef main(): print(version, sys.prefix)\n",
+        f"{information}/METADATA": "\n".join([*lines, *(f"Requires-Dist: {text}" for text in requirements)]),
+        f"{information}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+        f"{information}/entry_points.txt": f"[console_scripts]\n{name}-tool = {name}:main\n",
+    }
+    files[f"{information}/RECORD"] = "".join(f"{path},,\n" for path in [*files, f"{information}/RECORD"])
+    folder.mkdir(parents=True, exist_ok=True)
+    with zipfile.ZipFile(path := folder / f"{name}-{version}-py3-none-any.whl", "w") as wheel:
+        for member, text in files.items():
+            wheel.writestr(member, text)
+    return path
+
+
+class IndexedNode(ScriptNode):
+    """A node that allows the test's index, to which its jobs point pip."""
+
+    def __init__(self, folder: Path, port: int, requests: list[str]) -> None:
+        super().__init__(folder, hosts=(f"localhost:{port}",))
+        self.requests = requests
+        self._variables = (*THROUGH_PROXY, ("PIP_INDEX_URL", f"http://localhost:{port}"))
+
+    async def job(self, *arguments, **options):
+        return await super().job(*arguments, variables=self._variables, **options)
+
+    async def versions(self, names: str, header: str = "", files={}, **options) -> str:  # noqa: B006
+        log = await self.output(header + VERSIONS, files, command=("main.py", *names.split()), **options)
+        return log.splitlines()[-1]
+
+
+@pytest.fixture
+def node(tmp_path):
+    for package in INDEX_PACKAGES:
+        write_wheel(tmp_path / "index" / package[0], *package)
+    with serving(tmp_path / "index") as (port, requests):
+        yield IndexedNode(tmp_path, port, requests)
+
+
+@pytest.fixture
+def tiny_packages(tmp_path, monkeypatch) -> None:
+    """Replace the node's packages, except for pip and `packaging`."""
+    folder = tmp_path / "site-packages"
+    for package in NODE_PACKAGES:
+        with zipfile.ZipFile(write_wheel(tmp_path / "wheels", *package)) as wheel:
+            wheel.extractall(folder)
+    for package in map(distribution, ("pip", "packaging")):
+        for name in (package.name, f"{package.name}-{package.version}.dist-info"):
+            (folder / name).symlink_to(Path(package.locate_file(name)).resolve())
+    mounted_folders = [str(folder), *mounts.package_folders()]
+    monkeypatch.setattr(mounts, "package_folders", lambda: mounted_folders)
+    monkeypatch.setattr(script_run, "package_folders", lambda: [str(folder)])
+
+
+def notebook(*sources: str) -> dict:
+    cells = [nbformat.v4.new_code_cell(source, execution_count=9) for source in sources]
+    files = {"in/a.ipynb": nbformat.writes(nbformat.v4.new_notebook(cells=cells))}
+    return {"files": files, "runs": "notebook", "command": ("in/a.ipynb",)}
+
+
+async def test_without_requirements_it_finds_the_nodes_packages_and_downloads_nothing(node) -> None:
+    log = await node.output("from importlib.util import find_spec; print(find_spec('torch').origin)")
+    assert log == f"{Path(distribution('torch').locate_file('torch/__init__.py')).resolve()}\n"
+    assert node.requests == []
+
+
+async def test_pip_adds_only_what_is_missing_and_only_for_this_job(node, tiny_packages) -> None:
+    command = ("sh", "-c", "pip install -q extra && python main.py extra torch && torch-tool")
+    assert await node.output(VERSIONS, runs="command", command=command) == "1.0 2.0\n2.0 /home/job/.venv\n"
+    assert node.requests == ["/extra/", "/extra/extra-1.0-py3-none-any.whl"]
+    assert await node.versions("extra") == "None"
+
+
+async def test_requirements_of_all_three_kinds_are_installed_once_with_the_nodes_torch(node, tiny_packages) -> None:
+    header = (
+        '# /// script\r\n# requires-python = ">=3.11"\r\n# dependencies = [\r\n#  "torchvision",\r\n# ]\r\n# ///\r\n'
+    )
+    files = {"requirements.txt": "# older\nnumbers2<2\n".encode("utf-16")}
+    names = "torch torchvision numbers2 extra tables plots"
+    for _ in range(2):
+        node.requests.clear()
+        # The node's `tables` needs the newer numbers2, and `plots` needs `tables`.
+        assert await node.versions(names, header, files, packages=("extra",)) == "2.0 2.0 1.0 1.0 None None"
+    assert node.requests == []
+    assert await node.versions(names) == "2.0 None 2.0 None 1.0 1.0"
+
+
+async def test_a_library_that_lags_gets_its_own_torch_and_not_an_ancient_release(node, tiny_packages) -> None:
+    assert await node.versions("lagging torch", packages=("lagging",)) == "5.0 1.0"
+
+
+async def test_a_requirement_from_the_jobs_folder_is_not_reused(node, tiny_packages) -> None:
+    files = {"requirements.txt": "-r more.txt\n", "more.txt": "extra\n"}
+    assert await node.versions("extra", files=files) == "1.0"
+    assert not any(node.folder.glob("caches/*/environments"))
+
+
+@pytest.mark.parametrize(
+    ("script", "detail"),
+    [
+        (
+            '# /// script\n# requires-python = "<3"\n# ///',
+            f"requires Python <3, and this node has 3.{sys.version_info[1]}",
+        ),
+        ('# /// script\n# dependencies = ["absent"]\n# ///', "pip could not install"),
+        ('# /// script\n# dependencies = "torch"\n# ///', "must be a list of strings"),
+        ("# /// script\n# dependencies = [\n# ///", "block cannot be read"),
+        ("# /// script\n# dependencies = []\n", "does not end"),
+    ],
+)
+async def test_bad_requirements_fail_the_setup(node, tiny_packages, script, detail) -> None:
+    job = await node.job(f"{script}\nopen('ran', 'w')")
+    script_exit = await job.run()
+    assert (script_exit.cause, await job.collect()) == ("setup", {})
+    assert detail in script_exit.detail
+
+
+async def test_a_notebook_runs_its_pip_cells_and_is_saved_after_a_failure(node) -> None:
+    sources = ("%pip install -q lagging==0.1", "import lagging; lagging.version", "!pwd", "1 / 0", "print('never')")
+    job = await node.job(**notebook(*sources))
+    script_exit = await job.run()
+    assert (script_exit.cause, script_exit.code) == ("exited", 1)
+    assert "\n'0.1'\n/job/in" in job.log and job.log.count("division by zero") == 1 and "never" not in job.log
+    ((path, content),) = (await job.collect()).items()
+    cells = json.loads(content)["cells"]
+    assert (path, [cell["execution_count"] for cell in cells]) == ("in/a.ipynb", [1, 2, 3, 4, None])
+    assert cells[3]["outputs"][0]["ename"] == "ZeroDivisionError"
+
+
+async def test_a_notebook_streams_its_output_and_is_saved_when_it_is_stopped(node) -> None:
+    job = await node.job(**notebook("import time; print('epoch', 1); time.sleep(3_600)"))
+    assert (await job.run(lambda: job.wait_for("epoch 1\n"))).cause == "stopped"
+    assert job.log == "epoch 1\n"
+    assert b"epoch 1" in (await job.collect())["in/a.ipynb"]
+
+
+async def test_a_damaged_notebook_is_named(node) -> None:
+    job = await node.job(**notebook() | {"files": {"in/a.ipynb": "{"}})
+    assert (await job.run()).code == 1
+    assert job.log.startswith("cyxnode: a.ipynb is not a valid notebook")

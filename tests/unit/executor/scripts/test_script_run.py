@@ -1,0 +1,251 @@
+"""How a script runs and ends. The limits are small and every script is bounded, so none can harm the machine."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import psutil
+import pytest
+import trio
+from support.processes.script_sandbox import HOME, ScriptNode, needs_bubblewrap
+
+from cyxnode.executor.scripts import limits, scope
+from cyxnode.executor.scripts.storage import Storage
+from cyxnode.protocol.limits import scripts as script_limits
+from cyxnode.protocol.scripts import ScriptExit
+
+pytestmark = [needs_bubblewrap, pytest.mark.slow]
+MB = 10**6
+WAIT = "\nimport time; print('ready'); time.sleep(3_600)"
+
+
+@pytest.fixture(autouse=True)
+def quick_polls(monkeypatch) -> None:
+    monkeypatch.setattr(limits, "USAGE_POLL_S", 0.1)
+    monkeypatch.setattr(limits, "DISK_POLL_S", 0.1)
+    monkeypatch.setattr(limits, "DISK_POLL_SHARE", 0.2)
+
+
+def processes_with(word: str) -> list[psutil.Process]:
+    return [process for process in psutil.process_iter(["cmdline"]) if word in (process.info["cmdline"] or ())]
+
+
+async def test_output_is_in_order_on_a_terminal_and_input_is_empty(tmp_path) -> None:
+    script = r"""
+        import os, sys
+        print(sys.argv[1:], os.environ["RATE"], os.environ["TOKEN"], os.environ["CYXNODE_RESTARTS"])
+        print("\rbar", end="", file=sys.stderr)
+        print("", sys.stdout.isatty(), repr(sys.stdin.read()))
+        sys.exit(3)
+    """
+    node = ScriptNode(tmp_path)
+    job = await node.job(script, command=("main.py", "a b", "$HOME"), variables=(("RATE", "1e-4"),))
+    node.sandbox.keep_secrets(job.id, {"TOKEN": "buyers"})
+    assert await job.run(restarts=2) == ScriptExit(cause="exited", code=3)
+    assert job.log == "['a b', '$HOME'] 1e-4 buyers 2\n\rbar True ''\n"
+    assert (job.folder / "secrets.json").stat().st_mode & 0o077 == 0
+
+
+async def test_a_fatal_signal_is_reported_as_by_a_shell_and_no_process_is_left(tmp_path) -> None:
+    job = await ScriptNode(tmp_path).job(f"""
+        import os, subprocess, sys
+        subprocess.Popen([sys.executable, "-c", "import time; time.sleep(3_600)", {str(tmp_path)!r}], start_new_session=True)
+        os.abort()
+    """)
+    assert await job.run() == ScriptExit(cause="exited", code=134)
+    assert processes_with(str(tmp_path)) == []
+
+
+async def test_a_command_that_cannot_start_is_a_failed_setup(tmp_path) -> None:
+    node = ScriptNode(tmp_path)
+    assert await node.output("", {"run.sh": "#!/bin/sh\necho $1\n"}, runs="command", command=("./run.sh", "a")) == "a\n"
+    script_exit = await (await node.job(runs="command", command=("no-such-tool",))).run()
+    assert script_exit.cause == "setup"
+    assert "'no-such-tool' cannot be started" in script_exit.detail
+
+
+@pytest.mark.parametrize("command", [("python", "main.py"), ("sh", "-c", "python main.py; echo never")])
+async def test_a_stop_reaches_the_script_as_sigterm(tmp_path, monkeypatch, command) -> None:
+    monkeypatch.setattr(script_limits, "STOP_GRACE_S", 3_600)
+    script = "import os, signal\nsignal.signal(signal.SIGTERM, lambda *_: (os.write(1, b'saved'), os._exit(0)))" + WAIT
+    job = await ScriptNode(tmp_path).job(script, runs="command", command=command)
+    script_exit = await job.run(lambda: job.wait_for("ready\n"))
+    assert (script_exit.cause, job.log) == ("stopped", "ready\nsaved")
+
+
+async def test_a_script_that_ignores_sigterm_is_killed_after_the_grace_period(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(script_limits, "STOP_GRACE_S", 0.1)
+    job = await ScriptNode(tmp_path).job("import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN)" + WAIT)
+    script_exit = await job.run(lambda: job.wait_for("ready"))
+    assert (script_exit.cause, script_exit.code) == ("stopped", 137)
+
+
+async def test_cancelling_kills_the_script_at_any_moment_of_its_start(tmp_path) -> None:
+    job = await ScriptNode(tmp_path).job(WAIT)
+    for delay_s in (0, 0.005, 0.01, 0.015, 0.02, 0.03, 0.05, 0.2):
+        with trio.move_on_after(delay_s) as cancel_scope:
+            await job.run()
+        assert cancel_scope.cancelled_caught
+    while processes_with(str(job.folder / "files")):  # noqa: ASYNC110
+        await trio.sleep(0.01)
+
+
+async def test_the_time_limit_does_not_run_while_it_is_suspended(tmp_path) -> None:
+    node = ScriptNode(tmp_path)
+    job = await node.job(WAIT)
+    exits = []
+
+    async def run() -> None:
+        exits.append(await job.run(time_limit_s=0.2))
+
+    node.sandbox.suspend(job.id, True)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(run)
+        await trio.sleep(0.6)
+        while not any(process.status() == psutil.STATUS_STOPPED for process in psutil.Process().children(True)):
+            assert not exits
+            await trio.sleep(0.01)
+        assert not exits
+        node.sandbox.suspend(job.id, False)
+    assert (exits[0].cause, exits[0].code) == ("timeout", 143)
+    assert "--script-time-limit" in exits[0].detail
+
+
+def test_a_script_dies_with_its_node_even_while_suspended(tmp_path) -> None:
+    program = f"""if True:
+        import pathlib, trio
+        from support.processes.script_sandbox import ScriptNode
+        async def main():
+            node = ScriptNode(pathlib.Path({str(tmp_path)!r}))
+            job = await node.job({WAIT!r})
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(job.run)
+                await job.wait_for("ready")
+                node.sandbox.suspend(job.id, True)
+                print(flush=True)
+        trio.run(main)
+    """
+    with subprocess.Popen(
+        [sys.executable, "-c", program], stdout=subprocess.PIPE, cwd=Path(__file__).parents[3]
+    ) as node:
+        node.stdout.readline()
+        family = psutil.Process(node.pid).children(recursive=True)
+        node.kill()
+    assert len(family) == 3
+    while family:
+        _, alive = psutil.wait_procs(family, timeout=0.05)
+        family = [process for process in alive if process.status() != psutil.STATUS_ZOMBIE]
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "import os\nfor _ in range(6):\n    try: os.fork()\n    except OSError: pass",
+        "import threading as t, time\nfor _ in range(30): t.Thread(target=time.sleep, args=(3_600,)).start()",
+    ],
+    ids=["processes", "threads"],
+)
+async def test_a_fork_bomb_ends_the_job(tmp_path, monkeypatch, script) -> None:
+    monkeypatch.setattr(limits, "TASKS_MIN", 20)
+    monkeypatch.setattr(limits, "TASKS_PER_CORE", 0)
+    job = await ScriptNode(tmp_path).job(script + WAIT, command=("main.py", str(tmp_path)))
+    script_exit = await job.run()
+    assert script_exit.cause == "processes"
+    assert "more than 20 processes and threads" in script_exit.detail
+    assert processes_with(str(tmp_path)) == []
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "data = b'x' * 80_000_000",
+        "data = b'x' * 30_000_000; open('/dev/shm/data', 'wb').write(data)",
+        "import os; file = os.memfd_create('data'); [os.write(file, bytes(1_000_000)) for _ in range(80)]",
+    ],
+    ids=["heap", "tmpfs", "memfd"],
+)
+async def test_too_much_ram_ends_the_job(tmp_path, script) -> None:
+    script_exit = await (await ScriptNode(tmp_path, memory_bytes=60 * MB).job(script + WAIT)).run()
+    assert script_exit.cause == "memory"
+    assert "60.0 MB of RAM" in script_exit.detail
+
+
+async def test_memory_that_forked_loaders_share_counts_once(tmp_path) -> None:
+    script = "import os, time; data = b'x' * 40_000_000; os.fork(); os.fork(); time.sleep(0.5)"
+    assert await ScriptNode(tmp_path, memory_bytes=100 * MB).output(script) == ""
+
+
+@pytest.mark.parametrize(
+    "opening",
+    [
+        "file = open('large', 'wb')",
+        "file = open('/cache/large', 'wb')",
+        "file = open('/tmp/large', 'wb'); os.unlink('/tmp/large')",
+        "os.mkdir('locked'); file = open('locked/large', 'wb'); os.chmod('locked', 0)",
+    ],
+    ids=["folder", "cache", "deleted", "locked"],
+)
+async def test_the_owners_disk_limit_ends_the_job_and_not_the_next(tmp_path, opening) -> None:
+    node = ScriptNode(tmp_path, disk_bytes=5 * MB)
+    job = await node.job(f"import os; open('small', 'w').close(); {opening}; file.write(os.urandom(6_000_000)){WAIT}")
+    script_exit = await job.run()
+    assert script_exit.cause == "disk"
+    assert "5.0 MB" in script_exit.detail and "--max-disk" in script_exit.detail
+    assert "small" in await job.collect()
+    node.sandbox.discard(lambda _: True)
+    assert await node.output("import time; time.sleep(0.2)") == ""
+
+
+async def test_an_idle_cache_makes_room_for_a_job(tmp_path) -> None:
+    node = ScriptNode(tmp_path, disk_bytes=5 * MB)
+    await node.output("import os; open('/cache/model', 'wb').write(os.urandom(3_000_000))")
+    job = await node.job("import os; open('model', 'wb').write(os.urandom(3_000_000))" + WAIT, home=b"x" * 32)
+
+    async def wait_for_eviction() -> None:
+        while (node.folder / "caches" / HOME.hex()).exists():  # noqa: ASYNC110
+            await trio.sleep(0.01)
+
+    assert (await job.run(wait_for_eviction)).cause == "stopped"
+
+
+async def test_a_full_disk_ends_the_job_and_gets_its_reserve_back(tmp_path, monkeypatch) -> None:
+    node = ScriptNode(tmp_path)
+    job = await node.job("open('small', 'w').close(); open('large', 'wb').write(bytes(12_000_000))" + WAIT)
+    large = job.folder / "files" / "large"
+    monkeypatch.setattr(Storage, "free_bytes", lambda _: 11 * MB - (large.stat().st_size if large.exists() else 0))
+    script_exit = await job.run()
+    assert script_exit.cause == "disk"
+    assert "the node's disk has less than 1.07 GB free" in script_exit.detail
+    assert await job.collect() == {"small": b""}
+    assert "(deleted, because the node's disk is full): 'large'" in job.log
+    assert not large.exists()
+
+
+def test_the_reserve_of_the_disk_is_not_offered(tmp_path, monkeypatch) -> None:
+    assert Storage(tmp_path).free_bytes() > 0
+    disk = os.statvfs(tmp_path)
+    monkeypatch.setattr(limits, "DISK_RESERVE_BYTES", disk.f_blocks * disk.f_frsize)
+    assert Storage(tmp_path).free_bytes() < 0
+
+
+async def test_endless_output_ends_the_job(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(script_limits, "LOG_MAX_BYTES", 100_000)
+    node = ScriptNode(tmp_path)
+    job = await node.job("for _ in range(10_000): print('x' * 998)" + WAIT)
+    script_exit = await job.run()
+    assert (script_exit.cause, len(job.log)) == ("output", 100_000)
+    node.sandbox.note(job.id, script_exit.detail)
+    assert job.log.endswith("x\ncyxnode: the script printed more than 100 kB; print less, or write to a file\n")
+
+
+async def test_a_systemd_scope_gets_the_limits(tmp_path, monkeypatch) -> None:
+    """A stand-in for systemd-run records its arguments."""
+    recorder = f'echo "$@" > {tmp_path}/arguments; while [ "$1" != -- ]; do shift; done; shift; exec "$@"'
+    monkeypatch.setattr(scope, "_working_command", lambda: ("sh", "-c", recorder, "systemd-run"))
+    monkeypatch.setattr(limits, "TASKS_PER_CORE", 0)
+    assert await ScriptNode(tmp_path, memory_bytes=500 * MB).output("print('ran')") == "ran\n"
+    expected = ["--property=MemoryMax=500000000", "--property=MemorySwapMax=0", "--property=TasksMax=2048", "--"]
+    assert (tmp_path / "arguments").read_text().split()[:4] == expected
