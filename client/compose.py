@@ -38,7 +38,7 @@ from ..protocol.ports.machine import Journal
 from ..protocol.ports.members import PUBLIC
 from ..protocol.ports.transport import GossipMessage, GossipValidator, GossipVerdict, Transport
 from ..scheduler.buyer.log.costs import note_endpoint
-from ..scheduler.node import Ports
+from ..scheduler.contract.ports import Ports
 from ..scheduler.peers.known import KnownPeers
 from ..scheduler.wire.supervision import plain_nursery, supervised
 from .config import load_config

@@ -16,7 +16,7 @@ from ...client.profile import DEFAULT_RPC, Profile
 from ...client.seeds import SeedSources
 from ...common.options import option
 from ...common.text import plain
-from ...protocol.job_kinds import traits
+from ...protocol.job_kinds import traits, unit_word
 from ...protocol.units import base58
 from ..options.paying import send_policy
 from ..options.settings import Command, program_option
@@ -123,7 +123,9 @@ def show_session(account: Account, work: Callable[[JobSession], Awaitable[T]], j
     async def run_with_view() -> T:
         view = JobView()
         view.progress.job = job_log.name[:ID_SHOWN]
-        view.progress.counts_seconds = traits(job_log.kind).counts_seconds
+        if traits(job_log.kind).counts_seconds:
+            view.progress.counts_seconds = True
+            view.progress.units = unit_word(job_log.kind)
         async with plain_nursery(), view.live_display(), open_session(account, view.observe) as session:
             return await work(session)
 

@@ -19,7 +19,7 @@ from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, faucet_option, profile_options
 from .options import SubmitOptions, detach_option, term_options
 from .placing import estimate_job
-from .startup import show_phases
+from .startup import pausing_collector, show_phases
 
 if TYPE_CHECKING:
     from ...client.requester.result import Result
@@ -122,9 +122,10 @@ def submit_script(options: ScriptOptions, **settings: Any) -> int:
     is uploaded, its output appears here, and the files that it writes arrive in a new folder. Inline script metadata,
     requirements.txt and --with name the packages that it needs.
     """
-    from ...client.scripts.job import ScriptJob, check_script
-
     show_phases()
+    with pausing_collector():
+        from ...client.scripts.job import ScriptJob, check_script
+
     checked = check_script(ScriptJob(**settings), terms_of(options.terms), options.profile.home)
     if options.dry_run:
         return _print_dry_run(checked, as_json=options.as_json)
@@ -135,6 +136,8 @@ def submit_script(options: ScriptOptions, **settings: Any) -> int:
         if not (sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()):
             raise checked.large_upload_error("add --yes, or leave files out with --exclude or .gitignore")
         click.confirm("This upload is large. Send it?", abort=True, err=True)
+    with pausing_collector():  # Loading the network's modules is most of the time until the first line of output.
+        from ...client.runs import driver  # noqa: F401
     options = options.check_network()
     request = checked.request(options.account.folder).with_terms(
         waits_for_provider=options.waits_for_provider, is_script=options.is_script, start_by_ms=options.start_by_ms

@@ -12,7 +12,6 @@ import trio
 from ...client.network.display import Display
 from ...client.requester.progress import Line
 from ...client.requester.result import Result
-from ...client.requester.status_words import status_text
 from ...client.requester.summary import cost_rows
 from ...client.scripts.download import adapter_folders
 from ...client.scripts.job import shortened_list
@@ -87,7 +86,8 @@ def script_fields(result: Result) -> dict[str, Any]:
 def script_lines(result: Result, display: Display) -> list[str]:
     """Return a script job's summary: how it has ended, where its files are, and what can be done next."""
     files = result.files
-    rows = [("job id", result.job), ("status", status_text(result.view, result.reason))]
+    reason = f": {result.reason}" if result.outcome and result.reason not in ("", result.outcome) else ""
+    rows = [("job id", result.job), ("status", f"{result.view}{reason}")]
     if result.exit_code is not None:
         rows.append(("exit code", str(result.exit_code)))
     rows += [(kind, files[kind]) for kind in ("folder", "log", "receipt") if kind in files]

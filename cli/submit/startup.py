@@ -23,11 +23,19 @@ def show_phases() -> None:
 
 @contextmanager
 def importing(libraries: str) -> Iterator[None]:
-    """Pause the collector while libraries are imported, and keep their objects out of all later collections."""
+    """Show that libraries are being imported, and pause the collector meanwhile."""
+    if "torch" not in sys.modules:
+        begin_phase(f"loading {libraries}")
+    with pausing_collector():
+        yield
+
+
+@contextmanager
+def pausing_collector() -> Iterator[None]:
+    """Pause the collector while modules are imported, and keep their objects out of all later collections."""
     if "torch" in sys.modules:
         yield
         return
-    begin_phase(f"loading {libraries}")
     gc.disable()
     try:
         yield

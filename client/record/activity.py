@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from ...common.text import clock_text, duration_text, plain, size_text
+from ...protocol.job_kinds import traits
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.queue import QueueEntry, QueueState
 from ...scheduler.buyer.log.blocker import Blocker
@@ -64,7 +65,7 @@ def entry_activity(entry: QueueEntry, sent_at_ms: int, now_ms: int) -> JobActivi
         position=entry.position or None,
         starts_at_ms=local_forecast(entry.starts_at_ms, sent_at_ms, now_ms),
         ends_at_ms=local_forecast(entry.ends_at_ms, sent_at_ms, now_ms),
-        progress=entry.progress_ppm / MICRO,
+        progress=None if traits(entry.kind).counts_seconds else entry.progress_ppm / MICRO,
         downloaded_bytes=entry.downloaded_bytes,
         download_bytes=entry.download_bytes,
         download_bytes_per_s=entry.bytes_per_s,

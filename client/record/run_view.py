@@ -80,7 +80,7 @@ def job_activity(job_log: JobLog, now_ms: int, *, running: bool, report: JobActi
     else:
         activity = _detached_activity(job_log, now_ms, report)
     if traits(job_log.kind).counts_seconds and activity.state == JobState.RUNNING:
-        activity = replace(activity, progress=None, next_command="cyxnode job logs {job} --follow")
+        activity = replace(activity, next_command="cyxnode job logs {job} --follow")
     return with_next_command(activity, job_log.name)
 
 
@@ -139,7 +139,8 @@ def _followed_activity(job_log: JobLog, now_ms: int) -> JobActivity:
         return JobActivity(
             JobState.SUBMITTED, "its worker is starting" if job_log.is_conversation else "its data is being uploaded"
         )
-    progress = None if job_log.worked is None else job_log.worked[1].progress_ppm / MICRO
+    report = None if traits(job_log.kind).counts_seconds else job_log.worked
+    progress = None if report is None else report[1].progress_ppm / MICRO
     task = plain(job_log.task) or ("jurors are verifying a claim" if job_log.phase is JobPhase.CLAIMED else "")
     return with_detail(
         JobActivity(JobState.RUNNING, progress=progress, reason=task, ends_at_ms=_end_ms(job_log)), now_ms

@@ -76,7 +76,8 @@ def stage_text(stage: Stage | RunEvent, display: Display, unit_name: str = "unit
 
     `unit_name` is for the work of a checkpoint. A claim is counted as the chain bills it, which can exceed its steps.
     """
-    unit_name = unit_name if stage.name == "checkpoint" else "units"
+    is_time = unit_name == unit_word("script")
+    unit_name = unit_name if stage.name == "checkpoint" or is_time else "units"
     name = stage.outcome or stage.name
     label = stage_label(name, unverified=stage.unverified)
     is_done_unverified = name == "carried" and stage.unverified and not display.shows_prices
@@ -213,6 +214,8 @@ class JobProgress:
         """Return whether the next stage deserves a line. New byte counts and estimates wait for `due_lines`."""
         if stage.name == TASK:
             return stage.detail not in ("", self._task)
+        if self.counts_seconds and stage.name in ("not verified", "fetched"):  # The quote and the summary say more.
+            return False
         if stage.name in MONEY_STAGES and not self.display.shows_prices:
             return False
         old = self._delay
@@ -316,6 +319,8 @@ class JobProgress:
         if not self.is_working:
             self._line_s = now_s
         if stage.name == "awarded" and self._download:
+            if self.counts_seconds:
+                return [("starting", "the worker downloads the files that it does not have yet")]
             return [("starting", f"the worker downloads the job ({self._download}) and runs its trial")]
         return []
 
