@@ -66,7 +66,9 @@ def _allow(options: NodeConfig) -> None:
     if grants.network_obstacle:
         raise LocalError(grants.network_obstacle, field=_FIELD, fix=f"start without --{_FIELD}")
     withdrawn_names = {_split(text)[0] for text in options.no_scripts_from}
-    requests = [(_find_home(grants, name, _FIELD), given) for name, given in map(_split, options.scripts_from)]
+    requests = [
+        (_find_home(grants, name, _FIELD), fingerprint) for name, fingerprint in map(_split, options.scripts_from)
+    ]
     for home, given_fingerprint in requests:
         if home.name in withdrawn_names:
             raise LocalError(f"{home.name!r} is also named by --no-{_FIELD}", field=_FIELD, fix="give only one of them")

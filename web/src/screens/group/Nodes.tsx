@@ -56,6 +56,9 @@ function OwnNode({ node, status, controls }: Props & { node: Identity }) {
           <StateBadge state={report?.state ?? (isSilent ? "unreachable" : "offline")} />
         </Row>
         <p className="muted small">{describe(node, status.at_ms, showsPrices)}</p>
+        {node.scripts_from.length > 0 && (
+          <p className="muted small">Runs scripts from {node.scripts_from.join(", ")} (not verified)</p>
+        )}
         {rules && controls?.group.can.control && <NodeControls rules={rules} controls={controls} />}
         <Findings findings={node.findings} tone="warn" />
       </div>

@@ -1,7 +1,7 @@
 import type { ReactNode } from "react";
 
 import { useShowsPrices } from "../../api";
-import { Facts, formatCount, formatCyx, formatMetric, formatSol, formatTime, shortId } from "../../ui";
+import { Facts, formatCount, formatCyx, formatDuration, formatMetric, formatSol, formatTime, shortId } from "../../ui";
 import { metricTitle } from "./metrics";
 import type { Job, Money } from "./types";
 
@@ -12,6 +12,7 @@ export function JobFacts({ job, money }: { job: Job; money: Money | undefined })
   const showsPrices = useShowsPrices();
   const { activity, verification, claim } = job;
   const isBought = job.role === "bought";
+  const isScript = job.kind === "script";
   const cyx = (micro: number | null | undefined) => showsPrices && micro && formatCyx(micro);
   const facts: ReactNode[][] = [
     ["Now", activity?.detail && `${activity.state}, ${activity.detail}`],
@@ -34,9 +35,11 @@ export function JobFacts({ job, money }: { job: Job; money: Money | undefined })
     ["Transaction fees", showsPrices && money?.lamports && formatSol(money.lamports)],
     ["Earned", cyx(job.earned_micro_cyx)],
     ["Lost", cyx(job.lost_micro_cyx)],
+    ["Time limit", isScript && job.units && formatDuration(job.units)],
+    ["Running time", isScript && job.paid_units && formatDuration(job.paid_units)],
     [
       showsPrices ? "Paid" : "Done",
-      job.paid_units !== null && `${formatCount(job.paid_units)} of ${formatCount(job.units, "unit")}`,
+      !isScript && job.paid_units !== null && `${formatCount(job.paid_units)} of ${formatCount(job.units, "unit")}`,
     ],
     [
       "Open claim",

@@ -22,7 +22,8 @@ import { CancelButton } from "./Decisions";
 import { JobFacts } from "./JobFacts";
 import { chartsOfRun, jobCurves } from "./metrics";
 import { dotted, findJob, isGatewayJob, jobState, jobTitle } from "./names";
-import { DownloadButton, Events, State } from "./parts";
+import { DownloadButton, Events, State, UnverifiedMark } from "./parts";
+import { ScriptOutput } from "./ScriptOutput";
 import type { Job } from "./types";
 
 const BACK = { href: "#/runs?tab=jobs", label: "All jobs" };
@@ -34,18 +35,22 @@ function JobView({ job, isOwn }: { job: Job; isOwn: boolean }) {
     error,
     reload,
   } = useResource(isOwn && !job.active ? "/v1/jobs/{name}" : null, { name: job.job_id, pollMs: 5000 });
+  const { isOwner } = useAccess();
+  const isScript = job.kind === "script";
   const charts = chartsOfRun(jobCurves(job));
   const actions = isOwn && job.kind !== "converse" && (
     <>
       {job.active && <CancelButton noun="job" onConfirm={() => api.delete("/v1/jobs/{name}", { name: job.job_id })} />}
       {ended?.receipt_id && (
         <>
-          <DownloadButton
-            path={urlOf("/v1/jobs/{name}/result", { name: job.job_id })}
-            filename={`${job.job_id}.${RESULT_SUFFIXES[job.kind] ?? "safetensors"}`}
-          >
-            Result
-          </DownloadButton>
+          {!isScript && (
+            <DownloadButton
+              path={urlOf("/v1/jobs/{name}/result", { name: job.job_id })}
+              filename={`${job.job_id}.${RESULT_SUFFIXES[job.kind] ?? "safetensors"}`}
+            >
+              Result
+            </DownloadButton>
+          )}
           <DownloadButton
             path={urlOf("/v1/jobs/{name}/receipt", { name: job.job_id })}
             filename={`${job.job_id}.receipt.json`}
@@ -60,6 +65,7 @@ function JobView({ job, isOwn }: { job: Job; isOwn: boolean }) {
     <Row className="runs-subtitle">
       <State state={jobState(job)} progress={job.activity?.progress ?? job.progress} />
       {dotted(`${job.role} by ${job.identity}`, job.name && job.what)}
+      {isScript && <UnverifiedMark verification={job.verification} />}
     </Row>
   );
   return (
@@ -83,6 +89,7 @@ function JobView({ job, isOwn }: { job: Job; isOwn: boolean }) {
           </Card>
         }
       >
+        {isScript && isOwn && isOwner && <ScriptOutput job={job} />}
         {charts.length > 0 && (
           <CurvesCard charts={charts} source={{ isThinned: true, error: null }} isActive={job.active} />
         )}
