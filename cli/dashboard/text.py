@@ -105,7 +105,7 @@ def _job_lines(status: Status) -> list[str]:
 def _contract_line(job: JobRow, shows_prices: bool) -> str:
     parts = [f"{job.paid_units} of {job.units} units {'paid' if shows_prices else 'delivered'}"]
     if traits(job.kind).counts_seconds:
-        parts = [f"a script with a time limit of {duration_text(job.units or 0)}, {NOT_VERIFIED}"]
+        parts = [f"a script, ordered for at most {duration_text(job.units or 0)}, {NOT_VERIFIED}"]
     elif (claim := job.claim) is not None:
         deposit = f", with a deposit of {format_cyx(claim.deposit_micro_cyx)} CYX" if shows_prices else ""
         parts.append(f"claim {claim.number} is open for {claim.units} units{deposit}")

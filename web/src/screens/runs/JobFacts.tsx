@@ -35,7 +35,7 @@ export function JobFacts({ job, money }: { job: Job; money: Money | undefined })
     ["Transaction fees", showsPrices && money?.lamports && formatSol(money.lamports)],
     ["Earned", cyx(job.earned_micro_cyx)],
     ["Lost", cyx(job.lost_micro_cyx)],
-    ["Time limit", isScript && job.units && formatDuration(job.units)],
+    ["Ordered for at most", isScript && job.units && formatDuration(job.units)],
     ["Running time", isScript && job.paid_units && formatDuration(job.paid_units)],
     [
       showsPrices ? "Paid" : "Done",
