@@ -11,7 +11,7 @@ from ..install import shell_line
 from ..protocol.errors import LocalError, with_fix
 
 _TRAINS_BY_ITSELF = re.compile(rb"\.(train|fit)\(|\bbackward\(|Trainer\b|\bimport unsloth|\bfrom (unsloth|diffusers)\b")
-_LIMITS_OF_CAPTURE = ("is not defined at the top level", "nodes do not support")
+_LIMITS_OF_CAPTURE = ("is not defined", "nodes do not support")
 
 
 @contextmanager

@@ -50,7 +50,7 @@ RECORDS = (
     "Delay",
 )
 # AsyncClient's methods are Client's, and those of the others are for internal use.
-WITHOUT_METHODS = {"AsyncClient", "Job", "PredictJob", "Recipe"}
+WITHOUT_METHODS = {"AsyncClient", "Job", "PredictJob", "Recipe", "ScriptJob"}
 # These get their whole docstring. The details of the others repeat the settings or a guide.
 IN_FULL = {"from_hub", "link_to_hub", "RecordedRun"}
 

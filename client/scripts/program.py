@@ -19,7 +19,7 @@ from ...protocol.errors import LocalError, file_errors
 
 _RUNS: dict[str, Literal["script", "notebook"]] = {".py": "script", ".ipynb": "notebook"}
 _METADATA_START = re.compile(r"(?m)^# /// script$")
-_METADATA = re.compile(r"(?m)^# /// script\n((?:#(?: .*)?\n)*)# ///$")
+_METADATA = re.compile(r"(?m)^# /// script\n((?:#(?: .*)?\n)*?)# /// *$")
 
 
 @dataclass(frozen=True, slots=True)

@@ -151,7 +151,8 @@ def is_identity(path: Path) -> bool:
 def parse_patterns(lines: Sequence[str], field: str) -> GitIgnoreSpec:
     """Compile patterns in the syntax of .gitignore. Raises LocalError."""
     try:
-        return GitIgnoreSpec.from_lines(lines)
+        # For pathspec, "a/**" also matches the folder "a", so that nothing in it could be included again.
+        return GitIgnoreSpec.from_lines(f"{line}/*" if line.endswith("/**") else line for line in lines)
     except (ValueError, re.error) as error:
         raise LocalError(plain(str(error)), field=field, fix="write the pattern as in a .gitignore file") from None
 

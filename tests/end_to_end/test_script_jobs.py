@@ -1,0 +1,170 @@
+"""Script jobs of a laptop on a desktop's node, on real processes, from the command line and from Python."""
+
+import json
+import random
+import re
+import shlex
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from support.harness.patience import HANG_S
+from support.processes.commands import cyxnode, environment, in_process, ready_line, started, until
+from support.processes.script_sandbox import needs_bubblewrap
+
+pytestmark = [pytest.mark.long, needs_bubblewrap]
+GUIDE = Path(__file__).parents[2] / "docs/guides/scripts.md"
+CREATE = ("network", "create", "--host", "127.0.0.1", "--listen", "127.0.0.1", "--no-upnp")
+UP = ("up", "--yes", "--skip-checks", "--no-mdns", "--rate", "0.02", "--listen", "127.0.0.1:0", "--no-models")
+SECRET = "hf_kVq0ZyTn4RbW7uXe"
+TRAIN = r"""
+import os, pathlib, sys
+print("arguments", sys.argv[1:], os.environ.get("MODE"), os.environ.get("HF_TOKEN", "")[::-1])
+print("\x1b]0;title\x07\x1b[32mgreen\x1b[0m", file=sys.stderr)
+for name in ("adapter_config.json", "adapter_model.safetensors", "checkpoint-10/optimizer.pt"):
+    pathlib.Path("out", name).parent.mkdir(parents=True, exist_ok=True)
+    pathlib.Path("out", name).write_text(name)
+sys.exit(int(os.environ.get("CODE", 0)))
+"""
+WAIT = """
+import pathlib, signal, sys
+signal.signal(signal.SIGTERM, lambda *_: (pathlib.Path("saved.txt").write_text("at the end"), sys.exit(0)))
+pathlib.Path("notes.txt").write_text("so far")
+print("waiting")
+signal.pause()
+"""
+
+
+@pytest.fixture(scope="module")
+def group(tmp_path_factory):
+    root = tmp_path_factory.mktemp("scripts")
+    desktop, laptop = root / "desktop", root / "laptop"
+    desktop.mkdir()
+    laptop.mkdir()
+    with ExitStack() as stack:
+        ports = "--peer-port", "0", "--rpc-port", "0"
+        chain = stack.enter_context(started(desktop, *CREATE, *ports, "--json", log=root / "network.log"))
+        assert in_process(laptop, "network", "join", ready_line(chain)["invite"]).returncode == 0
+        fingerprint = json.loads(in_process(laptop, "network", "show", "--json").stdout)["home"]["fingerprint"]
+        consent = "--scripts-from", f"laptop:{fingerprint}"
+        ready_line(
+            stack.enter_context(started(desktop, *UP, *consent, "--device", "cpu", "--json", log=root / "up.log"))
+        )
+        yield SimpleNamespace(desktop=desktop, laptop=laptop, chain=chain)
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    (tmp_path / "train.py").write_text(TRAIN)
+    (tmp_path / "wait.py").write_text(WAIT)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HF_TOKEN", SECRET)
+    return tmp_path
+
+
+def answer(home, *arguments, code=0):
+    ended = cyxnode(home, *arguments, "--json")
+    assert ended.returncode == code, ended.stderr
+    return json.loads(ended.stdout)
+
+
+def file_names(folder):
+    return {path.relative_to(folder).as_posix() for path in Path(folder).rglob("*") if path.is_file()}
+
+
+def files_with(text, *homes):
+    command = ["grep", "--recursive", "--files-with-matches", "--devices=skip", "--no-messages", text, *homes]
+    return subprocess.run(command, capture_output=True, check=False).stdout
+
+
+def test_the_first_command_of_the_guide_gives_output_files_and_a_receipt(group, monkeypatch):
+    words = shlex.split(re.search(r"```sh\n(.*)", GUIDE.read_text())[1], comments=True)
+    ended = cyxnode(group.laptop, *words[1:4], "-e", "MODE=fast", "-s", "HF_TOKEN", "--output", "results", *words[4:])
+    assert ended.returncode == 0, ended.stderr
+    assert ended.stdout == f"arguments ['--lr', '1e-4'] fast {SECRET[::-1]}\n\x1b[32mgreen\x1b[0m\n"
+    (folder,) = Path("results").absolute().glob("*.files")
+    assert file_names(folder) == {"out/adapter_config.json", "out/adapter_model.safetensors"}
+    for text in ("sending", "not verified", "--restart", "--checkpoints", f"cyxnode chat --model {folder}/out"):
+        assert text in ended.stderr
+    until(lambda: not files_with(SECRET, group.laptop, group.desktop, "results"), "the secret is in no file")
+
+    result = answer(group.laptop, "job", "result", folder.stem, "--checkpoints")
+    assert (result["exit_code"], result["remote_checkpoints"]) == (0, {})
+    assert (folder / "out/checkpoint-10/optimizer.pt").read_text() == "checkpoint-10/optimizer.pt"
+    assert in_process(group.laptop, "job", "logs", folder.stem).stdout == ended.stdout
+    assert "4 of the script's 4 files" in in_process(group.laptop, "receipt", "verify", result["receipt"]).stdout
+    (folder / "out/adapter_config.json").write_text("edited")
+    assert "does not have the hash" in in_process(group.laptop, "receipt", "verify", result["receipt"]).stderr
+    for command in ("rerun", "metrics", "accept", "retry"):
+        assert in_process(group.laptop, "job", command, folder.stem).returncode == 2
+    assert "adapter_config.json is invalid" in in_process(group.laptop, "chat", "--model", folder.stem).stderr
+
+
+def test_a_failure_has_its_exit_code_and_unchanged_files_are_not_sent_again(group, project):
+    def stored_blobs():
+        return {
+            path.name: path.stat() for path in (group.desktop / "node/data").iterdir() if path.stat().st_size > 10**6
+        }
+
+    (project / "data.bin").write_bytes(random.Random(0).randbytes(2 * 10**6))
+    result = answer(group.laptop, "submit", "script", "train.py", "-e", "CODE=3", code=3)
+    assert (result["outcome"], result["reason"]) == ("failed", "the script exited with code 3")
+    assert "out/adapter_config.json" in file_names(result["folder"])
+    ((name, status),) = stored_blobs().items()
+    (project / "train.py").write_text("print('edited')")
+    ended = cyxnode(group.laptop, "submit", "script", "--", "sh", "-c", "python train.py; wc -c < data.bin")
+    assert (ended.returncode, ended.stdout) == (0, "edited\n2000000\n")
+    assert {name: new_status.st_ino for name, new_status in stored_blobs().items()} == {name: status.st_ino}
+
+
+def test_ctrl_c_cancels_the_job_and_keeps_what_the_script_saves(group):
+    with started(group.laptop, "submit", "script", "wait.py", "--output", "results") as buyer:
+        assert buyer.stdout.readline() == b"waiting\n"
+        buyer.send_signal(signal.SIGINT)
+        summary = buyer.communicate(timeout=HANG_S)[1].decode()
+    assert buyer.returncode == 130 and "status        cancelled" in summary, summary
+    assert file_names(*Path("results").glob("*.files")) == {"notes.txt", "saved.txt"}
+
+
+def test_the_python_program_of_the_guide_runs_a_script_and_a_notebook(group, project):
+    cell = {"cell_type": "code", "id": "a", "metadata": {}, "source": "6 * 7", "outputs": [], "execution_count": None}
+    notebook = {"cells": [cell], "metadata": {}, "nbformat": 4, "nbformat_minor": 5}
+    (project / "notebook.ipynb").write_text(json.dumps(notebook))
+    program = re.search(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)[1]
+    program += "import sys; assert 'torch' not in sys.modules"
+    ended = subprocess.run(
+        [sys.executable, "-c", program], env=environment(group.laptop), capture_output=True, text=True, timeout=HANG_S
+    )
+    assert ended.returncode == 0, ended.stderr
+    first_line, _, summary, cell_output, folder = ended.stdout.splitlines()
+    assert (first_line, cell_output) == (f"arguments ['--lr', '1e-4'] None {SECRET[::-1]}", "42")
+    assert summary.startswith("0 ") and summary.endswith(".files")
+    executed_cell = json.loads(Path(folder, "notebook.ipynb").read_text())["cells"][0]
+    assert executed_cell["outputs"][0]["data"]["text/plain"] == ["42"]
+
+
+def test_a_detached_job_gives_its_log_and_files_while_the_chain_is_off(group):
+    """This is the last test, since it stops the network."""
+    job = answer(group.laptop, "submit", "script", "wait.py", "--detach")["job_id"]
+    with started(group.laptop, "job", "logs", job, "--follow") as follower:
+        assert follower.stdout.readline() == b"waiting\n"
+        for view in (("job", "status", job), ("job", "list", "--limit", "1"), ("queue",)):
+            text = in_process(group.laptop, *view).stdout
+            assert "running" in text and "not verified" in text and "%" not in text, text
+        assert answer(group.laptop, "job", "checkpoint", job, "--output", "first")["files"] == 1
+        assert Path("first/notes.txt").read_text() == "so far"
+        assert "name a new folder" in in_process(group.laptop, "job", "checkpoint", job, "--output", "first").stderr
+
+        group.chain.send_signal(signal.SIGTERM)
+        group.chain.wait(HANG_S)
+        assert cyxnode(group.laptop, "job", "logs", job).stdout == "waiting\n"
+        assert "is cancelled" in cyxnode(group.laptop, "job", "cancel", job).stdout
+        assert follower.wait(HANG_S) == 0, follower.stderr.read()
+    assert answer(group.laptop, "job", "checkpoint", job, "--output", "last")["exit_code"] == 0
+    assert file_names("last") == {"notes.txt", "saved.txt"}
+    assert Path("last.log").read_text().startswith("waiting")
