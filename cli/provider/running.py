@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 import click
-from msgspec.structs import replace
 
 from ...common.text import plain
 from ...node.network import staking
@@ -34,7 +33,8 @@ def report_already_running(options: UpConfig, record: ProcessRecord, changed: li
     script_homes, damaged_consent = script_consent(options.profile.home / options.profile.name)
     for error in damaged_consent:
         click.echo(f"warning: {error}", err=True)
-    record = replace(record, facts=record.facts | {"scripts_from": script_homes})  # The consent can have changed.
+    facts = record.facts | {"scripts_from": script_homes}  # The consent can have changed since the start.
+    record = ProcessRecord(pid=record.pid, facts=facts)
     print_ready(
         options.as_json, "\n  ".join(summary(record, "is already running")), **record.facts, already_running=True
     )
