@@ -481,6 +481,7 @@ class ContractStore:
         if record is not None and node in self.expected_jurors.get(job, ()) and cid in record.frozen_weights:
             return not cid.startswith(GATED) or any(cid == file.cid for file in record.hub_files)
         if record is not None and record.script is not None:  # No claim of a script can fail, so nothing is withheld.
+            self._last_used_s[job] = trio.current_time()  # Its files are fetched after its account is released.
             is_output = cid in record.saved or cid in self.snapshots.get(job, ())
             return is_output and self.chain.party.policy.is_same_party(node, NodeId(record.requester))
         if (newest_claim := self._claim_to_preview(record, node)) is not None and cid == newest_claim.claim.result:
