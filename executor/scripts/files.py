@@ -62,9 +62,8 @@ async def _write_file(path: Path, entry: FileEntry, blobs: Blobs) -> str:
     await trio.lowlevel.checkpoint()
     os.makedirs(path.parent, exist_ok=True)
     digest = hashlib.sha256()
-    with open(
-        os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o755 if entry.is_executable else 0o644), "wb"
-    ) as file:  # noqa: ASYNC230
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o755 if entry.is_executable else 0o644)
+    with os.fdopen(descriptor, "wb") as file:
         for start in range(0, entry.size, 4 * limits.PIECE_BYTES):
             count = min(4 * limits.PIECE_BYTES, entry.size - start)
             piece = await blobs.read(entry.cid, entry.offset + start, count)
@@ -81,8 +80,8 @@ async def collect_files(
     """Store the new and changed files as blobs.
 
     `inside/collector.py` opens them in a sandbox that holds nothing else, and hands out their descriptors. A file that
-    could fit later raises DiskFull, unless the job itself has filled the disk. Then waiting would not help, so what does
-    not fit is left out, and `excess_bytes` is how much of the disk's reserve must be freed by deleting large files.
+    could fit later raises DiskFull, unless the job itself has filled the disk. Then waiting would not help, so what
+    does not fit is left out, and `excess_bytes` is how much of the disk's reserve to free by deleting large files.
     """
     files = job_folder / "files"
     if not files.is_dir():
@@ -122,10 +121,8 @@ async def collect_files(
                                 raise
                             left_out_count += 1
                             if left_out_count <= _NOTES_MAX:
-                                size = size_text(message["size"])
-                                note(
-                                    f"Left out of the result, since the node has no room for its {size}: {message['path']}"
-                                )
+                                reason = f"the node has no room for its {size_text(message['size'])}"
+                                note(f"Left out of the result ({reason}): {message['path']!r}")
                     elif "is_done" in message:
                         break
                     else:

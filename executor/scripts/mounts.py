@@ -101,7 +101,7 @@ def script_mounts(job_folder: Path, cache: Path, shared_memory_bytes: int, gpu_f
 
 def _private_system_folders(node_folder: Path) -> list[str]:
     """Return the folders below /usr that may hold the owner's files, such as a container's /usr/src/app."""
-    candidates = (*_PRIVATE_FOLDERS, Path.home(), default_home(), node_folder, *node_folder.parents)
+    candidates = (*map(Path, _PRIVATE_FOLDERS), Path.home(), default_home(), node_folder, *node_folder.parents)
     paths = {os.path.realpath(path) for path in candidates if os.path.isdir(path)}
     paths = {path for path in paths if path.startswith("/usr/") and path not in _SHARED_FOLDERS}
     return sorted(path for path in paths if not any(path.startswith(f"{other}/") for other in paths))
@@ -131,7 +131,11 @@ def _compiled_programs() -> list[Path]:
 def _trusted_certificates() -> str:
     """Return the CA certificates that the node trusts, without any private key that their files also hold."""
     paths = [ssl.get_default_verify_paths().cafile, "/etc/ssl/certs/ca-certificates.crt"]
-    paths += ["/etc/pki/tls/certs/ca-bundle.crt", *map(os.environ.get, ("REQUESTS_CA_BUNDLE", "PIP_CERT"))]
+    paths += [
+        "/etc/pki/tls/certs/ca-bundle.crt",
+        os.environ.get("REQUESTS_CA_BUNDLE", ""),
+        os.environ.get("PIP_CERT", ""),
+    ]
     certificates = list[str]()
     for path in dict.fromkeys(filter(None, paths)):
         with suppress(OSError):

@@ -14,6 +14,7 @@ from typing import Any
 import psutil
 import trio
 
+from ..sandbox.descriptors import memfd_create
 from .inside import MESSAGE_MAX_BYTES
 
 _DESCRIPTORS_MAX = 3  # per message
@@ -24,7 +25,7 @@ _SYSTEMD_VARIABLES = ("PATH", "XDG_RUNTIME_DIR", "DBUS_SESSION_BUS_ADDRESS")  # 
 @contextmanager
 def memory_file(data: bytes) -> Iterator[int]:
     """Yield the descriptor of a file that is never on disk, and that no command line shows."""
-    with open(os.memfd_create("cyxnode"), "w+b") as file:
+    with open(memfd_create("cyxnode"), "w+b") as file:
         file.write(data)
         file.seek(0)
         yield file.fileno()
@@ -46,7 +47,7 @@ class SandboxProcess:
 
     async def receive(self, owner: ExitStack) -> tuple[dict[str, Any], list[int]]:
         """Return the next message, which is empty at the program's end. `owner` closes its descriptors."""
-        await trio.lowlevel.wait_readable(self._channel)
+        await trio.lowlevel.wait_readable(self._channel.fileno())
         try:
             data, descriptors, _, _ = socket.recv_fds(self._channel, MESSAGE_MAX_BYTES, _DESCRIPTORS_MAX)
         except ConnectionResetError:

@@ -63,15 +63,15 @@ class Proxy:
 
     async def serve(self, listener: socket.socket) -> None:
         """Serve connections until cancelled."""
-        async with trio.SocketListener(trio.socket.from_stdlib_socket(listener)) as clients:
-            async with trio.open_nursery() as nursery:
-                while True:
-                    await self._capacity.acquire()
-                    try:
-                        nursery.start_soon(self._serve_client, await clients.accept())
-                    except OSError:  # The node has no file descriptor left for now.
-                        self._capacity.release()
-                        await trio.sleep(limits.QUICK_POLL_S)
+        clients = trio.SocketListener(trio.socket.from_stdlib_socket(listener))
+        async with clients, trio.open_nursery() as nursery:
+            while True:
+                await self._capacity.acquire()
+                try:
+                    nursery.start_soon(self._serve_client, await clients.accept())
+                except OSError:  # The node has no file descriptor left for now.
+                    self._capacity.release()
+                    await trio.sleep(limits.QUICK_POLL_S)
 
     async def _serve_client(self, client: trio.SocketStream) -> None:
         try:

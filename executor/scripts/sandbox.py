@@ -45,7 +45,7 @@ _DISK_MARKER = "filled-the-disk"
 class BubblewrapScripts:
     """Runs script jobs under bubblewrap, and keeps their folders, logs and caches in `folder`.
 
-    `settings` is called whenever a setting is needed, so a change of the hosts or of the disk limit reaches running jobs.
+    `settings` is called for each use, so a change of the hosts or of the disk limit reaches running jobs.
     """
 
     def __init__(self, folder: Path, settings: Callable[[], SandboxSettings]) -> None:
@@ -118,7 +118,7 @@ class BubblewrapScripts:
             # The result needs room, and a cache that is too large would end each later job of this home too.
             caches = set(self._storage.idle_caches()) & {self._storage.cache(launch.home)}
             self._storage.delete(folder / "tmp", folder / "home", *caches)
-            await trio.to_thread.run_sync(self._storage.empty_trash, abandon_on_cancel=True)
+            await trio.to_thread.run_sync(self._storage.empty_trash)
             with ignoring_full_disk():
                 (folder / _DISK_MARKER).touch()
         return script_exit

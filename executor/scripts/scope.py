@@ -13,7 +13,7 @@ from . import limits
 
 
 def scope_command(memory_bytes: int, tasks: int) -> list[str]:
-    """Return the words that run a command in a new scope, or none if this account has no systemd. The first call blocks."""
+    """Return the words that run a command in a new scope, or none without systemd. The first call blocks."""
     command = _working_command()
     properties = (f"MemoryMax={memory_bytes}", "MemorySwapMax=0", f"TasksMax={tasks}")
     return [*command, *(f"--property={text}" for text in properties), "--"] if command else []

@@ -194,7 +194,7 @@ class ScriptRun:
             self._check_tasks(len(meter.processes()))
             if running_s >= self._launch.time_limit_s:
                 limit = duration_text(self._launch.time_limit_s)
-                fix = f"ask for more, up to the cap that the owner sets with `{cyxnode_command('up')} --script-time-limit`"
+                fix = f"raise --timeout, up to the owner's `{cyxnode_command('up')} --script-time-limit`"
                 self._terminate("timeout", f"the script reached its time limit after {limit}; {fix}")
 
     async def _watch_usage(self, meter: UsageMeter, sandbox: SandboxProcess) -> None:
@@ -256,7 +256,7 @@ class ScriptRun:
 
 
 def _open_terminal(resources: ExitStack) -> tuple[int, int]:
-    """Return the node's and the script's end of a pseudo-terminal, on which programs flush lines and draw their bars."""
+    """Return the node's and the script's end of a pseudo-terminal, on which programs flush lines and draw bars."""
     terminal, script_terminal = os.openpty()
     resources.callback(os.close, terminal)
     resources.callback(os.close, script_terminal)

@@ -80,7 +80,7 @@ class Storage:
         caches = self.idle_caches()
         if caches:
             self._move_to_trash(caches[0])
-            await trio.to_thread.run_sync(self.empty_trash, abandon_on_cancel=True)
+            await trio.to_thread.run_sync(self.empty_trash)
         return bool(caches)
 
     def free_bytes(self) -> int:
@@ -96,7 +96,7 @@ class Storage:
         for folder in (*self.folder.glob("jobs/*"), *self.folder.glob("caches/*")):
             sizes[folder] = await _disk_usage(folder)
             if sizes[folder] is None:
-                await trio.to_thread.run_sync(self._unlock, folder, "u+rX", abandon_on_cancel=True)
+                await trio.to_thread.run_sync(self._unlock, folder, "u+rX")
                 sizes[folder] = await _disk_usage(folder)
         return sizes
 

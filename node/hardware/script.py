@@ -19,6 +19,7 @@ TIME_LIMIT_S = 900
 LOG_TAIL_BYTES = 4_096
 SCRIPT = """
 import sys, torch
+torch.autograd.set_multithreading_enabled(False)  # Its GPU thread can abort a process that exits right after backward.
 device = torch.device(sys.argv[1])
 weights = torch.ones(8, 8, device=device, requires_grad=True)
 (weights @ weights).sum().backward()

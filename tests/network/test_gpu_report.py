@@ -55,6 +55,7 @@ def test_make_gpu_writes_a_report(device, monkeypatch, gpu_processes, tmp_path, 
     assert [(row[0][2:], row[1]) for row in rows] == [
         ("sandbox", "ok"),
         ("kernels", "FAILED"),
+        ("sandbox of script jobs", "ok"),
         ("repeatability, attention pooling, float32", "ok"),
         ("judging against the CPU, attention pooling, float32", "ok"),
         ("CUDA graphs, float32", "ok"),
@@ -63,6 +64,7 @@ def test_make_gpu_writes_a_report(device, monkeypatch, gpu_processes, tmp_path, 
         ("fine-tuning judged by the CPU, NF4, float32", "ok"),
         ("completion with llama.cpp", "skipped"),
     ]
+    assert "computed a gradient on" in rows[2][2] and "T4" in rows[2][2]
     assert "the losses differ by 0.0%" in rows[-3][2]
     assert "the CPU build" in rows[-1][2] and "--llama cu1" in rows[-1][2]
 
@@ -87,7 +89,7 @@ def test_the_layers_that_stop_cuda_are_named_and_the_checks_go_on_without_them(
     monkeypatch.setattr(examination, "find_spec", lambda _: None)
     result = run_doctor(tmp_path, "--gpu", "--json")
     assert result.return_value == DOCTOR_FOUND_FAILURES
-    start, diagnosis, sandbox, kernels, example, _ = json.loads(result.stdout)
+    start, diagnosis, sandbox, kernels, _, example, _ = json.loads(result.stdout)
     assert "Error 304" in start["text"]
     options = " ".join(f"--disable-gpu-sandbox {layer}" for layer in layers)
     assert f"`cyxnode up {options}`, but then" in diagnosis["text"]
@@ -100,8 +102,8 @@ def test_a_check_that_cannot_run_is_no_failure(device, monkeypatch, tmp_path):
     monkeypatch.setattr(examination, "PRECISIONS", ())
     monkeypatch.setattr(examination, "find_spec", lambda _: None)
     result = run_doctor(tmp_path, "--gpu")
-    assert result.return_value == 0 and "FAILED" not in result.stdout
-    assert "2 of 2 checks passed, and 2 more could not run" in result.stdout
+    assert result.return_value == 0 and "FAILED" not in result.stdout, result.stdout
+    assert "3 of 3 checks passed, and 2 more could not run" in result.stdout
 
 
 @pytest.mark.parametrize(

@@ -48,9 +48,9 @@ class Collector:
         if archived_paths := sorted(sizes.keys() - set(paths)):
             self._send_archive({path: sizes[path] for path in archived_paths}, archive)
         for reason, names in self._left_out.items():
-            shown = ", ".join(f"{name!r:.200}" for name in sorted(names)[:_NAMES_SHOWN])
+            first_names = ", ".join(f"{name!r:.200}" for name in sorted(names)[:_NAMES_SHOWN])
             more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
-            self._send({"note": f"Left out of the result ({reason}): {shown}{more}"})
+            self._send({"note": f"Left out of the result ({reason}): {first_names}{more}"})
         self._send({"is_done": True})
 
     def _changed_files(self) -> Iterator[tuple[str, int]]:

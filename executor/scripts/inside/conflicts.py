@@ -26,7 +26,7 @@ def installed_packages(folders: Sequence[str]) -> dict[str, Distribution]:
 
 
 def without_conflicts(own_folder: str, node_folders: list[str], requirements: Sequence[str], target: Path) -> list[str]:
-    """Return the folders of the node's packages, or if some must be hidden, folders in `target` that link to the rest."""
+    """Return the node's folders of packages, or if some must be hidden, folders in `target` that link to the rest."""
     own_packages = installed_packages([own_folder])
     node_packages = installed_packages(node_folders)
     if not own_packages.keys() & node_packages.keys():
@@ -36,9 +36,7 @@ def without_conflicts(own_folder: str, node_folders: list[str], requirements: Se
         return node_folders
     names = ", ".join(sorted(hidden_names - {"cyxnode"}))
     if names:
-        say(
-            f"These packages of the node do not fit the script's versions, and are hidden unless it requires them: {names}"
-        )
+        say(f"The node's packages that do not fit these versions are hidden, unless you require them: {names}")
     hidden_entries = _entries(node_packages[name] for name in hidden_names)
     hidden_entries -= _entries(package for name, package in node_packages.items() if name not in hidden_names)
     layers = [target / str(index) for index in range(len(node_folders))]
@@ -59,9 +57,9 @@ def _broken_packages(
 
     def fits(name: str, requirement: Requirement) -> bool:
         version = own_packages[name].version
-        if name == "transformers" and name in node_packages:  # PEFT accepts any version of it, but works with few.
-            if version.partition(".")[0] != node_packages[name].version.partition(".")[0]:
-                return False
+        node_version = node_packages.get(name, own_packages[name]).version
+        if name == "transformers" and version.partition(".")[0] != node_version.partition(".")[0]:
+            return False  # PEFT accepts any version of it, but works with few.
         return requirement.specifier.contains(version, prereleases=True)
 
     optional_names = node_packages.keys() - wanted_names

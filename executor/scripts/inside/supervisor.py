@@ -18,7 +18,8 @@ from contextlib import suppress
 from typing import Any, NoReturn
 
 from . import JOB_FOLDER, MESSAGE_MAX_BYTES
-from .environment import SetupFailed, prepare_command
+from .command import prepare_command
+from .environment import SetupFailed
 
 _PR_SET_DUMPABLE = 4
 _ALL_OTHERS = -1  # as the pid of `kill`

@@ -10,11 +10,12 @@ from pathlib import Path
 
 import nbformat
 import pytest
-from support.processes.script_sandbox import THROUGH_PROXY, ScriptNode, needs_bubblewrap, serving
 
 from cyxnode.executor.scripts import mounts, script_run
+from support.processes.script_sandbox import THROUGH_PROXY, ScriptNode, needs_bubblewrap, serving
 
 pytestmark = [needs_bubblewrap, pytest.mark.slow]
+TORCH_PATH = Path(distribution("torch").locate_file("torch/__init__.py")).resolve()
 NODE_PACKAGES = [("torch", "2.0"), ("numbers2", "2.0"), ("tables", "1.0", "numbers2>=2"), ("plots", "1.0", "tables")]
 INDEX_PACKAGES = [
     *[("torch", version) for version in ("1.0", "3.0")],
@@ -95,7 +96,7 @@ def notebook(*sources: str) -> dict:
 
 async def test_without_requirements_it_finds_the_nodes_packages_and_downloads_nothing(node) -> None:
     log = await node.output("from importlib.util import find_spec; print(find_spec('torch').origin)")
-    assert log == f"{Path(distribution('torch').locate_file('torch/__init__.py')).resolve()}\n"
+    assert log == f"{TORCH_PATH}\n"
     assert node.requests == []
 
 

@@ -12,10 +12,10 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from support.processes.script_sandbox import SLOT, ScriptNode, needs_bubblewrap, serving
 
 from cyxnode.executor.scripts import mounts
 from cyxnode.executor.scripts.sandbox import missing_tools
+from support.processes.script_sandbox import SLOT, ScriptNode, needs_bubblewrap, serving
 
 pytestmark = [needs_bubblewrap, pytest.mark.slow]
 

@@ -10,6 +10,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
+
 from support.processes.script_sandbox import needs_bubblewrap
 
 NOBODY = 65_534

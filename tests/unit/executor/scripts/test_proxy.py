@@ -8,12 +8,12 @@ from types import SimpleNamespace
 
 import psutil
 import pytest
-from support.processes.script_sandbox import THROUGH_PROXY, ScriptNode, needs_bubblewrap, serving
 
 from cyxnode.executor.scripts import limits
 from cyxnode.executor.scripts.proxy import is_public
 from cyxnode.executor.scripts.settings import DEFAULT_HOSTS, check_host, parse_host
 from cyxnode.protocol.errors import LocalError
+from support.processes.script_sandbox import THROUGH_PROXY, ScriptNode, needs_bubblewrap, serving
 
 CLIENT = """
 import http.client, os, socket, urllib.error, urllib.request
@@ -48,7 +48,8 @@ def server(tmp_path):
 async def test_only_the_owners_hosts_are_reached_and_a_refused_one_is_named_once(tmp_path, server) -> None:
     port, requests = server
     node = ScriptNode(tmp_path, hosts=(f"localhost:{port}",))
-    script = f"{CLIENT}\nprint([request(f'{{host}}:{port}') for host in ('localhost', '127.0.0.1') for request in (get, tunnel)])"
+    hosts = [f"localhost:{port}", f"127.0.0.1:{port}"]
+    script = f"{CLIENT}\nprint([request(host) for host in {hosts} for request in (get, tunnel)])"
     note, output = (await node.output(script, variables=THROUGH_PROXY)).splitlines()
     assert output == "['weights', 'weights', 403, 403]"
     assert note.startswith(f"cyxnode: A connection was refused: 127.0.0.1:{port} is not among")

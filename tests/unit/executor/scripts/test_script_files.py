@@ -10,7 +10,6 @@ import time
 import pytest
 import trio
 from msgspec.structs import replace
-from support.processes.script_sandbox import FOREVER_MS, HOME, ScriptNode, needs_bubblewrap
 
 from cyxnode.client.world import SystemClock
 from cyxnode.executor.scripts import limits
@@ -20,6 +19,7 @@ from cyxnode.protocol.errors import DiskFull, RemoteError
 from cyxnode.protocol.limits import scripts as script_limits
 from cyxnode.protocol.scripts import Manifest
 from cyxnode.protocol.units import JobId
+from support.processes.script_sandbox import FOREVER_MS, HOME, ScriptNode, needs_bubblewrap
 
 pytestmark = [needs_bubblewrap, pytest.mark.slow]
 
@@ -120,7 +120,7 @@ async def test_a_file_that_can_never_be_stored_is_named_and_one_that_could_is_aw
         await job.collect()
     node.blobs = BlobStore(MemoryStorage(), 1_000_000, SystemClock())
     assert await job.collect() == {"small": b""}
-    assert "no room for its 2.0 MB: large" in job.log
+    assert "no room for its 2.0 MB): 'large'" in job.log
 
 
 async def test_a_bad_manifest_leaves_no_folder_to_run_in(tmp_path) -> None:

@@ -10,12 +10,12 @@ from pathlib import Path
 import psutil
 import pytest
 import trio
-from support.processes.script_sandbox import HOME, ScriptNode, needs_bubblewrap
 
 from cyxnode.executor.scripts import limits, scope
 from cyxnode.executor.scripts.storage import Storage
 from cyxnode.protocol.limits import scripts as script_limits
 from cyxnode.protocol.scripts import ScriptExit
+from support.processes.script_sandbox import HOME, ScriptNode, needs_bubblewrap
 
 pytestmark = [needs_bubblewrap, pytest.mark.slow]
 MB = 10**6
@@ -52,7 +52,8 @@ async def test_output_is_in_order_on_a_terminal_and_input_is_empty(tmp_path) -> 
 async def test_a_fatal_signal_is_reported_as_by_a_shell_and_no_process_is_left(tmp_path) -> None:
     job = await ScriptNode(tmp_path).job(f"""
         import os, subprocess, sys
-        subprocess.Popen([sys.executable, "-c", "import time; time.sleep(3_600)", {str(tmp_path)!r}], start_new_session=True)
+        daemon = [sys.executable, "-c", "import time; time.sleep(3_600)", {str(tmp_path)!r}]
+        subprocess.Popen(daemon, start_new_session=True)
         os.abort()
     """)
     assert await job.run() == ScriptExit(cause="exited", code=134)
@@ -156,6 +157,13 @@ async def test_a_fork_bomb_ends_the_job(tmp_path, monkeypatch, script) -> None:
     assert script_exit.cause == "processes"
     assert "more than 20 processes and threads" in script_exit.detail
     assert processes_with(str(tmp_path)) == []
+
+
+async def test_a_script_has_a_hard_limit_on_processes_too(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(limits, "TASKS_MIN", 10)
+    monkeypatch.setattr(limits, "TASKS_PER_CORE", 0)
+    log = await ScriptNode(tmp_path).output("import resource; print(resource.getrlimit(resource.RLIMIT_NPROC))")
+    assert log == "(20, 20)\n"
 
 
 @pytest.mark.parametrize(
