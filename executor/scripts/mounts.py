@@ -33,7 +33,8 @@ _SHARED_FOLDERS = ("/usr", "/usr/bin", "/usr/lib", "/usr/local", "/usr/local/lib
 _GENERATED_FILES = {
     "/etc/passwd": f"job:x:{_USER_ID}:{_USER_ID}::{HOME}:/bin/sh\n",
     "/etc/group": f"job:x:{_USER_ID}:\n",
-    "/etc/hosts": "127.0.0.1 localhost job\n",
+    "/etc/hosts": "127.0.0.1 localhost job\n::1 localhost\n::ffff:127.0.0.1 localhost\n",
+    "/etc/nsswitch.conf": "hosts: files\n",  # There is no DNS: the proxy resolves names.
 }
 
 
@@ -130,12 +131,8 @@ def _compiled_programs() -> list[Path]:
 
 def _trusted_certificates() -> str:
     """Return the CA certificates that the node trusts, without any private key that their files also hold."""
-    paths = [ssl.get_default_verify_paths().cafile, "/etc/ssl/certs/ca-certificates.crt"]
-    paths += [
-        "/etc/pki/tls/certs/ca-bundle.crt",
-        os.environ.get("REQUESTS_CA_BUNDLE", ""),
-        os.environ.get("PIP_CERT", ""),
-    ]
+    paths = [ssl.get_default_verify_paths().cafile, os.environ.get("REQUESTS_CA_BUNDLE"), os.environ.get("PIP_CERT")]
+    paths += ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"]
     certificates = list[str]()
     for path in dict.fromkeys(filter(None, paths)):
         with suppress(OSError):

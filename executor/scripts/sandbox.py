@@ -118,7 +118,7 @@ class BubblewrapScripts:
             # The result needs room, and a cache that is too large would end each later job of this home too.
             caches = set(self._storage.idle_caches()) & {self._storage.cache(launch.home)}
             self._storage.delete(folder / "tmp", folder / "home", *caches)
-            await trio.to_thread.run_sync(self._storage.empty_trash)
+            await self._storage.wait_for_empty_trash()
             with ignoring_full_disk():
                 (folder / _DISK_MARKER).touch()
         return script_exit

@@ -80,7 +80,7 @@ class Storage:
         caches = self.idle_caches()
         if caches:
             self._move_to_trash(caches[0])
-            await trio.to_thread.run_sync(self.empty_trash)
+            await self.wait_for_empty_trash()
         return bool(caches)
 
     def free_bytes(self) -> int:
@@ -105,9 +105,12 @@ class Storage:
         for folder in folders:
             self._move_to_trash(folder)
         if any(self.folder.glob("trash/*")):
-            threading.Thread(target=self.empty_trash, name="script trash", daemon=True).start()
+            threading.Thread(target=self._empty_trash, name="script trash", daemon=True).start()
 
-    def empty_trash(self) -> None:
+    async def wait_for_empty_trash(self) -> None:
+        await trio.to_thread.run_sync(self._empty_trash, abandon_on_cancel=True)  # type: ignore[call-arg]
+
+    def _empty_trash(self) -> None:
         with self._trash_lock:
             for folder in list(self.folder.glob("trash/*")):
                 command = ["nice", "rm", "-rf", "--", str(folder)]

@@ -44,7 +44,7 @@ def read_notebook(path: Path) -> Any:
             if cell.cell_type == "code":
                 cell.update(outputs=[], execution_count=None)
     except (ValueError, AttributeError, TypeError, nbformat.ValidationError) as error:
-        sys.exit(f"cyxnode: {path.name} is not a valid notebook: {error!s:.200}")
+        sys.exit(f"cyxnode: {path.name} is not a valid notebook: {error}")
     language = notebook.metadata.get("kernelspec", {}).get("language", "python")
     if not language.lower().startswith("python"):
         sys.exit(f"cyxnode: {path.name} is written in {language}, and only Python notebooks can run")

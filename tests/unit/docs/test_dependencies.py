@@ -19,6 +19,7 @@ REQUIRED = {package_name(text) for text in PROJECT["dependencies"]}
 EXTRAS = {extra: {package_name(text) for text in texts} for extra, texts in PROJECT["optional-dependencies"].items()}
 IMPORTED_BY_OTHERS = {"python-multipart"}  # Starlette parses uploads with it
 MAY_NEED_DEV = {"status/page/bundle.py", "ledger/program/build.py"}
+MAY_NEED_DEV |= {"executor/scripts/inside/notebook.py"}  # A notebook's sandbox installs what this imports.
 
 
 def imports(node):

@@ -170,6 +170,12 @@ async def test_a_notebook_streams_its_output_and_is_saved_when_it_is_stopped(nod
     assert b"epoch 1" in (await job.collect())["in/a.ipynb"]
 
 
+async def test_a_node_without_nbclient_asks_the_index_for_it(node, tiny_packages) -> None:
+    job = await node.job(**notebook("1"))
+    assert (await job.run()).cause == "setup"
+    assert "/nbclient/" in node.requests
+
+
 async def test_a_damaged_notebook_is_named(node) -> None:
     job = await node.job(**notebook() | {"files": {"in/a.ipynb": "{"}})
     assert (await job.run()).code == 1
