@@ -18,6 +18,7 @@ from ..protocol.problems import Problem
 from ..scheduler.buyer.request import JobRequest, Stage
 from ..scheduler.buyer.terms import terms_of
 from .requester.client import Client, check_reachable, connected, in_session
+from .requester.progress import JobProgress
 from .requester.result import Result
 from .requester.script_output import wait_with_output
 from .requester.session import JobSession
@@ -93,9 +94,17 @@ async def _follow(session: JobSession, reader: LogReader) -> Result:
         await trio.to_thread.run_sync(_print, text)
 
     async def wait_for_result() -> Result:
+        progress = JobProgress(job=reader.name, counts_seconds=True)
         cursor, events = await session.events(reader.name, 0)
         while events:
-            print_notes(plain(event.detail) for event in events if isinstance(event, Stage) and event.facts.blocker)
+            for event in events:
+                if (
+                    isinstance(event, Stage)
+                    and (event.facts.blocker or event.name == "trouble")
+                    and progress.is_news(event)
+                ):
+                    print_notes([plain(": ".join(progress.stage_line(event)))])
+                progress.update(event, trio.current_time())
             cursor, events = await session.events(reader.name, cursor)
         return await session.result(reader.name)
 

@@ -40,7 +40,17 @@ class ScriptOptions(SubmitOptions):
     yes: bool
 
 
-@click.command("script", epilog=DETAILS)
+class _CommandWithArguments(click.Command):
+    """A command that says where a script's own options belong."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as error:
+            raise click.UsageError(f"{error.format_message()} The script's own options go after `--`", ctx) from None
+
+
+@click.command("script", cls=_CommandWithArguments, epilog=DETAILS)
 @click.argument("script")
 @click.argument("args", nargs=-1)
 @click.option("--with", "packages", multiple=True, metavar="PACKAGE", help="Install this package first; repeatable.")
@@ -54,7 +64,6 @@ class ScriptOptions(SubmitOptions):
 @click.option("--env-file", type=click.Path(path_type=Path), help="File of variables, with lines of NAME=VALUE.")
 @click.option(
     "--secret",
-    "--secrets",
     "-s",
     "secrets",
     multiple=True,

@@ -43,7 +43,7 @@ def local_paths(paths: Iterable[str], *, folds_case: bool) -> dict[str, str]:
     also differ from others by more than case, and must not be a device or a drive.
     """
     places = {"": ""}
-    taken = set[str]()
+    used_keys = set[str]()
 
     def key_of(path: str) -> str:
         return unicodedata.normalize("NFKC", path.upper()).casefold() if folds_case else path
@@ -53,9 +53,9 @@ def local_paths(paths: Iterable[str], *, folds_case: bool) -> dict[str, str]:
             parent, _, name = path.rpartition("/")
             prefix = f"{places[parent]}/" if parent else ""
             name = _safe_name(name, folds_case=folds_case)
-            while key_of(prefix + name) in taken or len(name.encode()) > NAME_MAX_BYTES:
+            while key_of(prefix + name) in used_keys or len(name.encode()) > NAME_MAX_BYTES:
                 name = f"{sha256((path + name).encode()).hexdigest()[:8]}-{name[-50:]}"
-            taken.add(key_of(prefix + name))
+            used_keys.add(key_of(prefix + name))
             places[path] = prefix + name
         return places[path]
 
@@ -106,8 +106,8 @@ def _missing_files(folder: Path, files: Sequence[FileEntry], checkpoints: bool) 
     target = folder.with_name(folder.name + PARTIAL_SUFFIX) if is_new else folder
     target.mkdir(parents=True, exist_ok=True)
     places = file_places(target, files)
-    wanted = [entry for entry in files if (checkpoints if checkpoint_folder(entry) else is_new)]
-    missing = {places[entry.path]: entry for entry in wanted if not os.path.lexists(places[entry.path])}
+    requested_files = [entry for entry in files if (checkpoints if checkpoint_folder(entry) else is_new)]
+    missing = {places[entry.path]: entry for entry in requested_files if not os.path.lexists(places[entry.path])}
     for path in missing:
         if not path.parent.resolve().is_relative_to(target.resolve()):
             raise LocalError(f"a link leads {path} out of the folder", field="output", fix="remove the link")

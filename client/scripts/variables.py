@@ -21,13 +21,13 @@ _LINE = re.compile(
 _NAME_FIX = "write NAME=VALUE or NAME, where a name has letters, digits and underscores"
 
 
-def read_variables(given: Variables, file: Path | None, field: str) -> dict[str, str]:
+def read_variables(settings: Variables, file: Path | None, field: str) -> dict[str, str]:
     """Return the variables of a dotenv file, overridden by the given ones. Raises LocalError."""
     variables = {} if file is None else _read_file(file, f"{field}_file")
-    if isinstance(given, Mapping):
-        variables |= given
+    if isinstance(settings, Mapping):
+        variables |= settings
     else:
-        for number, text in enumerate([given] if isinstance(given, str) else given, 1):
+        for number, text in enumerate([settings] if isinstance(settings, str) else settings, 1):
             name, has_value, value = str(text).partition("=")
             if not _NAME.fullmatch(name):
                 raise LocalError(f"number {number} has no valid name", field=field, fix=_NAME_FIX)

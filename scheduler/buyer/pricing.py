@@ -356,6 +356,9 @@ class Pricing:
         if request.terms.sellers.only:
             fix = "compare the job's device, region and memory with `cyxnode market nodes`, or name another node"
             raise LocalError("no named node that is online meets the job's requirements", field="node", fix=fix)
+        if isinstance(request.order, ScriptOrder):
+            fix = "compare --vram, --gpus, --memory-mb and --region with `cyxnode market nodes`"
+            raise LocalError("no provider that is online has what the script asks for", field="job", fix=fix)
         fix = "set the highest price that you would pay, or request less memory, or another region or device"
         raise LocalError(
             "no known live node meets the requirements, so the price cannot be estimated", field="budget", fix=fix

@@ -13,7 +13,10 @@ from cyxnode.common.options import Heading, grouped, heading_of, option
 def sections(text):
     """The first word of each entry, by heading."""
     parts = re.split(r"^(\w[\w ]*):\n", text, flags=re.M)
-    return {name: re.findall(r"^  ([\w-]+)", body, re.M) for name, body in zip(parts[1::2], parts[2::2], strict=True)}
+    return {
+        name: re.findall(r"^  (?:-\w, )?([\w-]+)", body, re.M)
+        for name, body in zip(parts[1::2], parts[2::2], strict=True)
+    }
 
 
 def test_many_options_stand_under_headings_and_few_do_not(command):

@@ -82,6 +82,11 @@ def test_bad_input_is_refused_before_the_network_is_asked(command, words, field,
     refused(command("submit", "script", *words.split()), field, text)
 
 
+def test_an_unknown_option_may_be_the_scripts_own(command):
+    ended = command("submit", "script", "train.py", "--lr", "1")
+    assert ended.code == 2 and "go after `--`" in ended.err
+
+
 def test_the_home_folder_is_never_uploaded(command, project, monkeypatch):
     monkeypatch.setenv("HOME", str(project))
     refused(command("submit", "script", "train.py"), "folder", "all of your home folder")
