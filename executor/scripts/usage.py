@@ -5,8 +5,13 @@ from __future__ import annotations
 import os
 import re
 import stat
+import time
 from contextlib import suppress
 from dataclasses import dataclass
+
+from . import limits
+
+_EXACT_READINGS_MAX = 3  # A reading is too high if a process forks or exits during it.
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,8 +48,10 @@ class UsageMeter:
             return private_bytes + max(file_bytes, 1_024 * sum(process.get(shared, 0) for process in figures))
 
         used_bytes = memory_bytes(list(statuses.values()), "RssAnon", "RssShmem")
-        if used_bytes > exact_above_bytes:
-            used_bytes = memory_bytes([self._read_shares(pid) for pid in statuses], "Pss_Anon", "Pss_Shmem")
+        for reading in range(_EXACT_READINGS_MAX):
+            if used_bytes > exact_above_bytes:
+                time.sleep(limits.QUICK_POLL_S if reading else 0)
+                used_bytes = memory_bytes([self._read_shares(pid) for pid in statuses], "Pss_Anon", "Pss_Shmem")
         return ScriptUsage(
             tasks=sum(status.get("Threads", 0) for status in statuses.values()),
             memory_bytes=used_bytes,

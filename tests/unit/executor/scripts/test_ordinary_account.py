@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import stat
 import subprocess
 import sys
 import tempfile
@@ -16,6 +17,19 @@ from support.processes.script_sandbox import needs_bubblewrap
 NOBODY = 65_534
 
 
+def as_nobody(needed_folders: list[Path]) -> list[str]:
+    """Return a prefix with which root runs a command as `nobody`, who may enter these folders even below /root."""
+    paths = {path for folder in needed_folders for path in (folder, *folder.parents)}
+    mounts = []
+    for folder in sorted(paths):
+        if not folder.stat().st_mode & stat.S_IXOTH:
+            mounts += ["--tmpfs", str(folder)]
+            for child in folder.iterdir():
+                mounts += ["--ro-bind", str(child), str(child)] if child in paths or folder in needed_folders else []
+    setpriv = ["setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"]
+    return ["bwrap", "--dev-bind", "/", "/", *mounts, "--", *setpriv] if mounts else setpriv
+
+
 @needs_bubblewrap
 @pytest.mark.slow
 def test_the_sandbox_holds_under_an_ordinary_account() -> None:
@@ -24,13 +38,13 @@ def test_the_sandbox_holds_under_an_ordinary_account() -> None:
         folder / name for name in ("test_isolation.py", "test_proxy.py", "test_script_files.py", "test_script_run.py")
     ]
     files.append(f"{folder}/test_environment.py::test_pip_adds_only_what_is_missing_and_only_for_this_job")
-    account = {} if os.geteuid() else {"user": NOBODY, "group": NOBODY, "extra_groups": []}
+    account = [] if os.geteuid() else as_nobody([folder.parents[3], Path(sys.prefix), Path(sys.base_prefix)])
     with tempfile.TemporaryDirectory() as home:
         if account:
             shutil.chown(home, NOBODY, NOBODY)
         options = ["-q", "-p", "no:cacheprovider", f"--basetemp={home}/tests"]
         variables = {"HOME": home, "PATH": os.defpath}
-        command = [sys.executable, "-B", "-m", "pytest", *options, *files]
-        process = subprocess.run(command, cwd=home, env=variables, capture_output=True, text=True, **account)
+        command = [*account, sys.executable, "-B", "-m", "pytest", *options, *files]
+        process = subprocess.run(command, cwd=home, env=variables, capture_output=True, text=True)
     assert process.returncode == 0, process.stdout + process.stderr
     assert "skipped" not in process.stdout

@@ -71,7 +71,12 @@ async def test_no_link_leads_to_the_nodes_key_and_no_file_is_hidden(tmp_path) ->
 
 async def test_odd_names_and_surplus_files_arrive_in_an_archive(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(script_limits, "RESULT_FILES_MAX", 3)
-    odd_names = ["a\nb", "a\\b", "\udcff", "/".join(["d" * 200] * 6)]
+    odd_names = [
+        "a long\nname on two lines",
+        "a long\\name from Windows",
+        "a long name in Latin-1: \udcff",
+        "/".join(["d" * 200] * 6),
+    ]
     job = await ScriptNode(tmp_path).job(f"""
         import os
         for path in {["model", "more-files.tar", "samples/1", "samples/2", *odd_names]}:

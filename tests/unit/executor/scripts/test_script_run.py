@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import psutil
@@ -15,6 +16,7 @@ from cyxnode.executor.scripts import limits, scope
 from cyxnode.executor.scripts.storage import Storage
 from cyxnode.protocol.limits import scripts as script_limits
 from cyxnode.protocol.scripts import ScriptExit
+from support.processes.commands import until
 from support.processes.script_sandbox import HOME, ScriptNode, needs_bubblewrap
 
 pytestmark = [needs_bubblewrap, pytest.mark.slow]
@@ -136,9 +138,9 @@ def test_a_script_dies_with_its_node_even_while_suspended(tmp_path) -> None:
         family = psutil.Process(node.pid).children(recursive=True)
         node.kill()
     assert len(family) == 3
-    while family:
-        _, alive = psutil.wait_procs(family, timeout=0.05)
-        family = [process for process in alive if process.status() != psutil.STATUS_ZOMBIE]
+    for process in family:
+        with suppress(psutil.NoSuchProcess):
+            until(lambda process=process: process.status() == psutil.STATUS_ZOMBIE, "the end of the sandbox")
 
 
 @pytest.mark.parametrize(
@@ -208,9 +210,9 @@ async def test_the_owners_disk_limit_ends_the_job_and_not_the_next(tmp_path, ope
 
 
 async def test_an_idle_cache_makes_room_for_a_job(tmp_path) -> None:
-    node = ScriptNode(tmp_path, disk_bytes=5 * MB)
-    await node.output("import os; open('/cache/model', 'wb').write(os.urandom(3_000_000))")
-    job = await node.job("import os; open('model', 'wb').write(os.urandom(3_000_000))" + WAIT, home=b"x" * 32)
+    node = ScriptNode(tmp_path, disk_bytes=20 * MB)
+    await node.output("import os; open('/cache/model', 'wb').write(os.urandom(11_000_000))")
+    job = await node.job("import os; open('model', 'wb').write(os.urandom(11_000_000))" + WAIT, home=b"x" * 32)
 
     async def wait_for_eviction() -> None:
         while (node.folder / "caches" / HOME.hex()).exists():  # noqa: ASYNC110
