@@ -108,6 +108,7 @@ __all__ = [
     "RunEvent",
     "RunSettings",
     "Score",
+    "ScriptJob",
     "Stage",
     "StageFacts",
     "StartComparison",
@@ -124,5 +125,6 @@ __all__ = [
     "local_network",
     "predict",
     "push_to_hub",
+    "run_script",
     "train",
 ]
