@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import html
 import os
+import re
 import signal
 import sys
 import time
@@ -14,7 +16,10 @@ from nbclient import NotebookClient
 from nbclient.exceptions import CellExecutionError, DeadKernelError
 
 SAVE_INTERVAL_S = 5.0  # between saves while it runs, since a notebook with many images is large
+PROGRESS_INTERVAL_S = 10.0  # between the log's lines for a progress bar in HTML
 KERNEL_START_TIMEOUT_S = 600
+_DISPLAYS = ("execute_result", "display_data", "update_display_data")
+_HTML_OBJECT = "<IPython.core.display.HTML object>"  # the plain text of an output that has only HTML
 _KERNEL_OPTIONS = [
     "--HistoryManager.enabled=False",
     "--IPKernelApp.capture_fd_output=False",  # What C code prints reaches the log directly, and would appear twice.
@@ -24,16 +29,41 @@ _KERNEL_OPTIONS = [
 class PrintingClient(NotebookClient):
     """A client that also writes each output to the job's log."""
 
+    def __init__(self, notebook: Any, **options: Any) -> None:
+        super().__init__(notebook, **options)
+        self._html_lines = set[str]()  # of the latest HTML output
+        self._html_printed_at_s = 0.0
+
     def process_message(self, msg: dict[str, Any], cell: Any, cell_index: int) -> Any:
         output = super().process_message(msg, cell, cell_index)
         content = msg["content"]
         if msg["msg_type"] == "stream":
             print(content["text"], end="", flush=True)
+        elif msg["msg_type"] in _DISPLAYS and content["data"].get("text/plain") == _HTML_OBJECT:
+            self._print_html(content["data"].get("text/html", ""), is_update=msg["msg_type"] == "update_display_data")
         elif msg["msg_type"] in ("execute_result", "display_data") and "text/plain" in content["data"]:
             print(content["data"]["text/plain"], flush=True)
         elif msg["msg_type"] == "error":
             print(*content["traceback"], sep="\n", flush=True)
         return output
+
+    def _print_html(self, markup: str, *, is_update: bool) -> None:
+        """Print the text of HTML, and of an update only the new lines. A Trainer shows its progress and loss so."""
+        lines = _text_lines(markup)
+        new_lines = [line for line in lines if not (is_update and line in self._html_lines)]
+        self._html_lines = set(lines)
+        is_only_progress = is_update and "<progress" in markup and len(new_lines) == 1
+        is_due = time.monotonic() - self._html_printed_at_s >= PROGRESS_INTERVAL_S
+        if new_lines and (is_due or not is_only_progress):
+            print(*new_lines, sep="\n", flush=True)
+            self._html_printed_at_s = time.monotonic()
+
+
+def _text_lines(markup: str) -> list[str]:
+    """Return the text of each block and table row."""
+    blocks = re.split(r"</(?:div|p|tr|li|h\d)>|<br\W*>", re.sub(r"(?s)<(style|script)\b.*?</\1>", "", markup))
+    lines = (" ".join(html.unescape(re.sub(r"<[^<>]*>", " ", block)).split()) for block in blocks)
+    return [line for line in lines if line]
 
 
 def read_notebook(path: Path) -> Any:

@@ -170,6 +170,20 @@ async def test_a_notebook_streams_its_output_and_is_saved_when_it_is_stopped(nod
     assert b"epoch 1" in (await job.collect())["in/a.ipynb"]
 
 
+async def test_a_notebook_logs_the_text_of_html_such_as_the_progress_of_a_trainer(node) -> None:
+    source = """
+from IPython.display import HTML, display
+page = "<style>td {{color: red}}</style><div><progress></progress>[{}/2]</div><table><tr><th>Step</th>\\n<th>Loss</th>"
+rows = ["</tr><tr><td>1</td><td>0.9</td>", "</tr><tr><td>2</td><td>&lt;0.1</td>"]
+handle = display(HTML(page.format(0)), display_id=True)
+for step in (1, 2):
+    handle.update(HTML(page.format(step) + "".join(rows[:step])))
+"""
+    job = await node.job(**notebook(source))
+    assert (await job.run()).code == 0
+    assert job.log.splitlines() == ["[0/2]", "Step Loss", "[1/2]", "1 0.9", "[2/2]", "2 <0.1"]
+
+
 async def test_a_node_without_nbclient_asks_the_index_for_it(node, tiny_packages) -> None:
     job = await node.job(**notebook("1"))
     assert (await job.run()).cause == "setup"
