@@ -14,7 +14,7 @@ from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 
 from ...common.text import plain
-from ...protocol.causes import cause_of
+from ...protocol.causes import cause_of, shortened
 from ...protocol.errors import LocalError, file_errors
 
 _RUNS: dict[str, Literal["script", "notebook"]] = {".py": "script", ".ipynb": "notebook"}
@@ -101,5 +101,5 @@ def _check_metadata(content: bytes, file: Path) -> None:
         for dependency in dependencies:
             Requirement(dependency)
     except ValueError as error:
-        problem = f"the inline metadata of {file} is invalid: {plain(' '.join(str(error).split()))[:200]}"
+        problem = f"the inline metadata of {file} is invalid: {shortened(plain(' '.join(str(error).split())), 200)}"
         raise LocalError(problem, field="script", fix="correct the block that begins with '# /// script'") from None

@@ -3,6 +3,7 @@
 from ...protocol.limits.conversation import CONVERSATIONS_MAX
 from ...protocol.limits.data import SERVED_PER_PEER_MAX
 from ...protocol.limits.deal import ALIVE_INTERVAL_S, REPORT_S
+from ...protocol.limits.scripts import INPUT_BLOBS_MAX, LOG_MAX_BYTES, LOG_PIECE_BYTES
 from ...protocol.limits.shared import (
     CLOCK_SKEW_MS,
     DEAD_AFTER_MS,
@@ -107,6 +108,8 @@ STREAMS_PER_PEER = {
     "/cyx/1/members": (10.0, 40),
     "/cyx/1/dial-back": (0.1, 4),
     "/cyx/1/upgrade": (0.1, 8),
+    "/cyx/1/data": (200.0, INPUT_BLOBS_MAX + 1),  # Each blob of a script's folder or result takes a stream.
+    "/cyx/1/script-output": (100.0, 2 * LOG_MAX_BYTES // LOG_PIECE_BYTES),
     "/cyx/1/show": (100.0, 400),
     "/cyx/1/show-again": (100.0, 400),
     "/cyx/1/summons": (0.5, 16),
@@ -119,3 +122,6 @@ STOP_TIMEOUT_S = 5.0  # time from the stop signal until the process exits
 assert DRAIN_TIMEOUT_S + SHUTDOWN_TIMEOUT_S <= STOP_TIMEOUT_S, "a stopping node could not close its connections"
 # store
 DISK_SPARE_BYTES = 512 * 1024**2  # disk space that the blob store leaves free
+SPACE_COUNTED_BLOBS_MAX = 100  # a store with more blobs does not count its free space for every chunk,
+SPACE_RECOUNT_MS = 1_000  # but after this time,
+SPACE_ALLOWANCE_DIVISOR = 8  # or when this fraction of what was free has been written

@@ -12,7 +12,7 @@ from ...protocol.hub import HubFile
 from ...protocol.limits.data import INDEFINITELY_MS, STORED_MAX_BYTES
 from ...protocol.limits.shared import MICRO
 from ...protocol.ports.machine import Clock
-from ..limits.transport import DISK_SPARE_BYTES
+from ..limits.transport import DISK_SPARE_BYTES, SPACE_ALLOWANCE_DIVISOR, SPACE_COUNTED_BLOBS_MAX, SPACE_RECOUNT_MS
 from .backends import BlobStorage
 from .stored_blob import DOWNLOAD_MARK, TRAILER, StoredBlob, cid_in, download_key, length_of
 
@@ -39,6 +39,9 @@ class BlobInventory:
         """The hub files that are never evicted. Their full size counts as used, even before they arrive."""
         self._links: dict[str, str] = {}
         self._unwritten_expiries: set[str] = set()
+        self._allowance_bytes = -1
+        """What may be stored soon after `_counted_at_ms` without counting the space again, which visits every blob."""
+        self._counted_at_ms = 0
         lengths = storage.lengths()
         for name, length in lengths.items():
             self.find(name, length)
@@ -198,6 +201,11 @@ class BlobInventory:
 
         A blob that exceeds the whole quota together with its `written_bytes` never fits, which is a plain LocalError.
         """
+        now_ms = self._clock.unix_ms()
+        if count <= self._allowance_bytes and 0 <= now_ms - self._counted_at_ms < SPACE_RECOUNT_MS:
+            self._allowance_bytes -= count
+            return
+        self._allowance_bytes = -1
         self.room()
         free = self.free_bytes() + reserved_bytes
         if count <= free + self._evictable_bytes():
@@ -215,6 +223,9 @@ class BlobInventory:
             )
             error_type = LocalError if written_bytes + count > self.quota_bytes else DiskFull
             raise error_type(message, field="disk", fix="free disk space there, or choose another --home")
+        if len(self.blobs) > SPACE_COUNTED_BLOBS_MAX:
+            self._allowance_bytes = (free - count) // SPACE_ALLOWANCE_DIVISOR
+            self._counted_at_ms = now_ms
 
 
 def stored_name(cid: str, blob: StoredBlob) -> str:

@@ -10,6 +10,7 @@ import trio
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.errors import CauseCode, ContractUndone, CyxError, TransientError
+from ...protocol.job_kinds import traits
 from ...protocol.limits.job import CLOSING_TIMEOUT_S
 from ...protocol.limits.shared import STATE_MAX_BYTES
 from ...protocol.messages.trade import Reason
@@ -107,7 +108,8 @@ class JobEnding:
         order = decode_order(work.order)
         saved = await self._gather_saved(order, work.paid_claims)
         shortcoming = self._early_stop_reason or work.claim.ended or ("" if work.is_last else "the buyer cancelled")
-        stage = "cancelled" if self.job.stop is not None else "completed"
+        is_too_late = traits(order.kind).counts_seconds and not shortcoming  # The script had ended before the cancel.
+        stage = "cancelled" if self.job.stop is not None and not is_too_late else "completed"
         if not shortcoming:
             outcome = Outcome.COMPLETED
         elif self._early_stop_reason:

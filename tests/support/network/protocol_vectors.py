@@ -9,6 +9,7 @@ import msgspec
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION, kind_of, seal
 from cyxnode.protocol.envelope.gossip import pack
+from cyxnode.protocol.messages.trade import Reason
 from fuzz.sample_receipt import receipt
 from support.network.sample_messages import GENESIS, INNER, KEY, MESSAGES
 
@@ -47,6 +48,10 @@ RELEASED_BOUNDS = {
 """The bounds that have been widened since the release. Its nodes are no longer traded with."""
 
 
+SCRIPT_VALUES = {"script", Reason.CONSENT}
+"""The allowed values that script jobs have added. They travel only in their own pool, which no older node joins."""
+
+
 def vectors_path(version):
     return TESTS / "vectors" / f"protocol-{version}.json"
 
@@ -73,6 +78,9 @@ def message_types_digest():
         bounds = RELEASED_BOUNDS.get((kind.__name__, field.name), {})
         return msgspec.structs.replace(field, type=msgspec.structs.replace(field.type, **bounds))
 
+    def without_scripts(values):
+        return [value for value in values if value not in SCRIPT_VALUES]
+
     def described(value):
         if isinstance(value, msgspec.inspect.StructType):
             fields = tuple(
@@ -81,10 +89,13 @@ def message_types_digest():
                 if (value.cls.__name__, field.name) not in ADDED_FIELDS
             )
             value = msgspec.structs.replace(value, fields=fields)
+        if isinstance(value, msgspec.inspect.LiteralType):
+            value = msgspec.structs.replace(value, values=tuple(without_scripts(value.values)))
         if isinstance(value, msgspec.Struct):
+            is_enum = isinstance(value, msgspec.inspect.EnumType)
             return {name: described(one) for name, one in msgspec.structs.asdict(value).items() if name != "cls"} | {
                 "is": type(value).__name__,
-                "values": [one.value for one in value.cls] if isinstance(value, msgspec.inspect.EnumType) else None,
+                "values": [one.value for one in without_scripts(value.cls)] if is_enum else None,
             }
         return list(map(described, value)) if isinstance(value, tuple) else repr(value)
 

@@ -10,8 +10,9 @@ import pytest
 import structlog.testing
 
 from cyxnode.executor.data.mapped import bytes_of
-from cyxnode.p2p.limits.transport import DISK_SPARE_BYTES
+from cyxnode.p2p.limits.transport import DISK_SPARE_BYTES, SPACE_COUNTED_BLOBS_MAX
 from cyxnode.p2p.store.backends import BlobStorage, FolderStorage, MemoryStorage
+from cyxnode.p2p.store.inventory import BlobInventory
 from cyxnode.p2p.store.store import BlobStore, file_store
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES, cid_of, leaf_of
 from cyxnode.protocol.errors import LocalError, RemoteError
@@ -224,3 +225,20 @@ async def test_an_unusable_folder_is_reported_and_a_deleted_blob_can_be_put_agai
 
 def _leaves(data: bytes) -> bytes:
     return b"".join(leaf_of(data[start : start + CHUNK_BYTES]) for start in range(0, len(data), CHUNK_BYTES))
+
+
+async def test_a_store_with_many_blobs_counts_its_space_seldom_and_keeps_its_quota(home, monkeypatch):
+    store = home.store(100_000)
+    counts = []
+    free_bytes = BlobInventory.free_bytes
+    monkeypatch.setattr(BlobInventory, "free_bytes", lambda self: counts.append(1) or free_bytes(self))
+    for number in range(SPACE_COUNTED_BLOBS_MAX + 1):
+        await store.put(b"%d" % number, until_ms=LATER)
+    counts.clear()
+    for number in range(50):
+        await store.put(b"small %d" % number, until_ms=LATER)
+    assert len(counts) < 10
+    with pytest.raises(LocalError, match="do not fit"):
+        for number in range(100):
+            await store.put(b"%1000d" % number, until_ms=LATER)
+    assert 0 <= store.unused_bytes() < 1_100

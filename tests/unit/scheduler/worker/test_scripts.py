@@ -15,7 +15,7 @@ from cyxnode.protocol.limits.scripts import RESTARTS_MAX
 from cyxnode.protocol.messages.queue import QueueList, QueueRequest
 from cyxnode.protocol.messages.scripts import OutputRequest, ScriptOutput
 from cyxnode.protocol.scripts import read_script_result
-from cyxnode.scheduler.buyer.log.phases import Outcome
+from cyxnode.scheduler.buyer.log.phases import JobPhase, Outcome
 from cyxnode.scheduler.buyer.queues import ask_queue
 from cyxnode.scheduler.buyer.request import Stage
 from cyxnode.scheduler.data.source import NotFetched
@@ -273,3 +273,11 @@ async def test_a_network_with_a_minimum_jury_refuses_a_script_before_the_auction
         group.world.min_jurors = 1
         with pytest.raises(LocalError, match=r"no juror can verify a script.*--min-jurors 0"):
             await submit(group, sleeping_script(5))
+
+
+async def test_a_script_that_has_succeeded_before_its_cancellation_is_completed(autojump_clock):
+    async with open_script_group() as (group, _):
+        job = await start(group, sleeping_script(10))
+        await until(lambda: job.contract.closed)
+        result = await job.result(cancel=True)
+        assert (result.phase, job.log.outcome) == (JobPhase.SETTLED, Outcome.COMPLETED)
