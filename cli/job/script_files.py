@@ -86,7 +86,7 @@ def save_script_files(
     from ...scheduler.data.service import DataService
 
     name = script.job_log.name
-    if script.job_log.ended:
+    if script.job_log.ended and (script.result() is not None or script.job_log.is_deleted):
         raise LocalError(f"has ended: {script.job_log.outcome}", field="job_id", fix=f"cyxnode job result {name}")
     if (contract := script.contract) is None:
         raise LocalError("has not started yet", field="job_id", fix=f"see cyxnode job explain {name}")

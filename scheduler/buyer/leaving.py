@@ -128,7 +128,9 @@ class Failover:
         leaving = await Leaving.of(purchase)
         job.recorder.stage("left", leaving.cause)
         await self._update_plan(leaving)
-        if job.stop is not None or not (job.is_resumable and traits(job.log.kind).is_movable):
+        if not traits(job.log.kind).is_movable:
+            return await self.ending.end_early("failed", _unclaimed_problem(leaving, job.log.name))
+        if job.stop is not None or not job.is_resumable:
             return await self.ending.end_early("failed", Problem(leaving.cause))
         plan = job.plan
         is_declined = leaving.why is Why.DECLINED
@@ -181,6 +183,14 @@ class Failover:
             payment_blocker=None,
         )
         await self.ending.release(contract)
+
+
+def _unclaimed_problem(leaving: Leaving, job_name: str) -> Problem:
+    """Return why a script job ends without a claim. A worker that was given notice may still hold its files."""
+    if not leaving.contract.notice_slot:
+        return Problem(leaving.cause)
+    fix = f"if it had started, `cyxnode job checkpoint {job_name} --output FOLDER` fetches its files from its worker"
+    return Problem.with_fix(leaving.cause, fix)
 
 
 def _decline_code(leaving: Leaving) -> str:

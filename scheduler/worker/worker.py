@@ -162,7 +162,8 @@ class Worker:
 
     def stop_request(self, job: JobId) -> StopRequest:
         """Return why a contract's session has been told to stop."""
-        run = self.runs[job]
+        if (run := self.runs.get(job)) is None:
+            return StopRequest("the contract is closed", is_pause=False)
         if run.backlog.stop_reason:
             return StopRequest(run.backlog.stop_reason, is_pause=False)
         return StopRequest(f"the node was paused: {run.turn.pause_reason or PAUSED}", is_pause=True)

@@ -8,13 +8,15 @@ from dataclasses import dataclass, field
 from functools import partial
 
 import trio
+from msgspec.structs import replace
 
 from ....common.text import duration_text
 from ....protocol.errors import LocalError
 from ....protocol.limits import scripts as limits
 from ....protocol.messages.trade import Announce
-from ....protocol.order import ScriptOrder
-from ....protocol.ports.compute import Order, WorkSession
+from ....protocol.order import ScriptOrder, decode_order
+from ....protocol.ports.compute import BatchDone, Order, WorkSession
+from ....protocol.scripts import ScriptExit
 from ....protocol.slots import DeviceSlot
 from ....protocol.units import JobId, NodeId
 from ...contract.records import ContractStore
@@ -23,13 +25,18 @@ from ...contract.watcher import NO_JOB
 from ...wire.supervision import supervised
 from .host import ScriptHost
 from .output import OutputServer
-from .session import ScriptSession, StopRequest
+from .session import KILLED, ScriptSession, StopRequest
 
 WITHDRAWN = "the worker's owner no longer allows this member's scripts"
+CLOSED = "the job's contract was closed before the script had ended"
 
 
 async def _keep_models(slots: Sequence[str]) -> None:
     """The default of `ScriptService.make_room`, for a node without language models."""
+
+
+async def _ignore_progress(event: BatchDone) -> None:
+    """A closed contract has no progress to report."""
 
 
 @dataclass(slots=True)
@@ -89,9 +96,25 @@ class ScriptService:
             for job, (buyer, script) in list(self._open_jobs.items()):
                 if not self.records.holds_inputs(job):
                     del self._open_jobs[job]
-                    self.host.sandbox.discard(job.__eq__)
+                    self.records.chain.party.nursery.start_soon(supervised, job, self._clear_away, job)
                 elif consent.why_refused(buyer) or not consent.is_vouched(buyer, script.voucher):
                     self.evict(job, WITHDRAWN)
+
+    async def _clear_away(self, job: JobId) -> None:
+        """Delete an ended job's folder. If its contract has closed before its claim, its files are collected first."""
+        try:
+            record = self.records.get(job)
+            if record is None or (script := record.script) is None or not script.starts or script.result:
+                return
+            script_exit = script.exit or ScriptExit(cause="stopped", code=KILLED, detail=CLOSED)
+            self.records.update(job, script=replace(script, is_running=False, exit=script_exit))
+            order = decode_order(record.order)
+            assert isinstance(order, ScriptOrder)
+            async with self.work(Order(record.order, {}, job), order) as session:
+                session.stop()
+                await session.work(_ignore_progress)
+        finally:
+            self.host.sandbox.discard(job.__eq__)
 
     # running ----------------------------------------------------------------------------------------------------------
 

@@ -18,6 +18,7 @@ from cyxnode.protocol.scripts import read_script_result
 from cyxnode.scheduler.buyer.log.phases import JobPhase, Outcome
 from cyxnode.scheduler.buyer.queues import ask_queue
 from cyxnode.scheduler.buyer.request import Stage
+from cyxnode.scheduler.buyer.scripts.output import fetch_script_result
 from cyxnode.scheduler.data.source import NotFetched
 from cyxnode.scheduler.wire.protocols import QUEUE, SCRIPT_OUTPUT
 from support.market.group_world import until
@@ -281,3 +282,16 @@ async def test_a_script_that_has_succeeded_before_its_cancellation_is_completed(
         await until(lambda: job.contract.closed)
         result = await job.result(cancel=True)
         assert (result.phase, job.log.outcome) == (JobPhase.SETTLED, Outcome.COMPLETED)
+
+
+async def test_a_script_that_is_cancelled_while_its_worker_is_off_keeps_its_files(autojump_clock):
+    async with open_script_group() as (group, peer):
+        job = await start(group, sleeping_script(500, secrets={"HF_TOKEN": SECRET}))
+        group.world.kill(peer)
+        result = await job.result(cancel=True)
+        assert result.result is None and "cyxnode job checkpoint" in result.reason
+        await group.world.start(peer)
+        await until(lambda: not peer.scripts.sandbox.secrets)
+        async with group.command() as (service, _):
+            script_result = await fetch_script_result(service.purchases.records.data, peer.node_id, job.id)
+        assert (len(script_result.files), script_result.exit.cause, job.contract.paid_units) == (1, "stopped", 0)
