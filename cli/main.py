@@ -59,7 +59,7 @@ COMMAND_GROUPS = {
     "Sell compute": {
         "up": ("provider.up:up", "Join a network and sell this machine's compute, in one command."),
         "down": ("provider.down:down", "Stop the node gracefully, and show when its stake comes back."),
-        "pause": ("node.pause:pause", "Free the machine; its jobs continue after resume."),
+        "pause": ("node.pause:pause", "Free the machine until resume."),
         "resume": ("node.pause:resume", "Let a paused node work again."),
         "evict": ("node.evict:evict", "Remove one running or queued job from the node."),
         "run": ("node.run:run", "Run a node that sells compute and verifies other nodes' work."),

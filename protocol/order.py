@@ -269,6 +269,16 @@ class ScriptOrder(_Order, frozen=True, kw_only=True, tag="script"):
         return tuple(dict.fromkeys((self.manifest, *self.contents)))
 
     @property
+    def title(self) -> str:
+        """The words of the command that say what it runs. Further arguments may be confidential."""
+        match self.command:
+            case (program, "-m", module, *_) if program.startswith("python"):
+                return f"{program} -m {module}"
+            case ("bash", path, *_) if path.startswith("./"):
+                return f"bash {path}"
+        return self.command[0]
+
+    @property
     def survives_pause(self) -> bool:
         return self.restart
 

@@ -140,7 +140,9 @@ class WorkedJobs:
             elif isinstance(order, AnswerOrder):
                 description = f"inference for {order.units} prompt{'s' * (order.units != 1)}"
             elif isinstance(order, ScriptOrder):
-                description = f"script {shortened(order.command[0], SCRIPT_NAME_MAX_CHARS)}"
+                description = f"script {shortened(order.title, SCRIPT_NAME_MAX_CHARS)}"
+        if kind == "script" and (buyer := self.node.chain.party.wire.members.home_of(contract.requester)):
+            description = f"{buyer}'s {description}"
         return JobRow(
             job_id=base58(contract.job),
             role="worked",

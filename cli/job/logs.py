@@ -59,7 +59,7 @@ def logs(job_id: str, follow: bool, profile: Profile, bootstrap: SeedSources) ->
                     await output.write(text)
                 elif reader.problem and not had_problem and wire is not None:
                     output.interrupt()
-                    print_notes([plain(f"waiting for the worker, which does not answer: {reader.problem}")])
+                    print_notes([plain(f"waiting for the worker: {reader.problem}")])
         return has_output
 
     try:

@@ -22,6 +22,7 @@ from ...common.text import aligned, elapsed_text, plain, unmarked, utc_text
 from ...protocol.evidence.frozen.protocol1 import AuditedAward
 from ...protocol.job_kinds import traits
 from ...protocol.loss_curve import metric_text
+from ...protocol.pool_ids import SCRIPT_POOL
 from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.job_log import JobLog
 
@@ -162,7 +163,9 @@ def _progress(progress: dict[str, int]) -> str:
     )
 
 
-def explanation_lines(name: str, explanation: Explanation, now_ms: int, display: Display = MARKET) -> list[str]:
+def explanation_lines(
+    name: str, explanation: Explanation, now_ms: int, display: Display = MARKET, kind: str = ""
+) -> list[str]:
     """Return the output of `job explain`: the job's state, its cause, the next deadline and advice."""
     view = explanation.view
     is_said_by_why = view.state == view.activity.state and view.activity.detail in explanation.why
@@ -178,8 +181,8 @@ def explanation_lines(name: str, explanation: Explanation, now_ms: int, display:
     lines.append(f"why        {explanation.why}")
     if explanation.waits_for:
         lines.append(f"waits for  {explanation.waits_for}")
-    if (blocker := view.activity.blocker) is not None:
-        lines.append(f"ended by   {ACTORS[blocker.ended_by]}")
+    if (blocker := view.activity.blocker) is not None and not traits(kind).counts_seconds:
+        lines.append(f"ended by   {ACTORS[blocker.ended_by]}")  # For a script, it would read as the job's end.
     if explanation.until_ms is not None:
         lines.append(f"until      {format_relative_time(explanation.until_ms, now_ms)}, at most")
     if explanation.then:
@@ -296,10 +299,13 @@ def audit_lines(award: AuditedAward) -> list[str]:
     """Return lines that give an auction's winner and price, and whether recomputing the award confirms them."""
     skipped_note = f", after {award.place} better ones were skipped" if award.place else ""
     time_value = award.announce.worth_micro_per_s
+    price = f"{format_cyx(award.terms.price)} CYX"
     return [
         f"job id       {base58(award.job)}",
         f"winner       {base58(award.worker)}: number {award.place + 1} of {len(award.ranking)} bids{skipped_note}",
-        f"paid         {format_cyx(award.terms.price)} CYX for all {award.terms.units} units, as it bid",
+        f"bid          {price} for the time limit of {award.terms.units} seconds; only the running time is paid"
+        if award.terms.pool == SCRIPT_POOL
+        else f"paid         {price} for all {award.terms.units} units, as it bid",
         f"time value   {format_cyx(time_value)} CYX per second to the buyer"
         if time_value
         else "time value   not set by the buyer",

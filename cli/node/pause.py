@@ -8,7 +8,7 @@ import click
 
 from ...client.profile import Profile
 from ...common.options import unlisted
-from ...node.owner.pausing import pause_node, pause_state, resume_node, server_notes
+from ...node.owner.pausing import has_scripts, pause_node, pause_state, resume_node, server_notes
 from ..options.paying import sends_no_transaction
 from ..options.settings import profile_options
 
@@ -25,14 +25,21 @@ def pause(profile: Profile, after_job: bool, as_json: bool) -> None:
     """Stop the node's work until `cyxnode resume`, also across restarts.
 
     Running jobs save a checkpoint, free the device, and continue after the pause. On an open network, a job whose
-    buyer is online moves to another node instead.
+    buyer is online moves to another node instead. A running script ends for good unless its buyer chose --restart, so
+    use --after-job to let it finish.
     """
     folder = profile.home / profile.name
+    stops_scripts = has_scripts(folder)
     changed = pause_node(folder, after_job=after_job)
     if pause_state(folder) == "after_job":
         message = "the node finishes the jobs that have begun, and then pauses until `cyxnode resume`"
         return _report(as_json, message, paused=True, changed=changed, after_job=True)
     message = "paused: jobs save a checkpoint and free the device" if changed else "already paused"
+    if changed and stops_scripts:
+        message = (
+            "paused: a running script ends for good unless its buyer chose --restart (`cyxnode pause --after-job` "
+            "would have let it finish); other jobs save a checkpoint and free the device"
+        )
     _report(as_json, f"{message}; `cyxnode resume` ends the pause", paused=True, changed=changed)
     for note in server_notes(folder):
         click.echo(f"note: {note}", err=True)

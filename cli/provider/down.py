@@ -45,6 +45,7 @@ def down(profile: Profile, unstake: bool, timeout: int, as_json: bool) -> None:
 
     The node stops bidding, leaves the juror registries, and finishes the claims that are being verified. Among members,
     its jobs continue after `cyxnode up`. On an open network, it claims its running jobs and closes their contracts.
+    A running script ends for good unless its buyer chose --restart.
 
     Its systemd service is removed. Keys and saved options stay, so `cyxnode up` resumes.
     """

@@ -133,7 +133,7 @@ def submit_script(options: ScriptOptions, **settings: Any) -> int:
     """
     show_phases()
     with pausing_collector():
-        from ...client.scripts.job import ScriptJob, check_script
+        from ...client.scripts.job import ScriptJob, check_script, interruption_text
 
     checked = check_script(ScriptJob(**settings), terms_of(options.terms), options.profile.home)
     if options.dry_run:
@@ -152,6 +152,7 @@ def submit_script(options: ScriptOptions, **settings: Any) -> int:
         waits_for_provider=options.waits_for_provider, is_script=options.is_script, start_by_ms=options.start_by_ms
     )
     if options.estimate:
+        log_line(elapsed_s(), "note", interruption_text(request))
         return estimate_job(options, request)
     return _conclude(_run(options, request), options)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from contextlib import suppress
 from typing import Any, TextIO
@@ -15,7 +16,7 @@ from ...client.requester.result import Result
 from ...client.requester.summary import cost_rows
 from ...client.scripts.download import adapter_folders
 from ...client.scripts.job import shortened_list
-from ...client.scripts.stored import SCRIPT_FILES
+from ...client.scripts.stored import SCRIPT_FILES, read_stored_result
 from ...client.scripts.terminal import OutputFilter
 from ...common.text import plain, size_text
 from ...install import shell_line
@@ -25,6 +26,11 @@ from .render import JobView
 
 INTERRUPTED = 130
 ADAPTERS_SHOWN_MAX = 3
+LOG_END_BYTES = 2_000  # The part of a failed script's log that is searched for a known error.
+_HINTS = {
+    rb"ModuleNotFoundError.*No module named": "name the missing package: --with PACKAGE, or in requirements.txt",
+    rb"relative import with no known parent": "run it as a module: cyxnode submit script -- python -m PACKAGE.MODULE",
+}
 
 
 class OutputStream:
@@ -91,6 +97,10 @@ def script_lines(result: Result, display: Display) -> list[str]:
     if result.exit_code is not None:
         rows.append(("exit code", str(result.exit_code)))
     rows += [(kind, files[kind]) for kind in ("folder", "log", "receipt") if kind in files]
+    if (stored_result := read_stored_result(files.get("manifest"))) is not None and not stored_result.files:
+        rows.append(("files", "none: the script has created or changed no file in its own folder"))
+    if result.exit_code and "log" in files:
+        rows += [("hint", hint) for hint in _hints(files["log"])]
     if sizes := result.remote_checkpoints:
         names = f"{shortened_list(list(sizes))} ({size_text(sum(sizes.values()))})"
         rows.append(("not fetched", f"{names}: cyxnode job result {result.job} --checkpoints"))
@@ -103,6 +113,14 @@ def script_lines(result: Result, display: Display) -> list[str]:
     adapters = adapter_folders(files)[:ADAPTERS_SHOWN_MAX]
     rows += [("to chat", shell_line("cyxnode", "chat", "--model", str(folder))) for folder in adapters]
     return [plain(f"{label:13} {text}") for label, text in rows]
+
+
+def _hints(log_path: str) -> list[str]:
+    with suppress(OSError), open(log_path, "rb") as log:
+        log.seek(max(0, os.path.getsize(log_path) - LOG_END_BYTES))
+        log_end = log.read()
+        return [hint for pattern, hint in _HINTS.items() if re.search(pattern, log_end)]
+    return []
 
 
 def exit_code_of(result: Result) -> int:

@@ -89,7 +89,7 @@ def stage_text(stage: Stage | RunEvent, display: Display, unit_name: str = "unit
         detail = stage_detail(stage.name, stage.facts, unit_name, shows_prices=display.shows_prices)
         detail = shortened(detail) or stage.detail + ", not verified" * is_done_unverified
     if is_done_unverified:
-        label = "done"
+        label = "ran" if is_time else "done"  # A script that has failed is paid too.
     return label, display.with_names(detail) if name in ("awarded", "started", "seated", "declined") else detail
 
 

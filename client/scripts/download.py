@@ -31,8 +31,10 @@ from .stored import StoredScript, checkpoint_folder, checkpoint_sizes, read_stor
 
 PARTIAL_SUFFIX = ".partial"
 NAME_MAX_BYTES = 255
+DISK_RESERVE_BYTES = 1024**3  # A worker chooses the sizes, and can name one blob many times.
 _WINDOWS_CHARACTERS = re.compile(r'[<>:"|?*]|[. ]$|~(?=[0-9])')  # "NAME~1" is the short form of another name.
 _WINDOWS_DEVICES = re.compile(r"(?i)(?:con|prn|aux|nul|conin\$|conout\$|(?:com|lpt)[0-9¹²³]) *(?:\..*)?")
+_GIT_STORES = ("objects", "commondir")  # With one of them and a file HEAD, git takes a folder for a repository.
 _DISK_FIX = "free some disk space, and run the command again"
 
 
@@ -44,6 +46,8 @@ def local_paths(paths: Iterable[str], *, folds_case: bool) -> dict[str, str]:
     """
     places = {"": ""}
     used_keys = set[str]()
+    ordered_paths = sorted(paths)
+    git_heads = _git_heads(ordered_paths)
 
     def key_of(path: str) -> str:
         return unicodedata.normalize("NFKC", path.upper()).casefold() if folds_case else path
@@ -52,18 +56,27 @@ def local_paths(paths: Iterable[str], *, folds_case: bool) -> dict[str, str]:
         if path not in places:
             parent, _, name = path.rpartition("/")
             prefix = f"{places[parent]}/" if parent else ""
-            name = _safe_name(name, folds_case=folds_case)
+            name = f"_{name}" if path in git_heads else _safe_name(name, folds_case=folds_case)
             while key_of(prefix + name) in used_keys or len(name.encode()) > NAME_MAX_BYTES:
                 name = f"{sha256((path + name).encode()).hexdigest()[:8]}-{name[-50:]}"
             used_keys.add(key_of(prefix + name))
             places[path] = prefix + name
         return places[path]
 
-    ordered_paths = sorted(paths)
     for path in ordered_paths:
         for separator in re.finditer("/", path):
             place(path[: separator.start()])
     return {path: place(path) for path in ordered_paths}
+
+
+def _git_heads(paths: Sequence[str]) -> set[str]:
+    """Return the files by which git would take their folder for a repository, and so run what its settings name."""
+    folders = set[tuple[str, ...]]()
+    for path in paths:
+        names = path.split("/")
+        folders.update(tuple(names[:depth]) for depth, name in enumerate(names) if name.casefold() in _GIT_STORES)
+    heads = (path for path in paths if path.rpartition("/")[2].casefold() == "head")
+    return {path for path in heads if tuple(path.split("/")[:-1]) in folders}
 
 
 def _safe_name(name: str, *, folds_case: bool) -> str:
@@ -144,8 +157,10 @@ class FileDownload:
             return
         total_bytes = sum(entry.size for entry in files.values())
         free_bytes = shutil.disk_usage(folder).free
-        if total_bytes > free_bytes:
-            message = f"{folder.parent}: the files take {size_text(total_bytes)}, and {size_text(free_bytes)} are free"
+        needed_bytes = total_bytes + max(entry.size for entry in files.values()) + DISK_RESERVE_BYTES
+        if needed_bytes > free_bytes:
+            need = f"the files take {size_text(total_bytes)}, or {size_text(needed_bytes)} with a reserve"
+            message = f"{folder.parent}: {need}, and {size_text(free_bytes)} are free"
             raise DiskFull(message, field="output", fix=_DISK_FIX)
         self.report(f"{len(files):,} file{'s' * (len(files) > 1)}, {size_text(total_bytes)}")
         targets = defaultdict[str, list[tuple[Path, int]]](list)

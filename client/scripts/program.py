@@ -17,6 +17,7 @@ from ...common.text import plain
 from ...protocol.causes import cause_of, shortened
 from ...protocol.errors import LocalError, file_errors
 
+_FIRST_LINE_MAX_BYTES = 256  # Linux reads no more of a #! line.
 _RUNS: dict[str, Literal["script", "notebook"]] = {".py": "script", ".ipynb": "notebook"}
 _METADATA_START = re.compile(r"(?m)^# /// script$")
 _METADATA = re.compile(r"(?m)^# /// script\n((?:#(?: .*)?\n)*?)# /// *$")
@@ -52,10 +53,13 @@ def find_program(name: str, folder: Path | None) -> Program:
     path = file.relative_to(folder).as_posix()
     runs = _RUNS.get(file.suffix.lower())
     with file_errors(file, field="script", fix="make it readable"), file.open("rb") as stream:
-        content = stream.read() if runs else stream.read(4)
+        content = stream.read() if runs else stream.readline(_FIRST_LINE_MAX_BYTES)
     if runs is not None:
         (_check_metadata if runs == "script" else _check_notebook)(content, file)
         return Program(runs, (path,), folder, file)
+    if content.startswith(b"#!") and content.endswith(b"\r\n"):
+        fix = "save it with LF line ends, for example with dos2unix"
+        raise LocalError(f"{file} has Windows line ends, so Linux cannot run its #! line", field="script", fix=fix)
     if content.startswith((b"#!", b"\x7fELF")):
         return Program("command", (f"./{path}",), folder, file)
     if file.suffix == ".sh":

@@ -31,6 +31,13 @@ def resume_node(folder: Path) -> bool:
     return _set_marker(folder, PAUSE_FILE, False) or was_finishing
 
 
+def has_scripts(folder: Path) -> bool:
+    """Return whether the node in this identity's folder holds an unfinished script job."""
+    from ..scripts.config import SCRIPTS_FOLDER
+
+    return any((folder / SCRIPTS_FOLDER).glob("jobs/*"))
+
+
 def server_notes(folder: Path) -> list[str]:
     """Return a note for each local model server whose memory a pause cannot free."""
     from ...client.local.models import registry_folders

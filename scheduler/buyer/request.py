@@ -164,7 +164,7 @@ class JobRequest:
         if isinstance(self.order, PredictOrder):
             return f"predictions for {self.order.units} batch{'es' * (self.order.units != 1)}"
         if isinstance(self.order, ScriptOrder):
-            return f"{self.order.runs} {shortened(self.order.command[0], COMMAND_SHOWN_CHARS)}"
+            return f"{self.order.runs} {shortened(self.order.title, COMMAND_SHOWN_CHARS)}"
         task = self.task if isinstance(self.order, ConversationOrder) else self.order.task
         if task is None:
             return f"conversation with {self.model}"

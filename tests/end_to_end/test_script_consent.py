@@ -52,7 +52,7 @@ def test_a_script_runs_from_the_consent_until_its_withdrawal(tmp_path):
         assert any(b"the script runs" in line for line in buyer.stdout), (tmp_path / "buyer.log").read_text()
         status = run(desktop, "status", command=in_process)
         assert "runs scripts from laptop (not verified)" in status
-        (row,) = (line for line in status.splitlines() if "script wait.py" in line)
+        (row,) = (line for line in status.splitlines() if "laptop's script wait.py" in line)
         assert "running, not verified" in row and "%" not in row
 
         run(desktop, "up", "--no-scripts-from", "laptop", command=in_process)

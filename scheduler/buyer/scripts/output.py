@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from ....common.text import SILENCE_CAUSES
+from ....protocol.errors import PeerUnreachable
 from ....protocol.limits import scripts as limits
 from ....protocol.limits.shared import REQUEST_TIMEOUT_S
 from ....protocol.messages.scripts import OutputRequest, ScriptOutput, Snapshot, SnapshotRequest
 from ....protocol.scripts import Manifest, ScriptResult, read_manifest, read_script_result
-from ....protocol.units import JobId, NodeId
+from ....protocol.units import JobId, NodeId, base58
 from ...data.service import DataService
 from ...wire.protocols import SCRIPT_OUTPUT, SCRIPT_SNAPSHOT
 from ...wire.wire import Wire
@@ -18,7 +20,13 @@ async def ask_output(wire: Wire, worker: NodeId, job: JobId, offset: int, *, wai
     """Return the next piece of a script's log. Raises TransientError or RemoteError."""
     request = OutputRequest(job=job, offset=offset, waits=waits)
     timeout_s = REQUEST_TIMEOUT_S + (limits.LOG_WAIT_S if waits else 0)
-    return (await wire.ask(worker, SCRIPT_OUTPUT, request, ScriptOutput, within_s=timeout_s)).message
+    try:
+        return (await wire.ask(worker, SCRIPT_OUTPUT, request, ScriptOutput, within_s=timeout_s)).message
+    except PeerUnreachable as error:
+        name = wire.members.home_of(worker) or base58(worker)[:8]
+        fate = "a script ends when its node stops, and starts again only with --restart"
+        fix = "the log and the files stay on that node, so try again when `cyxnode queue` shows it online"
+        raise PeerUnreachable(f"no answer from {name}: {SILENCE_CAUSES}; {fate}", fix=fix) from error
 
 
 async def fetch_script_result(data: DataService, worker: NodeId, job: JobId) -> ScriptResult | None:

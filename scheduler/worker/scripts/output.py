@@ -92,8 +92,10 @@ class OutputServer:
         record = self._record_for(signed)
         collection = self._collections.get(job)
         if collection is None or (collection.number != signed.message.number and not collection.is_running):
-            if record.script is None or not record.script.starts or record.script_result:
-                raise Refusal("the script has not started yet, or has ended", peer=signed.sender)
+            if record.script_result:
+                raise Refusal("the script has just ended; run the command again", peer=signed.sender)
+            if record.script is None or not record.script.starts:
+                raise Refusal("the script has not started, so it has no files; see `cyxnode queue`", peer=signed.sender)
             collection = self._collections[job] = _Collection(signed.message.number)
             self.records.chain.party.nursery.start_soon(supervised, job, self._collect, job, record, collection)
         if collection.is_running:

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from cyxnode import Outcome, Result, ScriptJob
+from cyxnode.cli.submit import script as script_command
 from cyxnode.cli.submit.script_view import exit_code_of
 from cyxnode.client.scripts import job
 from cyxnode.scheduler.buyer.terms import JobTerms
@@ -22,6 +23,7 @@ FILES = {
     "run.sh": "echo 1",
     "tools/run": "#!/bin/sh\n",
     "data.csv": "",
+    "crlf.sh": "#!/bin/bash\r\necho 1\r\n",
 }
 OFFER = "on a member's node, not verified: cyxnode submit script job.py"
 
@@ -59,6 +61,7 @@ def test_a_dry_run_says_what_would_run(command, words, runs, expected):
         ("tools", "script", "is not a file"),
         ("https://example.org/train.py", "script", "download the file"),
         ("data.csv", "script", "name its interpreter"),
+        ("crlf.sh", "script", "Windows line ends"),
         ("open.py", "script", "ends with '# ///'"),
         ("toml.py", "script", "inline metadata"),
         ("requirement.py", "script", "trl=1"),
@@ -85,6 +88,12 @@ def test_bad_input_is_refused_before_the_network_is_asked(command, words, field,
 def test_an_unknown_option_may_be_the_scripts_own(command):
     ended = command("submit", "script", "train.py", "--lr", "1")
     assert ended.code == 2 and "go after `--`" in ended.err
+
+
+def test_an_estimate_says_what_a_pause_does(command, monkeypatch):
+    monkeypatch.setattr(script_command.ScriptOptions, "check_network", lambda options: options)
+    monkeypatch.setattr(script_command, "estimate_job", lambda options, request: 0)
+    assert "ends the job; with --restart" in command("submit", "script", "train.py", "--estimate").err
 
 
 def test_the_home_folder_is_never_uploaded(command, project, monkeypatch):

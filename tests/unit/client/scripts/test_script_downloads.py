@@ -1,5 +1,8 @@
 """A script's log and files on their way to its buyer, with real services in virtual time."""
 
+import shutil
+import subprocess
+
 import pytest
 import trio
 from hypothesis import given
@@ -10,7 +13,7 @@ from cyxnode.client.requester.session import JobSession
 from cyxnode.client.scripts.download import local_paths
 from cyxnode.client.scripts.logs import LogReader, log_tail
 from cyxnode.protocol.envelope.cid import cid_of
-from cyxnode.protocol.errors import LocalError, PeerUnreachable, RemoteError, TransientError
+from cyxnode.protocol.errors import DiskFull, LocalError, PeerUnreachable, RemoteError, TransientError
 from cyxnode.protocol.scripts import FileEntry
 from cyxnode.scheduler.data.service import DataService
 from cyxnode.scheduler.wire.protocols import SCRIPT_OUTPUT
@@ -37,6 +40,24 @@ def test_names_change_only_where_the_file_system_needs_it():
         "README", "Out/a", "10_30.log", "C_/x", "_con.txt", "end_",
     ]  # fmt: skip
     assert places["readme"].endswith("-readme") and places["out/b"].endswith("-out/b")
+
+
+@pytest.mark.parametrize("parent", ["", "out/", ".git/"])
+@pytest.mark.parametrize("store", ["objects/keep", "commondir"])
+def test_git_takes_no_folder_of_a_result_for_a_repository(tmp_path, parent, store):
+    files = {"HEAD": "ref: refs/heads/main\n", "refs/keep": "", store: "common", "common/objects/keep": ""}
+    files = {parent + path: text for path, text in (files | {"common/refs/keep": ""}).items()}
+    places = local_paths(files, folds_case=False)
+    for path, text in files.items():
+        (tmp_path / places[path]).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / places[path]).write_text(text)
+    folder = (tmp_path / places[f"{parent}HEAD"]).parent
+    assert subprocess.run(["git", "--git-dir", folder, "rev-parse"], capture_output=True, check=False).returncode
+
+
+def test_a_head_is_renamed_only_beside_the_objects_of_git():
+    paths = ["a/head", "a/Objects/x", "b/HEAD", "c/head/weights", "c/objects/x"]
+    assert local_paths(paths, folds_case=False) == {path: path for path in paths} | {"a/head": "a/_head"}
 
 
 @given(st.sets(st.tuples(st.sampled_from(NAMES), st.sampled_from(NAMES)).map("/".join)))
@@ -117,6 +138,17 @@ async def test_a_false_size_leaves_no_folder(autojump_clock, tmp_path, written_f
         with pytest.raises(error, match=text):
             await session.result(job)
         assert not session.script(job).folder.exists()
+
+
+@pytest.mark.slow
+async def test_a_result_does_not_fill_the_disk(autojump_clock, tmp_path, written_files, monkeypatch):
+    usage = shutil.disk_usage(tmp_path)._replace(free=100 * sum(map(len, FILES.values())))
+    async with open_script_group() as (group, _), group.command() as (service, _), plain_nursery() as nursery:
+        session = JobSession(service, nursery, tmp_path)
+        job = await session.submit(sleeping_script(5))
+        monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+        with pytest.raises(DiskFull, match="with a reserve"):
+            await session.result(job)
 
 
 @pytest.mark.slow

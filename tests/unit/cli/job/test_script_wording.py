@@ -1,0 +1,121 @@
+"""What a script's buyer and its node's owner are told, where the words for other jobs would be untrue."""
+
+from dataclasses import replace
+
+import msgspec
+import pytest
+import trio
+
+from cyxnode import Outcome, Result
+from cyxnode.cli.job.look import print_explanation
+from cyxnode.cli.job.text import audit_lines
+from cyxnode.cli.submit.script_view import script_lines
+from cyxnode.client.network.display import MARKET
+from cyxnode.client.record.states import JobState
+from cyxnode.client.requester.explanation import explain
+from cyxnode.client.requester.progress import stage_text
+from cyxnode.client.requester.worker_reports import ask_workers
+from cyxnode.executor.scripts.storage import Storage
+from cyxnode.node.scripts.config import SCRIPTS_FOLDER
+from cyxnode.protocol.envelope import codec
+from cyxnode.protocol.envelope.cid import cid_of
+from cyxnode.protocol.errors import PeerUnreachable, RemoteError
+from cyxnode.protocol.evidence.receipt import open_receipt
+from cyxnode.protocol.scripts import FileEntry, ScriptExit, ScriptResult
+from cyxnode.scheduler.buyer.request import Stage
+from cyxnode.scheduler.buyer.scripts.output import ask_output, fetch_snapshot
+from cyxnode.scheduler.contract.stage_facts import StageFacts
+from cyxnode.status.worked import WorkedJobs
+from support.market.script_world import open_script_group, sleeping_script
+
+
+def test_a_pause_says_that_it_ends_a_script(command, home):
+    (home / "node").mkdir(parents=True)
+    assert "script" not in command("pause").out
+    command("resume")
+    Storage(home / "node" / SCRIPTS_FOLDER).create(bytes(32))
+    for text in (command("pause").out, command("pause", "--help").out):
+        assert "ends for good unless its buyer chose --restart" in " ".join(text.split())
+        assert "--after-job" in text
+
+
+@pytest.mark.slow
+async def test_a_running_and_a_queued_script_and_their_dead_node(autojump_clock, capsys):
+    async with open_script_group() as (group, peer):
+        jobs = [await group.detach(sleeping_script(1_000)) for _ in range(len(peer.compute.slots) + 1)]
+        running_job, queued_job = jobs[0], jobs[-1]
+        await trio.sleep(100)
+        assert WorkedJobs(peer.node)._new_row(running_job.contract).what == "buyer's script train.py"
+        async with group.command() as (service, _):
+            wire = service.party.wire
+            wire.script_peers.clear()  # A new command asks before it has heard the node's offer.
+            reports = await ask_workers(service.presence, [job.log for job in jobs])
+            report = reports[running_job.number]
+            assert (report.state, report.progress) == (JobState.RUNNING, None)
+
+            explanation = explain(queued_job.log, 0, running=False, report=reports[queued_job.number])
+            print_explanation(queued_job.log, explanation, 0, as_json=False)
+            text = capsys.readouterr().out
+            assert "state      queued" in text and "ended by" not in text
+            with pytest.raises(RemoteError, match=r"has not started, so it has no files.*cyxnode queue"):
+                await fetch_snapshot(service.purchases.records.data, peer.node_id, queued_job.id)
+
+            group.world.kill(peer)
+            with pytest.raises(PeerUnreachable, match=r"no answer from pc0.*--restart.*\(fix: "):
+                await ask_output(wire, peer.node_id, running_job.id, 0)
+
+
+@pytest.mark.slow
+async def test_an_audit_calls_the_bid_a_limit(autojump_clock):
+    async with open_script_group() as (group, _), group.command() as (service, run):
+        result = await run.run(await service.priced(sleeping_script(3)))
+    text = "\n".join(audit_lines(open_receipt(result.receipt).award))
+    assert "for the time limit of 43200 seconds" in text and "\npaid " not in text
+
+
+@pytest.mark.parametrize(
+    ("words", "description"),
+    [
+        ("python -m pkg.train --key hidden", "command python -m pkg.train"),
+        ("bash ./run.sh hidden", "command bash ./run.sh"),
+        ("bash -c hidden", "command bash"),
+        ("notify -m hidden", "command notify"),
+    ],
+)
+def test_a_command_is_listed_by_what_it_runs_and_without_arguments(words, description):
+    request = sleeping_script(1)
+    order = msgspec.structs.replace(request.order, runs="command", command=tuple(words.split()))
+    assert replace(request, order=order).what == description
+
+
+def test_a_paid_script_is_not_called_done_since_it_may_have_failed():
+    class WithoutPrices(type(MARKET)):
+        shows_prices = False
+
+    stage = Stage("carried", 0, "", unverified=True, facts=StageFacts(done_units=3, total_units=60))
+    assert [stage_text(stage, WithoutPrices(), unit)[0] for unit in ("seconds", "steps")] == ["ran", "done"]
+
+
+@pytest.mark.parametrize(
+    ("code", "log", "hint"),
+    [
+        (1, b"=" * 10_000 + b"\x1b[31mModuleNotFoundError\x1b[0m: No module named 'matplotlib'\n", "--with PACKAGE"),
+        (1, b"ImportError: attempted relative import with no known parent package\n", "-- python -m"),
+        (0, b"ModuleNotFoundError: No module named 'apex'\n", ""),
+        (1, b"ValueError\n", ""),
+    ],
+    ids=["module", "relative", "success", "other"],
+)
+@pytest.mark.parametrize("is_empty", [True, False])
+def test_the_summary_tells_an_empty_folder_and_how_to_mend_an_import(tmp_path, code, log, hint, is_empty):
+    entries = () if is_empty else (FileEntry(path="model.pt", size=0, cid=cid_of(b"")),)
+    script_exit = ScriptExit(cause="exited", code=code)
+    script_result = ScriptResult(exit=script_exit, files=entries, log=cid_of(log), log_bytes=len(log), seconds=1)
+    (tmp_path / "manifest").write_bytes(codec.encode(script_result))
+    (tmp_path / "log").write_bytes(log)
+    files = {kind: str(tmp_path / kind) for kind in ("folder", "log", "manifest")}
+    outcome = Outcome.FAILED if code else Outcome.COMPLETED
+    result = Result("job", "settled", "", 0, None, (), None, files=files, outcome=outcome, exit_code=code)
+    rows = {line[:13].strip(): line[14:] for line in script_lines(result, MARKET)}
+    assert (rows["folder"], "files" in rows) == (files["folder"], is_empty)
+    assert hint in rows["hint"] if hint else "hint" not in rows
