@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -29,6 +30,9 @@ RISK = """\
 {name} will be able to run any program on this machine, in a sandbox.
   A flaw in the GPU driver or the kernel would give that member your account, with your files and keys.
   Scripts reach Hugging Face, GitHub and the package indexes. They can also upload there, under your IP address."""
+ROOT_RISK = """\
+  This node runs as root, so a script can change the permissions of this machine's /dev/null, GPU and /proc files.
+  Run the node under an ordinary account."""
 _FIELD = "scripts-from"
 _READ_FINGERPRINT = 'ask that member for the "home fingerprint" that `cyxnode network show` prints on their machine'
 
@@ -43,6 +47,11 @@ def apply_script_consent(ctx: click.Context, options: NodeConfig) -> None:
         _withdraw(options)
     if options.scripts_from:
         _allow(options)
+
+
+def risk_text(name: str) -> str:
+    """Return what the owner gives away by allowing a member's scripts."""
+    return RISK.format(name=name) + ("" if os.geteuid() else f"\n{ROOT_RISK}")
 
 
 def _withdraw(options: NodeConfig) -> None:
@@ -77,7 +86,7 @@ def _allow(options: NodeConfig) -> None:
             raise LocalError(text, field=_FIELD, fix=_READ_FINGERPRINT)
     for home, given_fingerprint in requests:
         if not grants.is_allowed(home):
-            _tell(RISK.format(name=home.name))
+            _tell(risk_text(home.name))
             if given_fingerprint is None and home.key != home_key(options.profile.home).node_id:
                 _confirm_key(home.name, grants.fingerprint(home))
         grants.allow(home)

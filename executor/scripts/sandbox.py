@@ -20,17 +20,17 @@ import trio
 from ...common.disk_space import ignoring_full_disk, is_disk_full
 from ...common.files import write_atomically
 from ...common.hints import bubblewrap_fix
-from ...common.text import size_text
+from ...common.text import duration_text, size_text
 from ...install import system_install_command
 from ...protocol.causes import shortened
-from ...protocol.errors import DiskFull, first_error, with_fix
+from ...protocol.errors import DiskFull, ExecutionFailed, RemoteError, first_error, with_fix
 from ...protocol.ports.machine import Blobs
 from ...protocol.ports.scripts import ScriptLaunch
 from ...protocol.scripts import FileEntry, Manifest, ScriptExit
 from ...protocol.units import JobId
 from ..sandbox.seccomp import script_program
 from . import limits
-from .files import collect_files, unpack_files
+from .files import collect_files, files_left_at_home, give_up_folder, unpack_files
 from .job_log import JobLog
 from .mounts import bubblewrap, interpreter
 from .process import memory_file
@@ -39,7 +39,6 @@ from .settings import SandboxSettings
 from .storage import Storage
 
 _SECRETS = "secrets.json"
-_DISK_MARKER = "filled-the-disk"
 
 
 class BubblewrapScripts:
@@ -54,6 +53,7 @@ class BubblewrapScripts:
         self._logs = dict[JobId, JobLog]()
         self._runs = dict[JobId, ScriptRun]()
         self._suspended_jobs = set[JobId]()
+        self._room_deadlines_s = dict[JobId, float]()  # of the jobs that wait for disk space
         self._obstacle = ""
         self._next_probe_s = -math.inf
 
@@ -92,10 +92,12 @@ class BubblewrapScripts:
                 problem = (
                     f"the script's folder has {size_text(size)}, and scripts may use {size_text(limit_bytes)} here"
                 )
-                raise DiskFull(problem, fix="send fewer files, or ask the node's owner to raise --max-disk")
-            while size > max(0, self._storage.free_bytes()):
-                if not await self._storage.evict_cache():
-                    raise DiskFull(f"the node has no room for the script's folder of {size_text(size)}")
+                raise RemoteError(with_fix(problem, "send fewer files, or ask the node's owner to raise --max-disk"))
+            if not await self._storage.make_room(size):
+                error_type = DiskFull if self._may_wait(job) else RemoteError
+                self._room_deadlines_s.setdefault(job, trio.current_time() + limits.ROOM_WAIT_S)
+                raise error_type(f"the node has no room for the script's folder of {size_text(size)}")
+            self._room_deadlines_s.pop(job, None)
             await unpack_files(folder, manifest, blobs)
 
     async def run(self, launch: ScriptLaunch, wait_for_stop: Callable[[], Awaitable[object]]) -> ScriptExit:
@@ -118,9 +120,8 @@ class BubblewrapScripts:
             # The result needs room, and a cache that is too large would end each later job of this home too.
             caches = set(self._storage.idle_caches()) & {self._storage.cache(launch.home)}
             self._storage.delete(folder / "tmp", folder / "home", *caches)
-            await self._storage.wait_for_empty_trash()
-            with ignoring_full_disk():
-                (folder / _DISK_MARKER).touch()
+            if script_run.has_filled_disk:
+                self._room_deadlines_s[launch.job] = -math.inf
         return script_exit
 
     def suspend(self, job: JobId, is_suspended: bool) -> None:
@@ -131,12 +132,51 @@ class BubblewrapScripts:
         if job in self._runs:
             self._runs[job].suspend(is_suspended)
 
-    async def collect(self, job: JobId, inputs: Manifest, blobs: Blobs, *, until_ms: int) -> tuple[FileEntry, ...]:
+    async def collect(
+        self,
+        job: JobId,
+        inputs: Manifest,
+        blobs: Blobs,
+        *,
+        until_ms: int,
+        is_final: bool = False,
+        may_wait: bool = True,
+    ) -> tuple[FileEntry, ...]:
         """Compare with the digests that `unpack` has recorded of `inputs`, whose blobs may have expired since."""
         folder = self._storage.job_folder(job)
-        excess_bytes = max(0, -self._storage.free_bytes()) if (folder / _DISK_MARKER).exists() else None
-        with _disk_errors():
-            return await collect_files(folder, blobs, self._log(job).note, until_ms=until_ms, excess_bytes=excess_bytes)
+        note = self._log(job).note
+        may_wait = not is_final or (may_wait and self._may_wait(job))
+        # Otherwise the store decides, which can use half of the reserve and drop the blobs that it only caches.
+        keeps_reserve = may_wait and (not is_final or job in self._room_deadlines_s)
+
+        async def make_room(size: int) -> None:
+            if not await self._storage.make_room(size) and keeps_reserve:
+                raise DiskFull(f"the node's disk has no room for a copy of a file of {size_text(size)}")
+
+        try:
+            with _disk_errors():
+                if is_final:
+                    if names := files_left_at_home(folder):
+                        note(f"Left out of the result (saved in ~, not in the script's folder): {names}")
+                    self._storage.delete(folder / "tmp", folder / "home")
+                    await self._storage.wait_for_empty_trash()
+                excess_bytes = None if may_wait else max(0, -self._storage.free_bytes())
+                entries = await collect_files(
+                    folder, blobs, note, make_room, until_ms=until_ms, is_final=is_final, excess_bytes=excess_bytes
+                )
+                if is_final and self._storage.free_bytes() < 0:  # The log needs room too.
+                    self._storage.delete(give_up_folder(folder, entries))
+                    await self._storage.wait_for_empty_trash()
+                return entries
+        except DiskFull:
+            if is_final and job not in self._room_deadlines_s:
+                self._room_deadlines_s[job] = trio.current_time() + limits.ROOM_WAIT_S
+                limit = duration_text(limits.ROOM_WAIT_S)
+                note(f"The result is waiting for disk space for up to {limit}. Cancel the job to get only what fits.")
+            raise
+
+    def _may_wait(self, job: JobId) -> bool:
+        return trio.current_time() < self._room_deadlines_s.get(job, math.inf)
 
     def note(self, job: JobId, line: str) -> None:
         with ignoring_full_disk():
@@ -157,6 +197,7 @@ class BubblewrapScripts:
             if job in self._runs:
                 self._runs[job].kill("stopped", "the job was erased")
             self._logs.pop(job, None)
+            self._room_deadlines_s.pop(job, None)
             self._suspended_jobs.discard(job)
             (self._storage.job_folder(job) / _SECRETS).unlink(missing_ok=True)
             self._storage.delete(self._storage.job_folder(job))
@@ -209,4 +250,4 @@ def _disk_errors() -> Iterator[None]:
     except OSError as error:
         if is_disk_full(error):
             raise DiskFull("the node's disk has no room for a script's files") from None
-        raise
+        raise ExecutionFailed(shortened(f"the node cannot handle the script's files: {error}")) from None

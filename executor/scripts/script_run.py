@@ -7,7 +7,6 @@ measure the sandbox, and tell a script that has failed at a limit from one that 
 from __future__ import annotations
 
 import json
-import math
 import os
 import signal
 import socket
@@ -65,12 +64,15 @@ class ScriptRun:
         self._is_suspended = False
         self._ending: tuple[EndCause, str] | None = None
         self._deleted_bytes = 0
-        self._own_disk_bytes = 0
+        self._own_disk_bytes = 0  # at the last measurement that found room
+        self._first_room_bytes = 0
+        self.has_filled_disk = False  # itself, and not because others have taken the space
         self._lifetime = trio.CancelScope()
 
     async def run(self, secrets: Mapping[str, str], wait_for_stop: Callable[[], Awaitable[object]]) -> ScriptExit:
         """Run the script until none of its processes is left. Raises OSError if its sandbox cannot be prepared."""
         code: int = KILLED_CODE
+        self._first_room_bytes = self._storage.free_bytes()
         with ExitStack() as resources:
             cache = resources.enter_context(self._storage.using_cache(self._launch.home))
             seccomp = resources.enter_context(memory_file(script_program()))
@@ -226,33 +228,35 @@ class ScriptRun:
                 while free_bytes - self._storage.free_bytes() <= room_bytes:  # noqa: ASYNC110
                     await trio.sleep(limits.QUICK_POLL_S)
 
-    async def _check_disk(self) -> float:
-        """End the job if it takes too much disk space although no idle cache is left. Return the room that it has."""
+    async def _check_disk(self) -> int:
+        """End the job if it grows although there is no room and no idle cache. Return how much it may still write."""
         while True:
-            room_bytes: float = self._storage.free_bytes()
+            room_bytes = self._storage.free_bytes()  # first, so that the sizes include all that it lacks
+            sizes = await self._storage.measure()
+            own_sizes = [sizes.get(path, 0) for path in (self._folder, self._storage.cache(self._launch.home))]
+            if None in own_sizes:
+                self.kill("disk", "the script keeps a folder unreadable, so that its size cannot be measured")
+            own_bytes = sum(filter(None, own_sizes)) + self._deleted_bytes
+            capacity_bytes = self._first_room_bytes
             reserve = size_text(limits.DISK_RESERVE_BYTES)
             problem = f"the node's disk has less than {reserve} free; write less, or ask its owner to free some space"
-            limit_bytes = self._settings().disk_bytes
-            has_grown = True
-            if room_bytes >= 0 and limit_bytes is not None:
-                sizes = await self._storage.measure()
-                own_sizes = [sizes.get(path, 0) for path in (self._folder, self._storage.cache(self._launch.home))]
-                if None in own_sizes:
-                    self.kill("disk", "the script keeps a folder unreadable, so that its size cannot be measured")
-                own_bytes = sum(filter(None, own_sizes)) + self._deleted_bytes
-                has_grown = own_bytes > self._own_disk_bytes  # Otherwise another job has taken the space.
+            if room_bytes >= 0 and (limit_bytes := self._settings().disk_bytes) is not None:
                 room_bytes = min(room_bytes, limit_bytes - sum(filter(None, sizes.values())) - self._deleted_bytes)
+                capacity_bytes = limit_bytes
                 problem = (
                     f"scripts may use {size_text(limit_bytes)} of this node's disk, and this one with its cache took "
                     f"{size_text(own_bytes)}; write less, or ask the owner to raise `--max-disk`"
                 )
-                self._own_disk_bytes = own_bytes if room_bytes >= 0 else self._own_disk_bytes
             if room_bytes >= 0:
+                # What was written during the measurement counts as growth.
+                self._own_disk_bytes = own_bytes if self._storage.free_bytes() >= 0 else self._own_disk_bytes
                 return room_bytes
             if not await self._storage.evict_cache():
-                if has_grown:
+                growth_bytes = own_bytes - self._own_disk_bytes
+                if growth_bytes >= min(-room_bytes, limits.GROWTH_MAX_BYTES):
+                    self.has_filled_disk = own_bytes >= limits.FILLED_SHARE * capacity_bytes > 0
                     self.kill("disk", problem)
-                return math.inf
+                return limits.GROWTH_MAX_BYTES
 
 
 def _open_terminal(resources: ExitStack) -> tuple[int, int]:

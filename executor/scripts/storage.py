@@ -83,6 +83,13 @@ class Storage:
             await self.wait_for_empty_trash()
         return bool(caches)
 
+    async def make_room(self, size: int) -> bool:
+        """Delete idle caches until `size` bytes fit above the reserve, and return whether they do."""
+        while size > max(0, self.free_bytes()):
+            if not await self.evict_cache():
+                return False
+        return True
+
     def free_bytes(self) -> int:
         """Return the free space above the reserve. It is negative if the reserve of space or of inodes is touched."""
         disk = os.statvfs(self.folder)

@@ -36,7 +36,7 @@ class UsageMeter:
 
     def measure(self, exact_above_bytes: int) -> ScriptUsage:
         """Measure all processes. The quick sum counts pages that they share repeatedly, so a high one is checked."""
-        statuses = {pid: self._read_figures(pid, "status") for pid in self.processes()}
+        statuses = dict(map(self._read_status, self.processes()))
         deleted_files = {file: size for pid in statuses for file, size in self._deleted_files(pid).items()}
         shared_memory = os.fstatvfs(self._shared_memory_descriptor)
         skipped_devices = (self._disk_device, os.fstat(self._shared_memory_descriptor).st_dev)
@@ -57,6 +57,16 @@ class UsageMeter:
             memory_bytes=used_bytes,
             deleted_bytes=sum(size for (device, _), size in deleted_files.items() if device == self._disk_device),
         )
+
+    def _read_status(self, pid: str) -> tuple[str, dict[str, int]]:
+        """Return the folder and the status of a process, or of a live thread if its main thread has exited."""
+        status = self._read_figures(pid, "status")
+        if "RssAnon" not in status:
+            with suppress(OSError):
+                for thread in os.listdir(f"{self._proc}/{pid}/task"):
+                    if "RssAnon" in (thread_status := self._read_figures(f"{pid}/task/{thread}", "status")):
+                        return f"{pid}/task/{thread}", thread_status
+        return pid, status
 
     def _read_shares(self, pid: str) -> dict[str, int]:
         """Return a process's proportional shares of its pages, or all its pages if it hides those."""

@@ -22,4 +22,5 @@ CONSENT_POLL_S = 2.0  # how soon a withdrawn consent ends a job
 TICK_S = 0.5  # running time is counted in ticks, so that a machine's sleep counts as only one
 TICKS_PER_REPORT = 20  # the running time is stored and reported this often
 SPEED_RANKING_MS = 4_000  # the most that a slow node adds to its bid's time, so that the fastest free one wins
+COLLECT_DELAYS_S = (0.0, 5.0, 30.0)  # before each attempt to collect an ended script's files
 STOP_GRACE_S = 20.0  # between SIGTERM and SIGKILL

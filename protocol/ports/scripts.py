@@ -57,7 +57,7 @@ class ScriptSandbox(Protocol):
         """Store a job's secrets for all its starts, readable only by this account."""
 
     async def unpack(self, job: JobId, manifest: Manifest, blobs: Blobs) -> None:
-        """Create a job's folder, unless an earlier call has completed. Raises RemoteError if a blob lacks a file."""
+        """Create a job's folder, unless an earlier call has completed. Raises RemoteError if it never can be."""
 
     async def run(self, launch: ScriptLaunch, wait_for_stop: Callable[[], Awaitable[object]]) -> ScriptExit:
         """Run a script to its end, and return when none of its processes is left. A failure is returned, not raised.
@@ -70,10 +70,21 @@ class ScriptSandbox(Protocol):
     def suspend(self, job: JobId, is_suspended: bool) -> None:
         """Freeze or thaw all processes of a running script."""
 
-    async def collect(self, job: JobId, inputs: Manifest, blobs: Blobs, *, until_ms: int) -> tuple[FileEntry, ...]:
+    async def collect(
+        self,
+        job: JobId,
+        inputs: Manifest,
+        blobs: Blobs,
+        *,
+        until_ms: int,
+        is_final: bool = False,
+        may_wait: bool = True,
+    ) -> tuple[FileEntry, ...]:
         """Store each regular file that differs from `inputs` as a blob. The script may still be running.
 
-        The log says what is left out, and why.
+        The log says what is left out, and why. A collection that `is_final` may delete the files that it has stored,
+        and can be repeated. It raises DiskFull only for a limited time, and only if it `may_wait`; otherwise it leaves
+        out what does not fit. Other errors of the machine raise ExecutionFailed.
         """
 
     def note(self, job: JobId, line: str) -> None:

@@ -44,7 +44,12 @@ class Collector:
             paths = paths[: self._limits["files_max"] - 1]
         for path in sorted(paths, key=sizes.__getitem__):  # If the node runs out of room, few files are affected.
             with self._noting_errors(path), _open(path) as file:
-                self._send({"path": path, "size": min(sizes[path], os.fstat(file.fileno()).st_size)}, file)
+                size = min(sizes[path], os.fstat(file.fileno()).st_size)
+                is_large = size > self._limits["kept_max_bytes"]
+                self._send({"path": path, "size": size, "awaits_answer": is_large}, file)
+                if is_large and json.loads(self._channel.recv(MESSAGE_MAX_BYTES))["is_moved"]:
+                    with suppress(OSError):
+                        os.unlink(path)
         if archived_paths := sorted(sizes.keys() - set(paths)):
             self._send_archive({path: sizes[path] for path in archived_paths}, archive)
         for reason, names in self._left_out.items():

@@ -11,6 +11,7 @@ import json
 import os
 import resource
 import select
+import shutil
 import signal
 import socket
 import sys
@@ -73,13 +74,26 @@ def _become_script(request: dict[str, Any], problem_writer: int) -> NoReturn:
         try:
             os.execvp(command[0], command)
         except OSError as error:
-            fix = "check its name, or add the package that has it with --with"
-            raise SetupFailed(f"the command {command[0]!r:.80} cannot be started: {error.strerror}; {fix}") from None
+            raise SetupFailed(
+                f"the command {command[0]!r:.80} cannot be started: {_diagnose(command[0], error)}"
+            ) from None
     except Exception as error:
         problem = str(error) if isinstance(error, SetupFailed) else f"the environment cannot be set up: {error!r}"
         os.write(problem_writer, problem.encode(errors="replace")[:_PROBLEM_MAX_BYTES])
     finally:
         os._exit(1)
+
+
+def _diagnose(program: str, error: OSError) -> str:
+    """Return why a program does not start. The kernel reports a missing interpreter as if the program were missing."""
+    with suppress(OSError), open(shutil.which(program) or "", "rb") as file:
+        line = os.fsdecode(file.readline(_PROBLEM_MAX_BYTES))
+        if isinstance(error, FileNotFoundError) and line.startswith("#!") and line[2:].split():
+            if line.endswith("\r\n"):
+                return "it has Windows line ends (CRLF); save it with LF, or convert it with dos2unix"
+            fix = "use one that it has, such as `#!/usr/bin/env python` or `#!/bin/bash`"
+            return f"the node lacks the interpreter {line[2:].split()[0]!r:.80} of its #! line; {fix}"
+    return f"{error.strerror}; check its name, or add the package that has it with --with"
 
 
 def _limit_tasks(tasks_max: int) -> None:

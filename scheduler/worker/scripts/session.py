@@ -30,7 +30,7 @@ from ....protocol.order import ScriptOrder
 from ....protocol.ports.compute import BatchDone, WorkDone
 from ....protocol.ports.machine import Blobs
 from ....protocol.ports.scripts import ScriptLaunch
-from ....protocol.scripts import Manifest, ScriptExit, ScriptResult, read_manifest, read_script_result
+from ....protocol.scripts import FileEntry, Manifest, ScriptExit, ScriptResult, read_manifest, read_script_result
 from ....protocol.slots import DeviceSlot
 from ....protocol.units import JobId, NodeId
 from ...contract.records import ContractStore
@@ -222,7 +222,7 @@ class ScriptSession:
         sandbox = self.host.sandbox
         blobs = self._blobs
         until_ms = self.records.kept_until_ms()
-        files = await sandbox.collect(self.job, await read_inputs(self.order, blobs), blobs, until_ms=until_ms)
+        files = await self._collect_files(until_ms)
         log_bytes = sandbox.log_bytes(self.job)
         result = ScriptResult(
             exit=stored.exit,
@@ -236,6 +236,22 @@ class ScriptSession:
         record = self.records.of(self.job)
         parties = NodeId(record.requester), NodeId(record.worker)
         self.records.open(self.job, *parties, saved=(cid, *result.blobs), script=replace(stored, result=cid))
+
+    async def _collect_files(self, until_ms: int) -> tuple[FileEntry, ...]:
+        """Return the script's files, or none if that keeps failing: the log and the exit code are still delivered."""
+        sandbox = self.host.sandbox
+        for delay_s in limits.COLLECT_DELAYS_S:
+            await trio.sleep(delay_s)
+            may_wait = self.stop_request().is_pause  # which it is unless the job has been cancelled or evicted
+            try:
+                inputs = await read_inputs(self.order, self._blobs)
+                return await sandbox.collect(
+                    self.job, inputs, self._blobs, until_ms=until_ms, is_final=True, may_wait=may_wait
+                )
+            except (ExecutionFailed, RemoteError) as error:
+                failure = str(error)
+        sandbox.note(self.job, f"No files are returned: {failure}")
+        return ()
 
     def _log_pieces(self, size: int) -> Iterator[bytes]:
         for offset in range(0, size, CHUNK_BYTES):

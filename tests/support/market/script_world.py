@@ -93,7 +93,9 @@ class SleepingSandbox:
     def suspend(self, job, is_suspended):
         """The script's timer runs on."""
 
-    async def collect(self, job, inputs, blobs, *, until_ms):
+    async def collect(self, job, inputs, blobs, *, until_ms, is_final=False, may_wait=True):
+        if self.is_disk_full and not may_wait:
+            return ()
         if self.is_disk_full:
             raise DiskFull("the disk is full", field="disk", fix="free some space")
         return (FileEntry(path="out/model.bin", size=len(OUTPUT), cid=await blobs.put(OUTPUT, until_ms=until_ms)),)

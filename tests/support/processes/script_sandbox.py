@@ -67,8 +67,9 @@ class Job:
         while text not in (log := self.log):
             await self.node.sandbox.wait_for_output(self.id, len(log.encode()))
 
-    async def collect(self) -> dict[str, bytes]:
-        entries = await self.node.sandbox.collect(self.id, self.manifest, self.node.blobs, until_ms=FOREVER_MS)
+    async def collect(self, **options) -> dict[str, bytes]:
+        sandbox = self.node.sandbox
+        entries = await sandbox.collect(self.id, self.manifest, self.node.blobs, until_ms=FOREVER_MS, **options)
         contents = {entry.path: await self.node.blobs.read(entry.cid) for entry in entries}
         assert [len(content) for content in contents.values()] == [entry.size for entry in entries]
         return contents

@@ -13,9 +13,10 @@ from msgspec.structs import replace
 
 from cyxnode.client.world import SystemClock
 from cyxnode.executor.scripts import limits
+from cyxnode.executor.scripts.storage import Storage
 from cyxnode.p2p.store.backends import MemoryStorage
 from cyxnode.p2p.store.store import BlobStore
-from cyxnode.protocol.errors import DiskFull, RemoteError
+from cyxnode.protocol.errors import DiskFull, ExecutionFailed, RemoteError
 from cyxnode.protocol.limits import scripts as script_limits
 from cyxnode.protocol.scripts import Manifest
 from cyxnode.protocol.units import JobId
@@ -135,7 +136,7 @@ async def test_a_bad_manifest_leaves_no_folder_to_run_in(tmp_path) -> None:
     for changes, error_type, text in [
         ({"offset": 1}, RemoteError, "lacks the file 'main.py'"),
         ({"path": "x" * 300}, RemoteError, "cannot be created"),
-        ({"size": 10**7}, DiskFull, "--max-disk"),
+        ({"size": 10**7}, RemoteError, "--max-disk"),
     ]:
         with pytest.raises(error_type, match=text):
             await node.sandbox.unpack(job, Manifest(files=(replace(entry, **changes),)), node.blobs)
@@ -180,3 +181,72 @@ async def test_an_unused_cache_expires(tmp_path) -> None:
         await node.sandbox.run_upkeep()
     await wait_for_empty_trash(node)
     assert os.listdir(node.folder / "caches") == [(b"x" * 32).hex()]
+
+
+@pytest.mark.parametrize("ending", ["room", "cancel", "deadline"])
+async def test_files_are_moved_into_the_result_and_wait_for_room_within_limits(tmp_path, monkeypatch, ending) -> None:
+    monkeypatch.setattr(limits, "KEPT_MAX_BYTES", 1_000)
+    node = ScriptNode(tmp_path)
+    job = await node.job("open('first', 'w').write('1' * 2_000); open('second', 'w').write('2' * 2_000_000)")
+    await job.output()
+    node.blobs = BlobStore(MemoryStorage(), 3_000_000, SystemClock())
+    other_blob = await node.blobs.put(bytes(2_000_000), until_ms=FOREVER_MS)
+    monkeypatch.setattr(limits, "ROOM_WAIT_S", 0 if ending == "deadline" else 3_600)
+    with pytest.raises(DiskFull):
+        await job.collect(is_final=True)
+    assert sorted(os.listdir(job.folder / "files")) == ["main.py", "second"]
+    assert "waiting for disk space" in job.log
+    if ending == "room":
+        node.blobs.drop(other_blob)
+        node.sandbox = ScriptNode(tmp_path).sandbox  # as after a crash
+        assert await job.collect(is_final=True) == {"first": b"1" * 2_000, "second": b"2" * 2_000_000}
+    else:
+        assert await job.collect(is_final=True, may_wait=ending != "cancel") == {"first": b"1" * 2_000}
+        assert "no room for its 2.0 MB): 'second'" in job.log
+
+
+async def test_a_snapshot_leaves_the_disks_reserve_alone(tmp_path, monkeypatch) -> None:
+    job = await ScriptNode(tmp_path).job("open('model', 'wb').write(bytes(2_000))")
+    await job.output()
+    monkeypatch.setattr(Storage, "free_bytes", lambda _: 1_000)
+    with pytest.raises(DiskFull):
+        await job.collect()
+
+
+async def test_small_files_that_fill_the_disk_make_room_for_the_log(tmp_path, monkeypatch) -> None:
+    job = await ScriptNode(tmp_path).job("open('small', 'w').close()")
+    await job.output()
+    monkeypatch.setattr(Storage, "free_bytes", lambda _: -1)
+    for _ in range(2):
+        assert await job.collect(is_final=True, may_wait=False) == {"small": b""}
+        assert not (job.folder / "files").exists()
+
+
+async def test_a_folder_does_not_wait_for_room_for_ever(tmp_path, monkeypatch) -> None:
+    node = ScriptNode(tmp_path)
+    manifest = (await node.job("print()")).manifest
+    monkeypatch.setattr(Storage, "free_bytes", lambda _: 0)
+    monkeypatch.setattr(limits, "ROOM_WAIT_S", 0)
+    for error_type in (DiskFull, RemoteError):
+        with pytest.raises(error_type, match="no room"):
+            await node.sandbox.unpack(JobId(bytes(32)), manifest, node.blobs)
+
+
+async def test_an_error_of_the_system_is_a_failure_of_the_job(tmp_path) -> None:
+    job = await ScriptNode(tmp_path).job()
+    (job.folder / "inputs.json").unlink()
+    with pytest.raises(ExecutionFailed, match="No such file"):
+        await job.collect()
+
+
+async def test_the_log_names_a_large_file_that_was_saved_in_the_home_folder(tmp_path) -> None:
+    job = await ScriptNode(tmp_path).job("""
+        import os
+        os.chdir(os.environ["HOME"])
+        os.mkdir("nltk_data")
+        for path, size in {"model.pt": 10**6, ".history": 10**6, "nltk_data/corpus": 10**6, "note": 10}.items():
+            open(path, "wb").write(bytes(size))
+    """)
+    await job.output()
+    assert await job.collect(is_final=True) == {}
+    assert job.log == "cyxnode: Left out of the result (saved in ~, not in the script's folder): 'model.pt'\n"

@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import psutil
@@ -229,7 +230,7 @@ async def test_a_full_disk_ends_the_job_and_gets_its_reserve_back(tmp_path, monk
     script_exit = await job.run()
     assert script_exit.cause == "disk"
     assert "the node's disk has less than 1.07 GB free" in script_exit.detail
-    assert await job.collect() == {"small": b""}
+    assert await job.collect(is_final=True) == {"small": b""}
     assert "(deleted, because the node's disk is full): 'large'" in job.log
     assert not large.exists()
 
@@ -259,3 +260,71 @@ async def test_a_systemd_scope_gets_the_limits(tmp_path, monkeypatch) -> None:
     assert await ScriptNode(tmp_path, memory_bytes=500 * MB).output("print('ran')") == "ran\n"
     expected = ["--property=MemoryMax=500000000", "--property=MemorySwapMax=0", "--property=TasksMax=2048", "--"]
     assert (tmp_path / "arguments").read_text().split()[:4] == expected
+
+
+@pytest.mark.parametrize("further_bytes", [0, 11 * MB])
+async def test_a_disk_that_others_have_filled_ends_only_a_growing_script_and_costs_no_file(
+    tmp_path, monkeypatch, further_bytes
+) -> None:
+    job = await ScriptNode(tmp_path).job(f"""
+        import os, time
+        open("model", "wb").write(bytes(12_000_000))
+        print("saved")
+        while not os.path.exists("/tmp/full"):
+            time.sleep(0.01)
+        open("more", "wb").write(bytes({further_bytes}))
+        time.sleep(3_600)
+    """)
+    measurements = []
+    measure = Storage.measure
+
+    async def counting_measure(storage):
+        measurements.append(sizes := await measure(storage))
+        return sizes
+
+    async def wait_for_measurements() -> None:
+        measurements.clear()
+        while len(measurements) < 3:  # noqa: ASYNC110
+            await trio.sleep(0.01)
+
+    async def fill_disk() -> None:
+        await job.wait_for("saved")
+        await wait_for_measurements()
+        monkeypatch.setattr(Storage, "free_bytes", lambda _: -100 * MB)
+        (job.folder / "tmp" / "full").touch()
+        await (trio.sleep_forever if further_bytes else wait_for_measurements)()
+
+    monkeypatch.setattr(Storage, "measure", counting_measure)
+    job.node.settings = replace(job.node.settings, disk_bytes=10**12)
+    assert (await job.run(fill_disk)).cause == ("disk" if further_bytes else "stopped")
+    assert len((await job.collect(is_final=True))["model"]) == 12 * MB
+
+
+async def test_an_exit_for_disk_space_is_reported_before_anything_is_deleted(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(Storage, "wait_for_empty_trash", lambda _: pytest.fail("the exit has waited for a deletion"))
+    job = await ScriptNode(tmp_path, disk_bytes=MB).job("open('/cache/large', 'wb').write(bytes(2_000_000))" + WAIT)
+    assert (await job.run()).cause == "disk"
+
+
+async def test_memory_counts_after_the_main_thread_has_exited(tmp_path) -> None:
+    job = await ScriptNode(tmp_path, memory_bytes=60 * MB).job("""
+        import ctypes, os, threading, time
+        def hold():
+            while "zombie" not in open(f"/proc/{os.getpid()}/status").read():
+                time.sleep(0.01)
+            data = b"x" * 100_000_000
+            time.sleep(20)
+            os._exit(0)
+        threading.Thread(target=hold).start()
+        ctypes.CDLL(None).syscall(60, 0)
+    """)
+    assert (await job.run()).cause == "memory"
+
+
+@pytest.mark.parametrize(
+    ("first_line", "text"), [("#!/bin/sh\r", "Windows line ends"), ("#!/opt/no/python -u", "'/opt/no/python'")]
+)
+async def test_a_bad_interpreter_line_is_named(tmp_path, first_line, text) -> None:
+    job = await ScriptNode(tmp_path).job(files={"run.sh": f"{first_line}\n"}, runs="command", command=("./run.sh",))
+    script_exit = await job.run()
+    assert script_exit.cause == "setup" and text in script_exit.detail
