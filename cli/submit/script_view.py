@@ -64,6 +64,7 @@ class ScriptView(JobView):
 
     def __init__(self, output: OutputStream) -> None:
         super().__init__()
+        self.progress.counts_seconds = True
         self._output = output
         self._has_output = False
 

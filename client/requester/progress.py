@@ -160,7 +160,7 @@ class JobProgress:
         """Take the next event, and return the lines that a log gets for it immediately."""
         if isinstance(event, Stage):
             return self._on_stage(event, now_s)
-        return [] if self.counts_seconds else self._on_report(event, now_s)
+        return self._on_script_report() if self.counts_seconds else self._on_report(event, now_s)
 
     def due_lines(self, now_s: float) -> list[Line]:
         """Return the line that keeps a log current, if it is time for one."""
@@ -276,6 +276,8 @@ class JobProgress:
         activity = ACTIVITIES[self.stage]
         if self.stage == "submitted" and not self.display.shows_prices:
             return "submitting the job"
+        if self.counts_seconds and not self.stage:
+            return "for news from a provider"
         late_s = self._late_s
         if (blocker := self._blocker) is not None and not self.has_ended:
             return _DECISION_ACTIVITIES.get(blocker.cause, "").format(job=self.job) or plain(str(blocker))
@@ -323,6 +325,13 @@ class JobProgress:
                 return [("starting", "the worker downloads the files that it does not have yet")]
             return [("starting", f"the worker downloads the job ({self._download}) and runs its trial")]
         return []
+
+    def _on_script_report(self) -> list[Line]:
+        """Take a sign that the script runs, which is the first event for a command that resumes its job."""
+        if self.stage:
+            return []
+        self.stage = "started"
+        return [("running", f"`cyxnode job logs {self.job} --follow` shows the script's output")]
 
     def _on_report(self, report: Measured, now_s: float) -> list[Line]:
         self._report_s = now_s

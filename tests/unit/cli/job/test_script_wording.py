@@ -13,7 +13,7 @@ from cyxnode.cli.submit.script_view import script_lines
 from cyxnode.client.network.display import MARKET
 from cyxnode.client.record.states import JobState
 from cyxnode.client.requester.explanation import explain
-from cyxnode.client.requester.progress import stage_text
+from cyxnode.client.requester.progress import JobProgress, stage_text
 from cyxnode.client.requester.worker_reports import ask_workers
 from cyxnode.executor.scripts.storage import Storage
 from cyxnode.node.scripts.config import SCRIPTS_FOLDER
@@ -63,6 +63,22 @@ async def test_a_running_and_a_queued_script_and_their_dead_node(autojump_clock,
             group.world.kill(peer)
             with pytest.raises(PeerUnreachable, match=r"no answer from pc0.*--restart.*\(fix: "):
                 await ask_output(wire, peer.node_id, running_job.id, 0)
+
+
+@pytest.mark.slow
+async def test_waiting_for_a_running_script_is_not_called_connecting(autojump_clock):
+    progress = JobProgress(job="JOB", counts_seconds=True)
+    assert "connecting" not in progress.status(0)
+    async with open_script_group() as (group, _):
+        job = await group.detach(sleeping_script(1_000))
+        await trio.sleep(100)
+        async with group.command() as (_, run):
+            group.events.clear()
+            with trio.move_on_after(60):
+                await run.resume(job.log)
+    lines = [line for event in group.events for line in progress.update(event, 0)]
+    assert lines == [("running", "`cyxnode job logs JOB --follow` shows the script's output")]
+    assert progress.status(0) == "the script is running"
 
 
 @pytest.mark.slow
