@@ -77,7 +77,10 @@ class QueueListing:
         if (award := self.downloading_awards.get(job)) and (download := self._download_of(job)):
             return _with_download(self._entry(job, award.requester, award.announce.kind, "downloading"), download)
         if job in self._unresumed_jobs() and (record := self.queue.records.get(job)) is not None and record.order:
-            entry = self._entry(job, NodeId(record.requester), decode_order(record.order).kind, "paused")
+            order = decode_order(record.order)
+            entry = self._entry(job, NodeId(record.requester), order.kind, "paused")
+            if record.script is not None and record.script.starts and not order.survives_pause:
+                return replace(entry, state="running", reason="the node's restart ended the script; its files follow")
             return replace(entry, reason="the node has just restarted")
         return None
 

@@ -82,6 +82,23 @@ async def test_waiting_for_a_running_script_is_not_called_connecting(autojump_cl
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("restart", [True, False])
+async def test_after_a_crash_only_a_script_that_will_continue_is_paused(autojump_clock, restart):
+    async with open_script_group() as (group, peer), trio.open_nursery() as nursery:
+        job = await group.detach(sleeping_script(1_000, restart=restart))
+        await trio.sleep(20)
+        group.world.kill(peer)
+        await trio.sleep(5)
+        nursery.start_soon(group.world.start, peer)
+        states = set()
+        for _ in range(2_000):
+            await trio.sleep(0.01)
+            if peer.node is not None and (entry := peer.node.listing.entry_of(job.id)) is not None:
+                states.add(entry.state)
+        assert states and ("paused" in states) == restart
+
+
+@pytest.mark.slow
 async def test_an_audit_calls_the_bid_a_limit(autojump_clock):
     async with open_script_group() as (group, _), group.command() as (service, run):
         result = await run.run(await service.priced(sleeping_script(3)))
