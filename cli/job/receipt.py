@@ -17,6 +17,7 @@ from ...client.profile import DEFAULT_RPC
 from ...common.text import plain
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
+from ...protocol.evidence.frozen import receipt7
 from ...protocol.evidence.receipt import (
     RECEIPT_MAX_BYTES,
     is_version_1,
@@ -98,7 +99,9 @@ def verify(
     lines = [f"ok  {line}" for line in checks]
     lines += [f"failed claim  {_failure_text(failure)}" for failure in verification.failed_claims]
     lines += [f"not checked  {line}" for line in not_checked]
-    lines += [f"precision {assessment.precision}: {assessment.guarantee}", "the receipt is valid"]
+    is_script = document.get("version") == receipt7.ReceiptFormat.version and document["precision"] is None
+    label = "" if is_script else f"precision {assessment.precision}: "
+    lines += [label + assessment.guarantee, "the receipt is valid"]
     condition = ", if the chain confirms it" if rpc is None and verification.verdict == VERIFIED else ""
     lines.append(f"verdict{condition}: {verification}")
     click.echo("\n".join(map(plain, lines)))

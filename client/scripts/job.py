@@ -221,7 +221,7 @@ def _texts(values: Sequence[str | PathLike[str]], field: str, count_max: int = l
     items = [values] if isinstance(values, str | PathLike) else values
     texts = tuple(os.fspath(item) if isinstance(item, PathLike) else item for item in items)
     for number, text in enumerate(texts, 1):
-        check_text(text, field, f"number {number}")
+        check_text(text, field, f"the item at position {number}")
     if len(texts) > count_max:
         raise LocalError(f"there are more than {count_max:,}", field=field, fix="put them into a file")
     return texts

@@ -1,5 +1,6 @@
 """What a script's buyer and its node's owner are told, where the words for other jobs would be untrue."""
 
+import json
 from dataclasses import replace
 
 import msgspec
@@ -99,11 +100,14 @@ async def test_after_a_crash_only_a_script_that_will_continue_is_paused(autojump
 
 
 @pytest.mark.slow
-async def test_an_audit_calls_the_bid_a_limit(autojump_clock):
+async def test_an_audit_calls_the_bid_a_limit_and_a_receipt_names_no_precision(autojump_clock, command, tmp_path):
     async with open_script_group() as (group, _), group.command() as (service, run):
         result = await run.run(await service.priced(sleeping_script(3)))
     text = "\n".join(audit_lines(open_receipt(result.receipt).award))
     assert "for the time limit of 43200 seconds" in text and "\npaid " not in text
+    (tmp_path / "receipt.json").write_text(json.dumps(result.receipt))
+    text = command("receipt", "verify", str(tmp_path / "receipt.json")).out
+    assert "the receipt is valid" in text and "precision" not in text
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ from cyxnode import Outcome, Result, ScriptJob
 from cyxnode.cli.submit import script as script_command
 from cyxnode.cli.submit.script_view import exit_code_of
 from cyxnode.client.scripts import job
+from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.terms import JobTerms
 from support.harness.command_line import refused
 
@@ -94,6 +95,11 @@ def test_an_estimate_says_what_a_pause_does(command, monkeypatch):
     monkeypatch.setattr(script_command.ScriptOptions, "check_network", lambda options: options)
     monkeypatch.setattr(script_command, "estimate_job", lambda options, request: 0)
     assert "ends the job; with --restart" in command("submit", "script", "train.py", "--estimate").err
+
+
+def test_an_argument_of_another_type_is_named_by_its_position(home):
+    with pytest.raises(LocalError, match="the item at position 1 is of type int"):
+        job.check_script(ScriptJob("train.py", [2]), JobTerms(), home)
 
 
 def test_the_home_folder_is_never_uploaded(command, project, monkeypatch):
