@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from . import derived
-from .formats import GB, POINTS, TIMES
+from .formats import GB, PERCENT, POINTS, SECONDS, TIMES
 from .markdown import Figure
 
 WALL_TIME = Figure(
@@ -84,6 +84,30 @@ TABLES = {
         ),
         *_offloading_rows(
             Figure("VRAM for gpt-oss-20b in MXFP4 on 2,048 tokens", "finetuning", "gpt_oss_20b_gb", GB, at_most=14.5)
+        ),
+    ],
+    "script": [
+        Figure(
+            "A TRL script as a job, from command to files, against `python`",
+            "scripts",
+            "wall_of_local",
+            TIMES,
+            at_most=1.05,
+        ),
+        Figure("From the command to the script's first line of output", "scripts", "first_line_s", SECONDS, at_most=3),
+        Figure(
+            "Traffic after one edit in a folder of 500 MB, against its size",
+            "scripts",
+            "resent_of_folder",
+            PERCENT,
+            at_most=0.01,
+        ),
+        Figure(
+            "Peak memory of the node or the buyer for a result of 5 GB",
+            "scripts",
+            "result_peak_gb",
+            "{:.2f} GB",
+            at_most=0.5,
         ),
     ],
     "vram": [
