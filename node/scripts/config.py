@@ -32,7 +32,7 @@ class ScriptConfig:
     script_host: tuple[str, ...] = setting(
         (),
         "Let scripts reach this host too, besides Hugging Face, GitHub and the Python and PyTorch package indexes. "
-        "Repeatable.",
+        "Repeatable. The hosts given replace those that `up` has saved.",
         metavar="HOST",
         multiple=True,
         parse=_parse_hosts,

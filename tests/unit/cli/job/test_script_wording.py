@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import replace
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -10,6 +11,7 @@ import trio
 from cyxnode import Outcome, Result
 from cyxnode.cli.job.look import print_explanation
 from cyxnode.cli.job.text import audit_lines
+from cyxnode.cli.provider import down as down_command
 from cyxnode.cli.submit.script_view import script_lines
 from cyxnode.client.network.display import MARKET
 from cyxnode.client.record.states import JobState
@@ -38,6 +40,19 @@ def test_a_pause_says_that_it_ends_a_script(command, home):
     for text in (command("pause").out, command("pause", "--help").out):
         assert "ends for good unless its buyer chose --restart" in " ".join(text.split())
         assert "--after-job" in text
+
+
+def test_down_says_that_it_ends_a_script(command, home, monkeypatch):
+    monkeypatch.setattr(down_command.NodeProcess, "find", lambda _: SimpleNamespace(pid=0))
+    monkeypatch.setattr(down_command, "stop_node", lambda process, timeout_s: None)
+    monkeypatch.setattr(down_command.UserService, "remove", lambda _: False)
+    assert "a running script" not in command("down").out
+    Storage(home / "node" / SCRIPTS_FOLDER).create(bytes(32))
+    assert "a running script ends for good" in command("down").out
+
+
+def test_the_help_says_that_hosts_replace_the_saved_ones(command):
+    assert "replace those that `up` has saved" in " ".join(command("up", "--help").out.split())
 
 
 @pytest.mark.slow
