@@ -42,6 +42,10 @@ async def start(group, request):
     return job
 
 
+def is_secret_stored(*peers):
+    return any(SECRET.encode() in value for peer in peers for _, value in peer.journal.items(b""))
+
+
 def pause(peer, reason="a game runs"):
     slots = [slot.name for slot in peer.compute.slots]
     peer.node.pause(dict.fromkeys(slots, reason), slots)
@@ -59,8 +63,7 @@ async def test_a_script_is_paid_for_its_seconds_and_gets_a_receipt_of_version_7(
         assert any("30 of at most 43200 units" in line for line in verify_receipt(receipt))
         with pytest.raises(LocalError, match=r"evidence\.award"):
             verify_receipt(VERSION_6.sign(receipt | {"version": 6}, group.buyer.key))
-        stored_values = [value for home in (peer, group.buyer) for _, value in home.journal.items(b"")]
-        assert not any(SECRET.encode() in value for value in stored_values)
+        assert not is_secret_stored(peer, group.buyer)
         assert not peer.scripts.sandbox.secrets and not peer.scripts.sandbox.logs
         assert not peer.node.bidder.active_leases
 
@@ -120,6 +123,7 @@ async def test_withdrawn_consent_ends_the_running_and_the_queued_job(autojump_cl
         queued_job = await group.detach(sleeping_script(501, secrets={"HF_TOKEN": SECRET}))
         assert (queued_job.entry.state, queued_job.entry.starts_at_ms) == ("queued", None)
         assert peer.scripts.sandbox.secrets[queued_job.id] == {"HF_TOKEN": SECRET}
+        assert not is_secret_stored(peer, group.buyer)
         peer.scripts.consent.homes.clear()
         await until(lambda: running_job.contract.closed and queued_job.contract.closed, 15)
         for job in (running_job, queued_job):
