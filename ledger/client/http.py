@@ -7,8 +7,10 @@ import socket
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
+from typing import Any
 
 import httpx2
+import trio
 
 from ...common.postponed import postponed
 from ...protocol.errors import ChainUnreachable
@@ -88,6 +90,20 @@ def _describe_error(error: BaseException) -> str:
     return getattr(error, "strerror", None) or str(error) or type(error).__name__
 
 
+class _HandshakeGuard:
+    """Closes a connection whose TLS handshake is cancelled, which httpcore leaves to the garbage collector."""
+
+    def __init__(self) -> None:
+        self._stream: Any = None
+
+    async def on_event(self, name: str, details: dict[str, Any]) -> None:
+        if name == "connection.connect_tcp.complete":
+            self._stream = details["return_value"]
+        elif name == "connection.start_tls.failed" and self._stream is not None:
+            with trio.CancelScope(shield=True):
+                await self._stream.aclose()
+
+
 class _Endpoint(httpx2.AsyncBaseTransport):
     """Sends each request to the whole URL, and bounds the answer's size."""
 
@@ -101,6 +117,7 @@ class _Endpoint(httpx2.AsyncBaseTransport):
             full_request = next(
                 httpx2.BasicAuth(full_request.url.username, full_request.url.password).auth_flow(full_request)
             )
+        full_request.extensions["trace"] = _HandshakeGuard().on_event
         response = await self._pool.handle_async_request(full_request)
         body = bytearray()
         try:
