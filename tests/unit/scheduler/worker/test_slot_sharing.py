@@ -60,8 +60,9 @@ class CardSlots:
 async def gaming_pc(folder):
     async with shared_gpu(folder, small=2, large=8) as card:
 
-        def open_serving_node(ports, compute, settings):
-            return open_node(ports, NodeCompute(CardSlots(compute, card), card.registry), settings, card.registry)
+        def open_serving_node(ports, compute, settings, scripts):
+            node_compute = NodeCompute(CardSlots(compute, card), card.registry)
+            return open_node(ports, node_compute, settings, card.registry, scripts=scripts)
 
         with patch.object(world, "open_node", open_serving_node):
             async with shared_machine() as machine:
