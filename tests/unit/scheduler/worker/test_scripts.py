@@ -109,7 +109,7 @@ async def test_a_listed_key_without_its_homes_voucher_uploads_nothing(autojump_c
         assert peer.node.data.of_buyer(group.buyer.node_id).blobs.size(request.order.manifest) is None
 
 
-async def test_the_owners_time_limit_shortens_the_default_and_declines_a_longer_wish(autojump_clock):
+async def test_the_owners_time_limit_caps_the_default_and_declines_a_longer_timeout(autojump_clock):
     async with open_script_group() as (group, peer):
         peer.scripts.consent.time_limit_s = 60
         assert "limits a script to 60 s" in (await submit(group, sleeping_script(5, time_limit_s=61))).reason
