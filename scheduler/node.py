@@ -35,6 +35,7 @@ from .contract.records import ContractStore
 from .contract.retention import prune_periodically
 from .contract.stake import StakeKeeper
 from .contract.watcher import NO_JOB
+from .data.preload import Preloader, spare_ram_bytes
 from .juror.capacity import JudgingCapacity
 from .juror.juror import Juror
 from .juror.registration import JurorRegistrar
@@ -101,7 +102,8 @@ class Node:
         self.compute = compute
         self.settings = settings
         self.conversations = conversations
-        self.juror = Juror(chain, records, compute, JudgingCapacity(compute), settings.rate_micro_per_s)
+        self.preloader = Preloader(self._spare_ram_bytes)
+        self.juror = Juror(chain, records, compute, JudgingCapacity(compute), self.preloader, settings.rate_micro_per_s)
         stake_keeper = StakeKeeper(party.ledger, settings.stake_grows and faucet is not None, faucet)
         self.registrar = JurorRegistrar(chain, self.juror.capacity, data.store, settings.judges_least)
         self.offers = OfferSource(settings, data, conversations is not None, lambda: self.worker.shortage())
@@ -200,6 +202,10 @@ class Node:
     async def _sell(self, pool: bytes, scope: trio.CancelScope) -> None:
         with scope:
             await self.awards.run(pool)
+
+    def _spare_ram_bytes(self) -> int:
+        slots = self.compute.slots
+        return spare_ram_bytes(slots, lambda slot: self.offers.pause_reason((slot,)), self.bidder.leases.has_job)
 
     def _is_live(self, node: NodeId, disk_mb: int) -> bool:
         """Return whether a node is presumed online with at least `disk_mb` of free disk.

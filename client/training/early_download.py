@@ -1,4 +1,4 @@
-"""Lets a group's provider download a fine-tuning's base model while this process imports PyTorch and captures."""
+"""Lets a group's provider download and load a fine-tuning's base model while the buyer captures the job."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def hint_for(spec: FinetuneSpec) -> DownloadHint | None:
 
 @contextmanager
 def hinting_download(account: Account, spec: FinetuneSpec) -> Iterator[None]:
-    """In a group, connect in the background, send the hint and disconnect. Leaving the context cancels that."""
+    """Send the hint in the background if the network is a group. Leaving the context cancels the attempt."""
     if (hint := hint_for(spec)) is None or not joined_policy(account.profile.home, account.profile.rpc).is_group:
         yield
         return

@@ -11,9 +11,13 @@ from typing import Any
 import trio
 
 from ...client.runs.plan import RunPlan
+from ...client.training.early_download import hint_for
 from ...prepare.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import CyxError
 from ...scheduler.buyer.capacity import NoNodeFits
+from ...scheduler.buyer.download_hint import send_download_hint
+from ...scheduler.contract.watcher import NO_JOB
+from ...scheduler.wire.supervision import supervised
 from ..capture.messages import CapturedRun, CaptureTask
 from ..capture.process import CaptureProcess, ForwardedRounds
 from ..limits import MULTI_NODE_RUNS_MAX
@@ -57,6 +61,7 @@ class Planner:
 
     async def capture(self, spec: JobSpec) -> CapturedRun:
         """Capture a job. Raises LocalError."""
+        self._hint_download(spec)
         async with self._slots.capturing[spec.kind]:
             try:
                 return await self._process.capture(await self._task(spec))
@@ -95,6 +100,14 @@ class Planner:
         if self._has_multi_node_slot:
             self._has_multi_node_slot = False
             self._slots.multi_node.release_on_behalf_of(self)
+
+    def _hint_download(self, spec: JobSpec) -> None:
+        """Let a group's provider get the model ready. A quote does this too, since its run starts without a capture."""
+        if not isinstance(spec, FinetuneSpec) or (hint := hint_for(spec)) is None:
+            return
+        buyer = self._market.service
+        terms = spec.terms().restricted_to(self._market.only)
+        buyer.party.nursery.start_soon(supervised, NO_JOB, send_download_hint, buyer, hint, terms)
 
     async def _call(self, spec: JobSpec, method: str, argument: object) -> Any:
         if self._has_multi_node_slot:

@@ -1,8 +1,10 @@
-"""Starts PyTorch and downloads a model's weights while a member of a group still captures its fine-tuning.
+"""Starts PyTorch, and downloads and loads a model's weights, while a member of a group captures its fine-tuning.
 
 No job backs such a download. So a node runs one at a time, from its own hubs, and only into disk space that is unused.
 It ends after EARLY_DOWNLOAD_MAX_S, at the daily limit, at a pause, and when a job needs other weights or the disk. A
 job on the same model shares the download instead. What has arrived stays cached like the weights of any job.
+
+The weights are then read into RAM (`scheduler/data/preload.py`), also if they were on the disk before.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ from ...scheduler.wire.supervision import plain_nursery, supervised
 from ...scheduler.worker.awards.allowance import DailyAllowance
 from ..config import OnDemand
 from ..hub import HttpHub
-from .repository import Repositories
+from .repository import Repositories, Repository
 
 log = structlog.get_logger()
 
@@ -61,26 +63,29 @@ class EarlyDownloader:
 
     async def _run(self, model: HubModel) -> None:
         try:
-            if files := await self._files_to_download(model):
+            if not self._can_afford((), limits.LOOKUP_COST_BYTES):
+                return
+            repository = await self._repositories.find(model, partial(self._allowance.spend, limits.LOOKUP_COST_BYTES))
+            if self._should_download(repository):
                 log.info("downloading weights before their job", model=model.repository)
-                await self._download(files)
+                await self._download(repository.files)
+            if not self._weights.missing_bytes(repository.files):
+                store = self._node.data.store
+                await self._node.preloader.load([(store, store.resolve(file.cid)) for file in repository.files])
         except CyxError as error:  # The job makes its own attempt, and reports the cause to its buyer.
             log.info("weights not downloaded in advance", model=model.repository, cause=str(error))
         finally:
             self.is_busy = False
 
-    async def _files_to_download(self, model: HubModel) -> Sequence[HubFile]:
-        """Return the model's files, or none if the node has them or cannot afford them."""
-        if not self._can_afford((), limits.LOOKUP_COST_BYTES):
-            return ()
-        repository = await self._repositories.find(model, partial(self._allowance.spend, limits.LOOKUP_COST_BYTES))
+    def _should_download(self, repository: Repository) -> bool:
+        """Return whether some of a model's files are missing, and the node can afford them."""
         memory_bytes = MICRO * max(slot.idle_memory_mb for slot in self._node.compute.slots)
         # Only a job proves that its buyer has access to a gated model.
         if repository.gated or repository.weight_bytes > HUB_BYTES_PER_MEMORY_BYTE * memory_bytes:
-            return ()
+            return False
         missing_bytes = self._weights.missing_bytes(repository.files)
         needed_bytes = missing_bytes + repository.weight_bytes // HEADROOM_DIVISOR
-        return repository.files if missing_bytes and self._can_afford(repository.files, needed_bytes) else ()
+        return missing_bytes > 0 and self._can_afford(repository.files, needed_bytes)
 
     async def _download(self, files: Sequence[HubFile]) -> None:
         on_received.set(self._allowance.spend)

@@ -46,6 +46,9 @@ class BlobNamespace:
     async def lend(self, cid: str) -> Blob | None:
         return await self._store.lend(self._key(cid))
 
+    async def preload(self, cid: str, take_ram: Callable[[int], bool]) -> None:
+        await self._store.preload(self._key(cid), take_ram)
+
     async def view(self, cid: str) -> bytes | memoryview | None:
         return await self._store.view(self._key(cid))
 

@@ -22,7 +22,7 @@ import trio
 
 from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, cid_of_leaves, is_cid, leaf_of
 from ...protocol.errors import LocalError, RemoteError
-from ...protocol.limits.data import PARTIAL_KEPT_S
+from ...protocol.limits.data import PARTIAL_KEPT_S, PRELOAD_PIECE_CHUNKS, PRELOAD_VALID_S
 from ...protocol.ports.machine import Blob, BlobFile, Clock
 from .backends import BlobStorage, FolderStorage, MemoryStorage
 from .hub_files import HubFileStore
@@ -49,6 +49,7 @@ class BlobStore:
 
     def __init__(self, storage: BlobStorage, quota_bytes: int, clock: Clock) -> None:
         self._storage = storage
+        self._clock = clock
         self._inventory = BlobInventory(storage, quota_bytes, clock)
         self._blobs = self._inventory.blobs
         self._numbers = count()
@@ -171,13 +172,45 @@ class BlobStore:
         return bytes(data)
 
     async def lend(self, cid: str) -> Blob | None:
-        """Verify every chunk and then lend the blob, since a node is liable for results from damaged data."""
-        size = self.size(cid)
-        for index in range(chunks_in(size or 0)):
-            if self.chunk(cid, index) is None:
-                return None
-            await trio.lowlevel.checkpoint()
-        return None if size is None else self._storage.lend(cid, size)
+        """Verify every chunk and then lend the blob, since a node is liable for results from damaged data.
+
+        What `preload` has verified within PRELOAD_VALID_S is not read again. The last chunk always is, which reveals a
+        file that has been deleted or truncated.
+        """
+        if (size := self.size(cid)) is None:
+            return None
+        blob = self._blobs[cid]
+        for piece in _pieces_of(size):
+            if not self._is_preloaded(blob, piece):
+                for index in piece:
+                    if self.chunk(cid, index) is None:
+                        return None
+                    await trio.lowlevel.checkpoint()
+        if blob.preloaded_at_ms and self.chunk(cid, chunks_in(size) - 1) is None:
+            return None
+        return self._storage.lend(cid, size)
+
+    def _is_preloaded(self, blob: StoredBlob, piece: range) -> bool:
+        preloaded_at_ms = blob.preloaded_at_ms.get(piece)
+        return preloaded_at_ms is not None and 0 <= self._clock.unix_ms() - preloaded_at_ms < 1_000 * PRELOAD_VALID_S
+
+    async def preload(self, cid: str, take_ram: Callable[[int], bool]) -> None:
+        """Read and verify a file piece by piece. A damaged one becomes partial, so that its job fetches the chunk."""
+        if (size := self.size(cid)) is None or isinstance(self._storage, MemoryStorage):
+            return
+        blob = self._blobs[cid]
+        for piece in _pieces_of(size):
+            if not take_ram(sum(map(blob.chunk_bytes, piece))):
+                return
+            damaged_index = await trio.to_thread.run_sync(self._first_damaged_chunk, cid, blob, piece)
+            if damaged_index is not None:
+                blob.preloaded_at_ms.clear()
+                self.chunk(cid, damaged_index)  # Only the event loop may change the blob's state.
+                return
+            blob.preloaded_at_ms[piece] = self._clock.unix_ms()
+
+    def _first_damaged_chunk(self, cid: str, blob: StoredBlob, piece: range) -> int | None:
+        return next((index for index in piece if self._read_verified_chunk(cid, blob, index) is None), None)
 
     async def view(self, cid: str) -> bytes | memoryview | None:
         """Verify every chunk and then memory-map the blob."""
@@ -232,6 +265,7 @@ class BlobStore:
     def _demote(self, cid: str, blob: StoredBlob) -> None:
         """Mark a damaged blob as partial, or forget it if its file has been deleted."""
         blob.is_scanned = blob.leaves_verified = False
+        blob.preloaded_at_ms.clear()
         try:
             self._storage.rename(cid, cid + PART)
         except LocalError:
@@ -318,6 +352,12 @@ class BlobStore:
             blob.is_scanned = True
             if blob.spare_ms <= blob.until_ms + _PARTIAL_KEPT_MS:  # It was cached only so that its download can resume.
                 self.unspare(cid)
+
+
+def _pieces_of(size: int) -> list[range]:
+    """Split the chunk indices of a blob of `size` bytes into the pieces that `preload` reads at once."""
+    indices = range(chunks_in(size))
+    return [indices[start : start + PRELOAD_PIECE_CHUNKS] for start in indices[::PRELOAD_PIECE_CHUNKS]]
 
 
 def file_store(folder: Path, quota_bytes: int, clock: Clock, others: Callable[[], Iterable[Path]] = tuple) -> BlobStore:

@@ -30,6 +30,8 @@ class StoredBlob:
     active_downloads: int = 0
     reserved_bytes: int = 0  # the total that the active downloads may write
     scan_lock: trio.Lock = field(default_factory=trio.Lock)
+    preloaded_at_ms: dict[range, int] = field(default_factory=dict)
+    """The Unix time at which `preload` last verified each piece, by the piece's chunk indices."""
 
     @property
     def is_complete(self) -> bool:

@@ -78,6 +78,12 @@ class Blobs(Protocol):
     async def lend(self, cid: str) -> Blob | None:
         """Return a blob that another process can read in place, or None if it is missing or damaged."""
 
+    async def preload(self, cid: str, take_ram: Callable[[int], bool]) -> None:
+        """Read and verify a stored blob in a thread, so that it is in the page cache and `lend` need not hash it.
+
+        `take_ram` is called with the size of each piece before it is read. The first False ends the load.
+        """
+
     async def view(self, cid: str) -> bytes | memoryview | None:
         """Memory-map a blob for this process. Returns None if it is missing or damaged."""
 

@@ -34,7 +34,8 @@ async def send_download_hint(buyer: Pricing, hint: DownloadHint, terms: JobTerms
     if not buyer.party.policy.is_group:
         return
     terms = replace(terms, sellers=await buyer.resolve(terms.sellers))
-    await buyer.presence.exchange.survey(FLOAT32)
+    if not buyer.presence.exchange.is_fresh(FLOAT32):
+        await buyer.presence.exchange.survey(FLOAT32)
     offers = buyer.presence.alive(FLOAT32)
     node = likely_worker(offers, terms)
     if node is not None and knows_scripts(offers[node].version):  # No earlier release knows the hint either.

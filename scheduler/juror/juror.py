@@ -29,6 +29,7 @@ from ..contract.instalments import digest_of
 from ..contract.records import ContractStore
 from ..contract.state_transfer import StateLookup, serve_states
 from ..contract.watcher import ContractWatcher, log
+from ..data.preload import Preloader
 from ..wire.protocols import SHOW_AGAIN, SUMMONS, SUMMONS_AFTER_ACCEPTANCE
 from ..wire.supervision import plain_nursery, supervised
 from .capacity import JudgingCapacity
@@ -49,6 +50,7 @@ class Juror:
     records: ContractStore
     compute: Compute
     capacity: JudgingCapacity
+    preloader: Preloader
     rate_micro_per_s: int = REFERENCE_MICRO_PER_S  # The price of one second on this node.
     verifications: dict[ClaimId, Verification] = field(default_factory=dict)
     _opinions: BoundedDict[ClaimId, tuple[Opinion, int]] = field(
@@ -68,7 +70,7 @@ class Juror:
         wire.transport.serve_stream(SUMMONS, self._handle_summons)
         wire.transport.serve_stream(SUMMONS_AFTER_ACCEPTANCE, self._handle_summons)
         serve_states(wire, SHOW_AGAIN, self._state_lookup_for)
-        Prefetcher(self.records, self.compute).start()
+        Prefetcher(self.records, self.compute, self.preloader).start()
 
     def active_verifications(self) -> list[Verification]:
         """Return the open verifications, except those that wait for the owner or for other programs."""

@@ -1,9 +1,10 @@
-"""Downloads a job's frozen weights before its first claim, if this node is certain to be on the jury.
+"""Downloads and loads a job's frozen weights before its first claim, if this node is certain to be on the jury.
 
 No deposit backs such a download yet. So only a member may request it, for its own open contract. One runs at a time,
 a finished one is not repeated, and a hub download gives its disk space to any job that needs it.
 
-PyTorch then stays loaded while the worker repeats its request, so that no claim waits for the import.
+While the worker repeats its request, PyTorch stays loaded and the weights are read into RAM again, so that no claim
+waits for the import, the disk or the hash check.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from ...protocol.ports.hub import HubFailed, HubUnavailable
 from ...protocol.units import JobId, base58
 from ..contract.records import ContractStore
 from ..contract.watcher import log
+from ..data.preload import Preloader, StoredFile
 from ..data.service import ask_order
 from ..data.source import NotFetched
 from ..wire.protocols import PREFETCH
@@ -39,8 +41,12 @@ class Prefetcher:
 
     records: ContractStore
     compute: Compute
+    preloader: Preloader
     _is_busy: bool = False
-    _finished_jobs: BoundedDict[JobId, None] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
+    _finished_jobs: BoundedDict[JobId, list[StoredFile]] = field(
+        default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX)
+    )
+    """The files of each job whose download has ended."""
 
     def start(self) -> None:
         self.records.chain.party.wire.serve(PREFETCH, PrefetchRequest, self._handle_request)
@@ -51,7 +57,7 @@ class Prefetcher:
         if chain.party.wire.members.home_of(signed.sender) is None:
             raise Refusal("only a member may ask a juror to download in advance", peer=signed.sender)
         if job in self._finished_jobs:
-            self.compute.prepare(PREFETCH_INTERVAL_S)
+            self._get_ready(job)
             return
         contract = await chain.recent(job)
         if contract is None or contract.closed or contract.worker != signed.sender or not contract.terms.min_jury:
@@ -65,18 +71,21 @@ class Prefetcher:
             async with plain_nursery() as nursery:
                 nursery.start_soon(self._cancel_when_closed, contract.job, nursery.cancel_scope)
                 if await self._is_certain_juror(contract):
-                    await self._download(contract, nursery.cancel_scope)
-                    self._finished_jobs[contract.job] = None
+                    self._finished_jobs[contract.job] = await self._download(contract, nursery.cancel_scope)
                     log.info("weights downloaded for a later verification", job=base58(contract.job))
-                    self.compute.prepare(PREFETCH_INTERVAL_S)
+                    self._get_ready(contract.job)
                 nursery.cancel_scope.cancel()
         except (HubUnavailable, NotFetched, LocalError) as error:  # The worker's next request resumes it.
             log.info("weights not downloaded in advance", job=base58(contract.job), cause=str(error))
         except HubFailed:
-            self._finished_jobs[contract.job] = None
+            self._finished_jobs[contract.job] = []
             raise
         finally:
             self._is_busy = False
+
+    def _get_ready(self, job: JobId) -> None:
+        self.compute.prepare(PREFETCH_INTERVAL_S)
+        self.records.chain.party.nursery.start_soon(supervised, job, self.preloader.load, self._finished_jobs[job])
 
     async def _is_certain_juror(self, contract: Contract) -> bool:
         chain = self.records.chain
@@ -85,7 +94,8 @@ class Prefetcher:
         jurors = capable_jurors(registry, slot + 1, contract.terms.memory_mb, contract.requester, contract.worker)
         return chain.party.me in jurors and len(jurors) <= JURORS_MAX
 
-    async def _download(self, contract: Contract, preemption: trio.CancelScope) -> None:
+    async def _download(self, contract: Contract, preemption: trio.CancelScope) -> list[StoredFile]:
+        """Download what is missing of a job's frozen weights, and return all of their files."""
         job = contract.job
         sources = (contract.worker,)
         data = self.records.data_of(job, contract.requester)
@@ -95,10 +105,14 @@ class Prefetcher:
             raise RemoteError("the order references more bytes on a hub than the contract's memory allows")
         with data.weights.reserved(order.hub_files, preemption) as key:
             await data.weights.fetch(key, order.hub_files, peers=data.hub_peers(sources, job), wait=False)
-        if (cid := getattr(order, "fixed", None)) and data.blobs.size(cid) is None:
+        files: list[StoredFile] = [(data.store, data.store.resolve(file.cid)) for file in order.hub_files]
+        if not (cid := getattr(order, "fixed", None)):
+            return files
+        if data.blobs.size(cid) is None:
             room = data.store.room()
             max_bytes = min(spare_bytes, room - room // HEADROOM_DIVISOR)
             await data.lend(cid, sources, job=job, max_bytes=max_bytes, keep_cached=True)
+        return [*files, (data.blobs, cid)]
 
     async def _cancel_when_closed(self, job: JobId, scope: trio.CancelScope) -> None:
         while True:

@@ -1,16 +1,21 @@
-"""A group's provider downloads a model at a buyer's hint, from a hub on loopback, within its owner's limits."""
+"""A group's provider downloads and loads a model at a hint, from a hub on loopback, within its owner's limits."""
 
 import json
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 from msgspec.structs import replace
 
+from cyxnode.gateway.capture.process import CaptureProcess
+from cyxnode.gateway.routing.market import Market
+from cyxnode.gateway.runs.planning import ModelSlots, Planner
 from cyxnode.node.hosting import early_download
 from cyxnode.node.hosting.early_download import EarlyDownloader
 from cyxnode.node.hosting.repository import Repositories
+from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES
 from cyxnode.protocol.errors import Refusal
 from cyxnode.protocol.limits import hosting as limits
@@ -18,6 +23,7 @@ from cyxnode.protocol.messages.hosting import DownloadHint
 from cyxnode.scheduler.buyer.download_hint import send_download_hint
 from cyxnode.scheduler.buyer.terms import JobTerms
 from cyxnode.scheduler.wire.protocols import DOWNLOAD_HINT
+from support.harness.page_cache import evict, resident_bytes
 from support.harness.patience import HANG_S, until
 from support.hubs.hub_server import serving
 from support.serving.hosting_market import BARE, market
@@ -85,13 +91,36 @@ async def stalled_download(here, monkeypatch):
     return may_continue
 
 
-async def test_a_buyers_hint_starts_pytorch_and_the_job_finds_its_weights(hub):
+async def test_a_hint_starts_pytorch_and_brings_the_weights_onto_the_disk_and_into_ram(hub, monkeypatch):
     async with provider(hub) as here:
         await send_download_hint(here.buyer, HINT, JobTerms())
         await here.idle()
         assert here.preparations
-        assert not here.weights.missing_bytes(await here.files())
+        files = await here.files()
+        assert not here.weights.missing_bytes(files)
         assert not here.weights.reservations
+
+        store = here.node.data.store
+        cid = store.resolve(files[0].cid)
+        path = hub.folder.parent / "store" / cid
+        evict(path)
+        here.node.pause({slot.name: "a game runs" for slot in here.node.compute.slots}, ())
+        await here.node.preloader.load([(store, cid)])
+        assert not resident_bytes(path, SIZE)
+        here.node.pause({}, ())
+
+        # The gateway's capture sends the second hint, which finds the weights on the disk.
+        here.preparations.clear()
+
+        async def capture(process, task):
+            await until(lambda: here.preparations)
+            await here.idle()
+
+        monkeypatch.setattr(CaptureProcess, "capture", capture)
+        monkeypatch.setattr(Planner, "_task", AsyncMock())
+        runs = Mock(work_folder=lambda run: hub.folder.parent / run)
+        await Planner(runs, "run", Market(here.buyer), ModelSlots(), print).capture(FinetuneSpec(model=BARE.repository))
+        assert resident_bytes(path, SIZE) == SIZE
 
 
 async def test_a_market_neither_sends_nor_accepts_a_hint(hub):

@@ -36,7 +36,7 @@ async def test_the_fastest_free_provider_that_the_terms_admit_gets_the_hint(chan
     wire = Mock(deliver=AsyncMock())
     buyer = SimpleNamespace(
         party=SimpleNamespace(policy=SimpleNamespace(is_group=True), wire=wire),
-        presence=SimpleNamespace(exchange=AsyncMock(), alive=lambda pool: offers),
+        presence=SimpleNamespace(exchange=AsyncMock(is_fresh=lambda pool: False), alive=lambda pool: offers),
         resolve=AsyncMock(side_effect=lambda sellers: sellers),
     )
     await send_download_hint(buyer, DownloadHint(repository="a/b", revision="main"), JobTerms(**terms))

@@ -6,6 +6,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
+from cyxnode.p2p.store.store import file_store
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import Refusal
 from cyxnode.protocol.limits.data import PREFETCH_INTERVAL_S
@@ -14,6 +15,8 @@ from cyxnode.protocol.order import decode_order, encode_order
 from cyxnode.protocol.ports.compute import Order
 from cyxnode.scheduler.data.source import NotFetched
 from cyxnode.scheduler.wire.protocols import PREFETCH
+from cyxnode.simulation.world.clock import VirtualClock
+from support.harness.page_cache import evict, resident_bytes
 from support.hubs.slow_hub import AllMembers, SlowHub
 from support.market.deal_world import HOUR, UNITS, open_deals, sample_order
 
@@ -21,7 +24,7 @@ UPLOADED_WEIGHTS = b"frozen weights"
 
 
 @asynccontextmanager
-async def training(jurors=1, *, has_members=True, uses_hub=True, chunk_s=1.0):
+async def training(jurors=1, *, has_members=True, uses_hub=True, chunk_s=1.0, juror_store=None):
     """Start a job whose worker has the weights. Yield the deal, the jurors' hub, and the hub file."""
     hub = SlowHub(chunk_s)
     file = hub.add()
@@ -35,6 +38,9 @@ async def training(jurors=1, *, has_members=True, uses_hub=True, chunk_s=1.0):
         world.configure = configure
         for machine in world.machines.values():
             configure(machine.node)
+        if juror_store is not None:
+            world["juror0"].node.data.store = juror_store
+            await world["juror0"].node.data.hub.fetch(file, juror_store, ())
         worker_data = world["worker"].node.data
         worker_data.hub.hubs = [SlowHub(0, contents=hub.contents)]
         await worker_data.hub.fetch(file, worker_data.store, ())
@@ -87,6 +93,19 @@ async def test_a_juror_that_is_sure_to_be_selected_loads_pytorch_before_the_clai
         deal.world["juror0"].node.compute.prepare = durations_s.append
         await trio.sleep(UNITS / 2)
         assert durations_s == [PREFETCH_INTERVAL_S]
+
+
+async def test_a_juror_reads_stored_weights_into_ram_at_each_request(autojump_clock, tmp_path):
+    store = file_store(tmp_path, 10**9, VirtualClock())
+    async with training(chunk_s=0, juror_store=store) as (deal, _, file):
+        path = tmp_path / store.resolve(file.cid)
+        wire = deal.world["worker"].node.party.wire
+        for _ in range(2):
+            evict(path)
+            await wire.deliver(deal.world["juror0"].me, PREFETCH, wire.seal(PrefetchRequest(job=deal.job)))
+            await trio.sleep(UNITS / 4)
+            assert resident_bytes(path, file.size) == file.size
+        assert not deal.contract.claims
 
 
 async def test_a_contract_keeps_its_weights_over_a_restart_until_it_closes(autojump_clock):
