@@ -52,7 +52,8 @@ def duration_range_s(
     """Return the time from order to result on this node, with fast and with slow connections."""
     order = request.order
     work_mflop = round(request.size.work_mflop * _computed_share(request))
-    work_ms = computing_ms(work_mflop, request.units, offer.throughput(order.precision), offer.device, order.ranks)
+    speed = offer.throughput(order.precision)
+    work_ms = computing_ms(work_mflop, request.units, speed, offer.device, order.ranks, request.size.host_launches)
     step_s = work_ms / 1_000 / request.units
     download_mb = in_mb(request.data_bytes)
     result_mb = (request.size.state_bytes + request.saved_bytes) / MICRO

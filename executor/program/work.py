@@ -63,3 +63,9 @@ def step_launches(document: ProgramDocument, checked_graph: CheckedGraph, mode: 
             call = ExpertLinear.of(node, flow.forms)
             launches += call.launches(is_plain=mode is ComputeMode.PLAIN, is_trained=input_slots[1] in trained)
     return launches
+
+
+def host_launches(document: ProgramDocument, checked_graph: CheckedGraph) -> int:
+    """Return the kernels of both passes if the graph has experts, and otherwise 0, since a CUDA graph replays them."""
+    has_experts = any(node.operation == EXPERT_LINEAR for node in checked_graph.graph.nodes)
+    return step_launches(document, checked_graph, ComputeMode.TUNED) if has_experts else 0

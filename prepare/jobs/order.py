@@ -18,6 +18,7 @@ from ...executor.data.token_blob import write_token_blob
 from ...executor.data.token_stream import TokenBatches
 from ...executor.program.check import read_program
 from ...executor.program.document import ProgramDocument
+from ...executor.program.work import host_launches
 from ...executor.steps.layout import array_of
 from ...executor.steps.offloading import offloaded_bytes
 from ...executor.steps.order import (
@@ -186,17 +187,19 @@ def request_of(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], terms
             fix="give validation = 0.2, or no patience",
         )
     checked_order = check_order(order, blobs)
+    program = checked_order.program
     verified_bytes = memory_bytes(checked_order)
     size = OrderSize(
         work_mflop=work_mflop(checked_order),
         evaluation_mflop=evaluation_mflop(checked_order),
-        state_bytes=state_bytes(checked_order.program, order.optimizer),
-        checkpoint_bytes=checkpoint_bytes(checked_order.program) if order.save_steps else 0,
+        state_bytes=state_bytes(program, order.optimizer),
+        checkpoint_bytes=checkpoint_bytes(program) if order.save_steps else 0,
         judged_bytes=judged_bytes(checked_order),
         unverified_memory_mb=_unverified_memory_mb(checked_order, verified_bytes, terms),
         offloaded_mb=-(-offloaded_bytes(checked_order, verified_bytes, has_jury=True) // MICRO),
         unverified_offloaded_mb=-(-offloaded_bytes(checked_order, verified_bytes, has_jury=False) // MICRO),
+        host_launches=order.accumulation * host_launches(program.document, program.training),
         **memory_of(verified_bytes, terms),
     )
-    metrics = checked_order.program.training.metrics
+    metrics = program.training.metrics
     return JobRequest(order, size, terms, blobs=blobs, metrics=metrics, access_key=access_key_of(order))

@@ -13,6 +13,7 @@ from ..limits.trade import (
     FETCH_MB_PER_S,
     FURTHER_RANK_PERCENT,
     GPU_EAGER_LAUNCH_US,
+    GPU_HOST_LAUNCH_US,
     GPU_LAUNCH_US,
     GPU_LAUNCHES_MAX_MS,
     GPU_MFLOP_PER_LAUNCH,
@@ -32,16 +33,16 @@ SAVED_UPLOADS = SIGNERS_MAX + 1  # a saved checkpoint goes to a majority of juro
 SAVED_COPIES = 4  # a worker stores a checkpoint as a state of up to three times its size, and in the blob store
 
 
-def launches_ms(work_mflop: int, units: int, device: str) -> int:
+def launches_ms(work_mflop: int, units: int, device: str, host_launches: int = 0) -> int:
     """Return the minimum time that kernel launches impose on a job, however high the device's throughput.
 
-    An announce does not state the number of launches, so it is derived from the work.
+    The launches within a CUDA graph are derived from the work. `host_launches` are those of a unit that has no graph.
     """
     if device != "cuda":
         return 0
     small_model_ms = min(1_000 * work_mflop // GPU_SMALL_MFLOP_PER_S, units * GPU_LAUNCHES_MAX_MS)
     launches = min(work_mflop // GPU_MFLOP_PER_LAUNCH, units * GPU_STEP_LAUNCHES_MAX)
-    return max(small_model_ms, launches * GPU_LAUNCH_US // 1_000)
+    return max(small_model_ms, launches * GPU_LAUNCH_US // 1_000, units * host_launches * GPU_HOST_LAUNCH_US // 1_000)
 
 
 def trial_unit_ms(limit_ms: int, launches: int) -> int:
@@ -49,20 +50,24 @@ def trial_unit_ms(limit_ms: int, launches: int) -> int:
     return max(limit_ms, min(launches * GPU_EAGER_LAUNCH_US // 1_000, SLOWDOWN_MAX * limit_ms))
 
 
-def computing_ms(work_mflop: int, units: int, mflop_per_s: int, device: str, ranks: int = 1) -> int:
+def computing_ms(
+    work_mflop: int, units: int, mflop_per_s: int, device: str, ranks: int = 1, host_launches: int = 0
+) -> int:
     """Return the time for all units of a job on `ranks` slots of this throughput, at least one second."""
     work_mflop = work_mflop * 100 // (100 + FURTHER_RANK_PERCENT * (ranks - 1))
-    return max(1_000, 1_000 * work_mflop // max(1, mflop_per_s), launches_ms(work_mflop, units, device))
+    return max(1_000, 1_000 * work_mflop // max(1, mflop_per_s), launches_ms(work_mflop, units, device, host_launches))
 
 
-def working_ms(kind: str, work_mflop: int, units: int, mflop_per_s: int, device: str, ranks: int = 1) -> int:
+def working_ms(
+    kind: str, work_mflop: int, units: int, mflop_per_s: int, device: str, ranks: int = 1, host_launches: int = 0
+) -> int:
     """Return the time that a node bids for a job's units.
 
     Nobody knows how long a script takes, so all nodes bid its time limit, and a slower one a few seconds more. The bid
     that ends first is then the one that starts first, and among free nodes that of the fastest.
     """
     if not traits(kind).counts_seconds:
-        return computing_ms(work_mflop, units, mflop_per_s, device, ranks)
+        return computing_ms(work_mflop, units, mflop_per_s, device, ranks, host_launches)
     return 1_000 * units + SPEED_RANKING_MS * REFERENCE_GPU_MFLOP_PER_S // (REFERENCE_GPU_MFLOP_PER_S + mflop_per_s)
 
 

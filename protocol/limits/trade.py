@@ -76,6 +76,7 @@ GPU_LAUNCHES_MAX_MS = 10  # estimated maximum of that launch overhead per step o
 GPU_MFLOP_PER_LAUNCH = 4  # least work per kernel of a deep model; a LoRA of SmolLM2-135M on short chats has 8
 GPU_STEP_LAUNCHES_MAX = 6_000  # a step with more work than that has larger kernels, and no more of them
 GPU_LAUNCH_US = 5  # estimated minimum time per kernel of such a model, within a CUDA graph
+GPU_HOST_LAUNCH_US = 20  # estimated time per kernel of a model with experts, which gets no CUDA graph
 GPU_EAGER_LAUNCH_US = 50  # time allowed per launch in a trial, which uses no CUDA graph
 # what judging costs a juror
 JUROR_COST_MICRO = 25_000  # base fee per claim

@@ -58,7 +58,7 @@ class Announce(Message, frozen=True):
     judging_slots: Annotated[int, Meta(ge=1, le=SLOTS_MAX)]  # before the estimated transfers and computing are added
     worth_micro_per_s: Amount  # the buyer's value of time; with 0, the cheapest bid wins however slow it is
     addresses: Addresses
-    tokens: UInt53 = 0  # the maximum billable tokens of an inference job or conversation
+    tokens: UInt53 = 0  # the maximum billable tokens of an inference job or conversation; else `host_launches`
     hub_mb: Count = 0  # the part of data_mb and of judged_mb that any node can fetch from a model hub
     slot_ms: Annotated[int, Meta(ge=SLOT_MS_MIN, lt=SLOT_MS)] | UnsetType = UNSET
     """The slot time that the buyer has measured, by which the award's times become slots. Absent for SLOT_MS."""
@@ -71,6 +71,14 @@ class Announce(Message, frozen=True):
     def ranks(self) -> int:
         """The number of device slots that the job needs together."""
         return self.gpus or 1
+
+    @property
+    def host_launches(self) -> int:
+        """The kernels of a training step that a GPU cannot replay as a CUDA graph, because the model has experts.
+
+        They travel in `tokens`, which earlier releases ignore for training. Those would reject a new field.
+        """
+        return self.tokens if self.kind == "train" else 0
 
 
 @unique

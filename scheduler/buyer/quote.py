@@ -97,7 +97,7 @@ class Quote:
             judging_slots=judging_slots,
             worth_micro_per_s=terms.worth_micro_per_s,
             addresses=(),
-            tokens=request.tokens,
+            tokens=request.tokens or size.host_launches,
             hub_mb=in_mb(order.public_hub_bytes),
             gpus=getattr(order, "gpus", UNSET),
             access=access_proof(request.access_key, job) if order.gated_files else UNSET,

@@ -65,6 +65,7 @@ class OrderSize:
     offloaded_mb: int = 0  # The VRAM of a worker that keeps parts of the job in RAM, or 0 if that saves nothing.
     unverified_offloaded_mb: int = 0  # The same without a jury.
     weighed_tokens: int = 0  # The maximum billable tokens of a conversation.
+    host_launches: int = 0  # The GPU kernels of a training step with experts, or 0 if it can be a CUDA graph.
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,7 +224,10 @@ class JobRequest:
 
     def held_ms(self, mflop_per_s: int, device: str) -> int:
         """Return how long the job would occupy a worker's slots."""
-        computing = working_ms(self.kind, self.size.work_mflop, self.units, mflop_per_s, device, self.order.ranks)
+        size = self.size
+        computing = working_ms(
+            self.kind, size.work_mflop, self.units, mflop_per_s, device, self.order.ranks, size.host_launches
+        )
         return computing + 1_000 * fetch_s(in_mb(self.data_bytes) + in_mb(self.saved_bytes))
 
     @property

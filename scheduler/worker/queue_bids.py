@@ -144,7 +144,9 @@ def suitable_slots(bidder: Bidder, announce: Announce, work_ms: int, slots: Sequ
 
     def duration_ms(slot: DeviceSlot) -> int:
         speed = bidder.throughput_of(slot).current(precision)
-        return computing_ms(announce.work_mflop, announce.units, speed, slot.kind, announce.ranks)
+        return computing_ms(
+            announce.work_mflop, announce.units, speed, slot.kind, announce.ranks, announce.host_launches
+        )
 
     def fits(slot: DeviceSlot) -> bool:
         has_hardware = announce.device in ("", slot.kind) and announce.memory_mb <= slot.idle_memory_mb

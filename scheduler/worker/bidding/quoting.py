@@ -95,7 +95,13 @@ def quote(job: JobId, announce: Announce, offer: Offer, situation: Situation) ->
     checkpoints. The bid's duration also includes all uploads, although the next job can run during them.
     """
     compute_ms = footprint.working_ms(
-        announce.kind, announce.work_mflop, announce.units, offer.mflop_per_s, offer.device, announce.ranks
+        announce.kind,
+        announce.work_mflop,
+        announce.units,
+        offer.mflop_per_s,
+        offer.device,
+        announce.ranks,
+        announce.host_launches,
     )
     lease_ms = compute_ms + 1_000 * footprint.fetch_s(announce.data_mb + (announce.saved_mb or 0))
     upload_ms = _upload_ms(announce, offer, split=False)

@@ -109,7 +109,7 @@ class Throughput:
         if precision is None or announce.kind != "train" or not units or not is_usable:
             return
         measured = self.baseline(precision)
-        if launches_ms(work_mflop, announce.units, self.device) * measured > 1_000 * work_mflop:
+        if launches_ms(work_mflop, announce.units, self.device, announce.host_launches) * measured > 1_000 * work_mflop:
             return  # a GPU that waits for kernel launches shows nothing of its throughput
         observed = 1_000 * work_mflop * units // (announce.units * took_ms)
         observed = max(measured // limits.SPEED_CORRECTION_MAX, min(measured * limits.SPEED_CORRECTION_MAX, observed))

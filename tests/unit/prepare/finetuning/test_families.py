@@ -19,6 +19,7 @@ from cyxnode.prepare.jobs.order import request_of
 from cyxnode.prepare.jobs.recipe import Recipe
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.ports.compute import ComputeMode
+from cyxnode.scheduler.buyer.quote import Quote
 from support.hubs.hub_server import serving, use_hub
 from support.training.expert_groups import groups_on_cpu
 from support.training.training_orders import CPU, finished, result_of
@@ -134,7 +135,7 @@ def test_experts_that_have_to_be_uploaded_keep_their_numbers_and_their_size(hub,
 
 @pytest.mark.long
 def test_groups_of_experts_give_the_loss_of_transformers_and_pass_a_juror(hub):
-    checked = ordered(hub, "qwen3-moe", "float32")[1]
+    prepared, checked, _ = ordered(hub, "qwen3-moe", "float32")
     compute = Computation(checked, CPU)
     with groups_on_cpu() as layouts:
         loss = result_of(evaluate(compute, compute.first))[0] / 1e6
@@ -148,6 +149,8 @@ def test_groups_of_experts_give_the_loss_of_transformers_and_pass_a_juror(hub):
     program = checked.program
     tuned, _, plain = (step_launches(program.document, program.training, mode) for mode in ComputeMode)
     assert LAUNCHES_PER_NODE * len(program.training.graph.nodes) + 1 < tuned < plain
+    announce = Quote.of(request_of(prepared.order, prepared.blobs)).announce(1, bytes(32), 1)
+    assert announce.host_launches == prepared.order.accumulation * tuned
 
 
 @pytest.mark.gpu
