@@ -106,6 +106,21 @@ class ProviderConfig(PeerConfig):
         parse=partial(parse_cyx, field="rate"),
         group=Heading.PRICE,
     )
+    price_rule: Path | None = setting(
+        None,
+        "Python file whose function `price(job, node, market)` prices each job instead of --rate. It runs with your "
+        "permissions, and is reloaded when it changes.",
+        metavar="FILE",
+        type=click.Path(path_type=Path, dir_okay=False, resolve_path=True),
+        group=Heading.PRICE,
+    )
+    cost: MicroCyx | None = setting(
+        None,
+        "What a second of work on one slot costs you, for a price rule to read (default: --rate).",
+        metavar="CYX",
+        parse=partial(parse_cyx, field="cost"),
+        group=Heading.PRICE,
+    )
     stake: MicroCyx = setting(
         "300",
         "A fixed amount to stake. Without it, a node with a faucet adds to the default when it needs more. Being "

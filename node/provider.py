@@ -31,6 +31,7 @@ from ..p2p.upnp import PortForwarding
 from ..protocol.errors import LocalError
 from ..protocol.limits.shared import MICRO
 from ..protocol.ports.compute import Compute
+from ..protocol.ports.price_rule import PriceRule
 from ..scheduler.node import Node, NodeSettings, Ports, open_node
 from ..scheduler.wire.supervision import plain_nursery
 from ..scheduler.worker.scripts.host import ScriptHost
@@ -50,6 +51,7 @@ from .owner.enforcer import RuleEnforcer
 from .owner.eviction import serve_evictions
 from .owner.rules import Rule, rules_for
 from .ports import open_ports
+from .price_rule import open_price_rule
 from .qualification import measure_cpu, qualify_gpus
 from .ray_slots import open_configured_slots
 from .reachability import forward_port, report_reachability
@@ -118,12 +120,12 @@ async def open_provider(
     def is_audit(order: bytes) -> bool:
         return config.decoys and is_marked(folder, order)
 
-    async def final_settings(ports: Ports, compute: Compute) -> NodeSettings:
+    async def final_settings(ports: Ports, compute: Compute, price_rule: PriceRule | None) -> NodeSettings:
         # An unreadable sensor must fail before anything is staked.
         rules.extend(
             rules_for(config.owner, folder, compute.slots, Sensors(), UsedServers(devices.models).since_last_call)
         )
-        node_settings = await adjust(settings, compute) if adjust else settings
+        node_settings = replace(await adjust(settings, compute) if adjust else settings, price_rule=price_rule)
         if config.simulated is None and config.ray is None:
             DeviceRecord(folder).save(compute.slots)
         if ports.journal.get(FIRST_RELEASE_KEY):
@@ -131,13 +133,16 @@ async def open_provider(
         return node_settings
 
     async with (
+        open_price_rule(config.price_rule, notify) as price_rule,
         open_ports(key_pair, folder, endpoints, faucet=config.faucet) as ports,
         forward_port(
             as_measured_transport(ports.transport), config.listen, config.upnp, notify, config.public_address
         ) as forwarding,
         _open_compute(config, notify) as (compute, devices),
         _open_scripts(config, folder, ports) as scripts,
-        open_node(ports, compute, await final_settings(ports, compute), devices.models, is_audit, scripts) as node,
+        open_node(
+            ports, compute, await final_settings(ports, compute, price_rule), devices.models, is_audit, scripts
+        ) as node,
         RuleEnforcer(node, compute if isinstance(compute, NodeCompute) else None, rules, notify).running() as enforcer,
         open_discovery(
             as_measured_transport(ports.transport), node.presence, discovery_modes, compute.pools[0]
@@ -176,6 +181,8 @@ def _settings(config: ProviderConfig, peers: tuple[str, ...]) -> NodeSettings:
         config,
         bootstrap=peers,
         rate_micro_per_s=config.rate,
+        cost_micro_per_s=config.cost,
+        price_rule=None,
         provider=not config.judge_only,
         allowed_buyers=config.allow_buyer,
         judges_least=config.min_jurors,

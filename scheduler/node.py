@@ -49,6 +49,7 @@ from .worker.awards.market_jobs import MarketJobs
 from .worker.awards.queued_contracts import QueuedContracts
 from .worker.bidding.bidding import Bidder
 from .worker.bidding.offers import NodeSettings, OfferSource
+from .worker.bidding.rule_pricing import RulePricer
 from .worker.bidding.throughput import Throughput
 from .worker.claims.cooldown import BuyerCooldown
 from .worker.claims.policy import WorkerPolicy
@@ -120,6 +121,9 @@ class Node:
             settings.stake_grows,
             settings.compute_mode,
         )
+        if settings.price_rule is not None:
+            cost = settings.rate_micro_per_s if settings.cost_micro_per_s is None else settings.cost_micro_per_s
+            self.bidder.rule_pricer = RulePricer(settings.price_rule, party.wire, cost, self.bidder.count_slots)
         cooldown = BuyerCooldown(party, settings.allowed_buyers)
         self.bidder.cooldown_s = cooldown.remaining_s
         policy = WorkerPolicy(

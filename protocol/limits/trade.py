@@ -47,6 +47,10 @@ OPEN_AWARDS_MAX = 8  # concurrent awards grow with each silent winner, so that m
 VOID_SLOTS = 10  # slots after an award expires until any contract started from it must be visible
 UNDERSTATED = 3, 2  # an order may need 3/2 of the announced work, which is only an estimate
 SLOWDOWN_MAX = 4  # a unit may take this multiple of its bid time, since the machine may be busy
+# a provider's price rule
+RULE_CALL_S = 2.0
+RULE_LOAD_S = 30.0  # for running the file, with its imports
+RULE_RESTART_S = 60.0  # how long a rule that has hung or crashed is not called
 # reference speeds and prices, on which all nodes must agree
 REFERENCE_MFLOP_PER_S = 5_000  # about one CPU core
 REFERENCE_MICRO_PER_S = 20_000  # the price of that core

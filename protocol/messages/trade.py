@@ -113,6 +113,8 @@ class DeclineCause(Enum):
     JOB_TOO_LONG = auto()
     JUROR_FEES = auto()
     BID_EXPIRED = auto()
+    RULE_DECLINED = auto()
+    RULE_FAILED = auto()
     GPU_MEMORY = auto()
     JOB_KIND = auto()
     IGNORED_BUYER = auto()

@@ -14,6 +14,8 @@ PHRASES = {
     DeclineCause.JOB_TOO_LONG: (Reason.SLOW, "longer than a bid allows"),
     DeclineCause.JUROR_FEES: (Reason.PRICE, "with the jurors' fees"),
     DeclineCause.BID_EXPIRED: (Reason.PRICE, "the bid has expired"),
+    DeclineCause.RULE_DECLINED: (Reason.PRICE, "its price rule declines this job"),
+    DeclineCause.RULE_FAILED: (Reason.PRICE, "its price rule has failed"),
     DeclineCause.GPU_MEMORY: (Reason.MEMORY, "GPU memory"),
     DeclineCause.JOB_KIND: (Reason.MODEL, "does not accept"),
     DeclineCause.IGNORED_BUYER: (Reason.ORDER, "earlier orders never started"),

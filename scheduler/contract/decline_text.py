@@ -125,6 +125,16 @@ CAUSE_TEXTS: Mapping[DeclineCause, Mapping[str, str]] = {
     },
     DeclineCause.JUROR_FEES: {"buyer": "raise --max-cost or --budget"},
     DeclineCause.BID_EXPIRED: {"buyer": "submit again", "owner": "Its price rose after the bid."},
+    DeclineCause.RULE_DECLINED: {
+        "label": "declining by their price rule",
+        "buyer": "submit again later, or ask the node's owner",
+        "owner": "The function in --price-rule returned None.",
+    },
+    DeclineCause.RULE_FAILED: {
+        "label": "with a broken price rule",
+        "buyer": "ask the node's owner to correct the price rule",
+        "owner": "The node's log names the error in the file of --price-rule.",
+    },
     DeclineCause.GPU_MEMORY: {"owner": "Close other programs that use the GPU."},
     DeclineCause.JOB_KIND: {
         "buyer": "choose a model that `cyxnode market models` lists",

@@ -86,7 +86,10 @@ class AwardHandler:
     def _on_message(self, pool: bytes, signed: Signed[msgspec.Struct]) -> None:
         if isinstance(signed.message, Award):
             party = self.bidder.party
-            self.bidder.bid_log.awarded(Signed(signed.sender, signed.message, signed.raw), party.me, party.wire.genesis)
+            signed_award = Signed(signed.sender, signed.message, signed.raw)
+            self.bidder.bid_log.awarded(signed_award, party.me, party.wire.genesis)
+            if self.bidder.rule_pricer is not None:
+                self.bidder.rule_pricer.on_award(signed_award)
         match signed.message:
             case Announce() as announce if announce.pool == pool and self.bidder.sells_to(signed.sender, announce):
                 self.bidder.on_announce(Signed(signed.sender, announce, signed.raw))

@@ -49,6 +49,7 @@ from .bid_log import BidLog
 from .jurors import IsLive, JurorCount, count_jurors
 from .leases import Group, Lease, Leases, slots_needed
 from .quoting import Offer, Situation, quote
+from .rule_pricing import RulePricer
 from .throughput import Throughput
 
 REGISTRY_FRESH_S = 60.0  # How long a juror registry with enough jurors stays cached.
@@ -112,6 +113,7 @@ class Bidder:
     script_obstacle: Callable[[NodeId, Announce], str] | None = None
     """Returns why a buyer's script is declined, or an empty string. None if this node cannot run any script."""
     sharing_obstacle: Callable[[bytes], str] = lambda pool: ""  # see `SlotSharing.obstacle`
+    rule_pricer: RulePricer | None = None
     leases: Leases = field(default_factory=Leases)
     private_pools: dict[bytes, Container[NodeId]] = field(default_factory=dict)
     """The pools of the models that are served on demand, each with the only buyers that may use it."""
@@ -136,6 +138,11 @@ class Bidder:
     @property
     def busy(self) -> bool:
         return bool(self.active_leases)
+
+    def count_slots(self) -> tuple[int, int]:
+        """Return the number of working slots, and how many of them are busy."""
+        slots = [slot for slot in self.compute.slots if not slot.failure]
+        return len(slots), sum(not self.leases.is_free((slot,)) for slot in slots)
 
     @property
     def free_at_ms(self) -> int:
@@ -277,6 +284,8 @@ class Bidder:
     def begin(self, job: JobId, announce: Announce, work_ms: int) -> None:
         """Record that a job's contract has started and is expected to take `work_ms`."""
         self._purses.pop(self.party.me, None)
+        if self.rule_pricer is not None and not traits(announce.kind).is_interactive:
+            self.rule_pricer.on_start(job, work_ms, announce.ranks)
         lease = self.active_leases.get(job)
         if (
             lease is not None and not traits(announce.kind).is_interactive
@@ -309,6 +318,8 @@ class Bidder:
         job = job_id(announce.sender, announce.message.number)
         party = self.party
         state = self.announces.setdefault(job, AnnounceState(self.now_ms()))
+        if self.rule_pricer is not None:
+            self.rule_pricer.on_announce(job, announce.message)
         # Cap the repetition by the elapsed time, or a buyer could start high and make the whole pool respond.
         elapsed_s = (self.now_ms() - state.first_ms) / 1_000
         repetition = min(announce.message.repetition, round(elapsed_s / limits.ANNOUNCE_INTERVAL_S))
@@ -412,6 +423,18 @@ class Bidder:
         price = state.model_prices.setdefault(pool, offer.model.price)
         return replace(offer, model=msgspec.structs.replace(offer.model, price=price))
 
+    async def _priced(self, job: JobId, announce: Announce, buyer: NodeId, offer: Offer, *, is_free: bool) -> Offer:
+        """Return an offer with the price of the owner's rule, if there is one. A model has its own price."""
+        if self.rule_pricer is None or offer.model is not None:
+            return offer
+        if not is_free:  # The rule is asked when the job could start.
+            return replace(offer, rule_price=0, rule_decline=(Reason.BUSY, "another job is running"))
+        _, registry = await self._read_registry(announce.pool, REGISTRY_FRESH_S)
+        is_awarded = job in self.active_leases
+        return await self.rule_pricer.priced(
+            job, announce, buyer, offer, providers=len(registry.places), is_awarded=is_awarded
+        )
+
     async def quotes_at_turn(
         self, job: JobId, announce: Announce, buyer: NodeId, offer_at_turn: Callable[[bytes, Group], Offer]
     ) -> list[Bid | NoBid]:
@@ -431,6 +454,11 @@ class Bidder:
         if purse is None:
             return []
         own_purse = await self._purse(self.party.me)
+        is_placed = is_queued or job in self.active_leases
+        offers = [
+            (group, await self._priced(job, announce, buyer, offer, is_free=is_placed or self.leases.is_free(group)))
+            for group, offer in offers
+        ]
         ignored_s = self.ignored[announce.kind].remaining_s(buyer, self.now_ms()) * self.party.policy.shuns_peers
         for max_age_s in (
             REGISTRY_FRESH_S,

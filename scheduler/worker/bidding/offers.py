@@ -15,6 +15,7 @@ from ....protocol.messages.fields import COUNT_MAX
 from ....protocol.messages.presence import Capability, ModelOffer, SlotGroup
 from ....protocol.pool_ids import SCRIPT_POOL
 from ....protocol.ports.compute import ComputeMode
+from ....protocol.ports.price_rule import PriceRule
 from ....protocol.slots import DeviceSlot, SlotKind, SlotStatus, device_text, judging_mb, main_slot
 from ....protocol.units import NodeId, base58
 from ...data.service import DataService
@@ -40,6 +41,8 @@ class NodeSettings:
     checkpoints_bytes: int = 0  # The disk limit for all slots together, or 0 for no limit.
     compute_mode: ComputeMode = ComputeMode.TUNED  # The mode in which every job begins.
     allowed_buyers: tuple[NodeId, ...] = ()  # The buyers that get no cooldown after a refused claim.
+    price_rule: PriceRule | None = None  # None prices each job by `rate_micro_per_s`.
+    cost_micro_per_s: int | None = None  # What a slot costs to run, which only a rule reads. None means the rate.
 
 
 @dataclass(slots=True)

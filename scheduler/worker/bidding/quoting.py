@@ -55,6 +55,8 @@ class Offer:
     uses_hub: bool = True  # Whether the node downloads frozen weights from a hub.
     has_hub_token: bool = False  # Whether it can download gated models.
     host_memory_mb: int = 0  # A GPU host's free RAM, which checkpoints pass through.
+    rule_price: int | None = None  # One job's price by the owner's rule, or None for the default rule.
+    rule_decline: tuple[Reason, str] | None = None  # Set if that rule gave no price.
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,12 +90,8 @@ class Unfit(CyxError):
         super().__init__(hint)
 
 
-def quote(job: JobId, announce: Announce, offer: Offer, situation: Situation) -> Bid | NoBid:
-    """Return a bid for an announced job, or the reason for declining it.
-
-    The price covers the time for which the job holds its slots (downloading and computing), plus the upload of saved
-    checkpoints. The bid's duration also includes all uploads, although the next job can run during them.
-    """
+def lease_ms(announce: Announce, offer: Offer) -> int:
+    """Return the time for which a job would hold its slots, to download and to compute."""
     compute_ms = footprint.working_ms(
         announce.kind,
         announce.work_mflop,
@@ -103,19 +101,37 @@ def quote(job: JobId, announce: Announce, offer: Offer, situation: Situation) ->
         announce.ranks,
         announce.host_launches,
     )
-    lease_ms = compute_ms + 1_000 * footprint.fetch_s(announce.data_mb + (announce.saved_mb or 0))
-    upload_ms = _upload_ms(announce, offer, split=False)
-    if size_of(announce).instalments(lease_ms, _upload_ms(announce, offer, split=True), announce.instalment_s) > 1:
-        upload_ms = _upload_ms(announce, offer, split=True)
-    price = max(1, lease_ms * announce.ranks * offer.rate_micro_per_s // 1_000)
-    price += footprint.saving_price(announce.saved_mb or 0)
+    return compute_ms + 1_000 * footprint.fetch_s(announce.data_mb + (announce.saved_mb or 0))
+
+
+def fixed_price(announce: Announce, offer: Offer) -> int:
+    """Return the price by the default rule: the node's rate for the slots' time, plus the upload of checkpoints."""
     if offer.model is not None:  # A conversation is priced by its units, whatever token count it declares.
-        price = offer.model.cost(announce.units if traits(announce.kind).is_interactive else announce.tokens)
+        return offer.model.cost(announce.units if traits(announce.kind).is_interactive else announce.tokens)
+    price = max(1, lease_ms(announce, offer) * announce.ranks * offer.rate_micro_per_s // 1_000)
+    return price + footprint.saving_price(announce.saved_mb or 0)
+
+
+def draft_bid(job: JobId, announce: Announce, offer: Offer, own_purse: Purse | None) -> Bid:
+    """Return the bid that a node would make if nothing stood in its way.
+
+    Its duration includes all uploads, although the next job can run during them.
+    """
+    slot_ms = lease_ms(announce, offer)
+    upload_ms = _upload_ms(announce, offer, split=False)
+    if size_of(announce).instalments(slot_ms, _upload_ms(announce, offer, split=True), announce.instalment_s) > 1:
+        upload_ms = _upload_ms(announce, offer, split=True)
+    price = fixed_price(announce, offer) if offer.rule_price is None else offer.rule_price
     starts_in_ms = GPU_STARTS_IN_MS if offer.device == "cuda" and offer.model is None else 0
     starts_in_ms += RANKS_START_MS if announce.ranks > 1 else 0
     starts_in_ms *= traits(announce.kind).is_tried_first  # Both delays are those of a trial.
-    done, failed = (0, 0) if situation.own is None else (situation.own.done, situation.own.failed)
-    bid = Bid(job, price, starts_in_ms, lease_ms + upload_ms, done, failed, upload_ms)
+    done, failed = (0, 0) if own_purse is None else (own_purse.done, own_purse.failed)
+    return Bid(job, price, starts_in_ms, slot_ms + upload_ms, done, failed, upload_ms)
+
+
+def quote(job: JobId, announce: Announce, offer: Offer, situation: Situation) -> Bid | NoBid:
+    """Return a bid for an announced job, or the reason for declining it."""
+    bid = draft_bid(job, announce, offer, situation.own)
     decline = _decline_reason(announce, offer, situation, bid)
     if decline is not None or situation.own is None:
         reason, hint = decline or (Reason.STAKE, "no escrow account")
@@ -212,6 +228,7 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
             Reason.SLOW,
             f"the job would take {work_ms // 1000} s on this node, longer than a bid allows",
         ),
+        (offer.rule_decline is not None, *(offer.rule_decline or (Reason.PRICE, ""))),
         (price > announce.price_limit, Reason.PRICE, f"this node charges at least {format_cyx(price)} CYX"),
         (
             terms.price > announce.cost_limit,

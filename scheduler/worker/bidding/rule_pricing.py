@@ -1,0 +1,176 @@
+"""Prices jobs by the owner's rule, and keeps the history that the rule is shown.
+
+The rule is asked once per job and kind of slot. Its answer holds for the auction, and for good once the job has been
+awarded, so that a rule that follows demand does not make the node decline its own bid.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+
+import structlog
+
+from ....protocol.bounded_dict import BoundedDict
+from ....protocol.envelope.envelope import Signed
+from ....protocol.errors import RemoteError
+from ....protocol.limits import trade as limits
+from ....protocol.limits.shared import AMOUNT_MAX, MICRO
+from ....protocol.messages.trade import Announce, Award, Bid, DeclineCause, Reason
+from ....protocol.phrases.hints import PHRASES
+from ....protocol.ports.price_rule import PricedJob, PriceRule, PriceRuleFailed, PricingNode, SeenMarket, SeenSale
+from ....protocol.units import JobId, NodeId, base58
+from ...wire.wire import Wire
+from .quoting import Offer, fixed_price, lease_ms
+
+HISTORY_MS = 600_000
+SALES_KEPT = 64
+DECLINED_HINT = PHRASES[DeclineCause.RULE_DECLINED][1]
+FAILED_HINT = PHRASES[DeclineCause.RULE_FAILED][1]
+log = structlog.get_logger()
+
+
+@dataclass(frozen=True, slots=True)
+class _HeardAward:
+    at_ms: int
+    announce: Announce
+    worker: NodeId
+    price: int
+    bid_count: int
+
+
+@dataclass(slots=True)
+class _RuleAnswer:
+    price: int  # 0 with a `hint`.
+    hint: str
+    expires_at_ms: float
+
+
+@dataclass(slots=True)
+class RulePricer:
+    """Asks `rule` for prices. `count_slots` returns the number of the node's slots, and how many of them are busy."""
+
+    rule: PriceRule
+    wire: Wire
+    cost_micro_per_s: int
+    count_slots: Callable[[], tuple[int, int]]
+    _began_at_ms: int = field(init=False)
+    _answers: BoundedDict[tuple[JobId, str, int], _RuleAnswer] = field(
+        default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX)
+    )
+    _announces: BoundedDict[JobId, tuple[int, bytes]] = field(
+        default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX)
+    )
+    _awards: BoundedDict[JobId, _HeardAward] = field(default_factory=lambda: BoundedDict(SALES_KEPT))
+    _own_work: BoundedDict[JobId, tuple[int, int, int]] = field(
+        default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX)
+    )
+
+    def __post_init__(self) -> None:
+        self._began_at_ms = self._now_ms()
+
+    def _now_ms(self) -> int:
+        return self.wire.clock.monotonic_ms()
+
+    def on_announce(self, job: JobId, announce: Announce) -> None:
+        self._announces.setdefault(job, (self._now_ms(), announce.pool))
+
+    def on_award(self, signed: Signed[Award]) -> None:
+        """Record the price of an award, at the cost of two signature checks. A job's next award replaces it."""
+        award = signed.message
+        raw_bid = next((raw for raw in award.bids if bytes(award.worker) in raw), b"")
+        try:
+            announce = self.wire.opener(award.announce, self.wire.genesis)
+            bid = self.wire.opener(raw_bid, self.wire.genesis)
+        except RemoteError:
+            return
+        if not isinstance(announce.message, Announce) or not isinstance(bid.message, Bid):
+            return
+        if (announce.sender, bid.sender, bid.message.job) == (signed.sender, award.worker, award.job):
+            heard = _HeardAward(self._now_ms(), announce.message, bid.sender, bid.message.price, len(award.bids))
+            self._awards[JobId(award.job)] = heard
+
+    def on_start(self, job: JobId, work_ms: int, slot_count: int) -> None:
+        """Record that a job has started on this node."""
+        self._own_work[job] = self._now_ms(), self._now_ms() + work_ms, slot_count
+
+    async def priced(
+        self, job: JobId, announce: Announce, buyer: NodeId, offer: Offer, *, providers: int, is_awarded: bool
+    ) -> Offer:
+        """Return `offer` with the rule's price, or with the reason why there is none."""
+        key = job, offer.device, lease_ms(announce, offer)
+        answer = self._answers.get(key)
+        if is_awarded:  # The measured throughput, and with it the key, may have changed since the bid.
+            answer = answer or self._latest_price(job, offer.device)
+        if answer is None or self._now_ms() > answer.expires_at_ms:
+            new_answer = await self._ask(job, announce, buyer, offer, providers)
+            answer = self._answers.get(key)  # Another task may have asked meanwhile, and sent its bid.
+            if answer is None or self._now_ms() > answer.expires_at_ms:
+                answer = self._answers[key] = new_answer
+        if is_awarded:
+            answer.expires_at_ms = float("inf")
+        return replace(
+            offer, rule_price=answer.price, rule_decline=None if answer.price else (Reason.PRICE, answer.hint)
+        )
+
+    def _latest_price(self, job: JobId, device: str) -> _RuleAnswer | None:
+        answers = (answer for key, answer in reversed(self._answers.items()) if key[:2] == (job, device))
+        return next((answer for answer in answers if answer.price), None)
+
+    async def _ask(self, job: JobId, announce: Announce, buyer: NodeId, offer: Offer, providers: int) -> _RuleAnswer:
+        priced_job = PricedJob(
+            kind=announce.kind,
+            buyer=base58(buyer),
+            seconds=_slot_seconds(announce, offer),
+            memory_mb=announce.memory_mb,
+            data_mb=announce.data_mb,
+            fixed_price=fixed_price(announce, offer) / MICRO,
+            max_price=announce.price_limit / MICRO,
+        )
+        expires_at_ms = self._now_ms() + 1_000 * limits.UNSOLD_AFTER_S
+        try:
+            price = await self.rule(priced_job, self._node(offer), self._market(announce.pool, offer, providers))
+        except PriceRuleFailed as error:
+            fix = "correct the file; the node loads it again when it changes"
+            log.warning("the price rule failed, so the job is declined", job=base58(job), cause=str(error), fix=fix)
+            return _RuleAnswer(0, FAILED_HINT, expires_at_ms)
+        if price is None:
+            return _RuleAnswer(0, DECLINED_HINT, expires_at_ms)
+        return _RuleAnswer(max(1, round(min(price * MICRO, AMOUNT_MAX))), "", expires_at_ms)
+
+    def _node(self, offer: Offer) -> PricingNode:
+        now_ms = self._now_ms()
+        since_ms = max(self._began_at_ms, now_ms - HISTORY_MS)
+        sold_ms = sum(
+            count * max(0, min(end_ms, now_ms) - max(start_ms, since_ms))
+            for start_ms, end_ms, count in self._own_work.values()
+        )
+        slots, busy_slots = self.count_slots()
+        return PricingNode(
+            device=offer.device,
+            rate=offer.rate_micro_per_s / MICRO,
+            cost=self.cost_micro_per_s / MICRO,
+            slots=slots,
+            busy_slots=busy_slots,
+            utilization=min(1.0, sold_ms / max(1, slots * (now_ms - since_ms))),
+        )
+
+    def _market(self, pool: bytes, offer: Offer, providers: int) -> SeenMarket:
+        now_ms = self._now_ms()
+        sales = tuple(
+            SeenSale(
+                age_s=(now_ms - award.at_ms) / 1_000,
+                rate=award.price / MICRO / _slot_seconds(award.announce, offer),
+                bids=award.bid_count,
+                is_own=award.worker == self.wire.me,
+            )
+            for award in self._awards.values()
+            if award.announce.pool == pool
+        )
+        job_count = sum(at_ms > now_ms - HISTORY_MS and other == pool for at_ms, other in self._announces.values())
+        minutes = min(HISTORY_MS, max(60_000, now_ms - self._began_at_ms)) / 60_000
+        return SeenMarket(sales=sales, jobs_per_minute=job_count / minutes, providers=max(1, providers))
+
+
+def _slot_seconds(announce: Announce, offer: Offer) -> float:
+    return lease_ms(announce, offer) * announce.ranks / 1_000
