@@ -89,7 +89,7 @@ async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare) -> Simulati
         buyers = [SimulatedBuyer(world, peer) for peer in world.requesters]
         treasury = add_treasury(world)
         if len(world.peers) > CELL_NODES_MAX:
-            await _register_in_advance(world)
+            await register_in_advance(world)
         auditor = Auditor(world, await world.ledger(world.peers[0].key).config())
         await _start(world, buyers)
         for peer in (*world.peers, *world.requesters):
@@ -136,7 +136,7 @@ def _populate(world: World) -> None:
     recruit(world)
 
 
-async def _register_in_advance(world: World) -> None:
+async def register_in_advance(world: World) -> None:
     """Stake and register all nodes, and age the chain, so that the run begins with sharded presence.
 
     Nodes that all register in the same second would share one shard for 20 minutes, which is longer than most runs.
