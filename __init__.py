@@ -30,6 +30,7 @@ _HOMES = {
     "predict": "client.training.predict",
     "push_to_hub": "client.training.hub_push",
     "run_script": "client.run_script",
+    "simulate": "simulation.sweep.simulate",
     "train": "client.training.train",
     # Errors and warnings
     "ChainRejected": "protocol.errors",
@@ -75,6 +76,7 @@ _RETURNED = {
     "Stage": "scheduler.buyer.request",
     "StageFacts": "scheduler.contract.stage_facts",
     "StartComparison": "scheduler.contract.start_comparison",
+    "Study": "simulation.sweep.study",
     "Verification": "protocol.evidence.verification",
 }
 _HOMES |= _RETURNED

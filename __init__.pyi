@@ -61,6 +61,8 @@ from .scheduler.buyer.request import Measured as Measured
 from .scheduler.buyer.request import Stage as Stage
 from .scheduler.contract.stage_facts import StageFacts as StageFacts
 from .scheduler.contract.start_comparison import StartComparison as StartComparison
+from .simulation.sweep.simulate import simulate as simulate
+from .simulation.sweep.study import Study as Study
 
 __version__: str
 __all__ = [
@@ -112,6 +114,7 @@ __all__ = [
     "Stage",
     "StageFacts",
     "StartComparison",
+    "Study",
     "TransientError",
     "Verification",
     "chat",
@@ -126,5 +129,6 @@ __all__ = [
     "predict",
     "push_to_hub",
     "run_script",
+    "simulate",
     "train",
 ]

@@ -31,7 +31,7 @@ ESSENTIAL_OPTIONS = {
     "chain deploy": "--payer --rpc --program-key --upgrade --initialise --mint --create-mint --treasury --json",
     "treasury decoy": "--worker --budget --faucet --home --name",
     "sim run": f"--seed --html {_SIMULATION}",
-    "sim sweep": f"--seeds --from --max-concurrency {_SIMULATION}",
+    "sim sweep": f"--seeds --vary --table --html {_SIMULATION}",
     "sim compare": f"--seeds --from {_SIMULATION}",
 }
 """Maps a command's path to its essential flags, separated by spaces."""

@@ -48,6 +48,7 @@ RECORDS = (
     "FailedClaim",
     "AcceptedWork",
     "Delay",
+    "Study",
 )
 # AsyncClient's methods are Client's, and those of the others are for internal use.
 WITHOUT_METHODS = {"AsyncClient", "Job", "PredictJob", "Recipe", "ScriptJob"}

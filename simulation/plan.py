@@ -6,6 +6,7 @@ valid simulation, which allows a failing run to be shrunk.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from random import Random
@@ -124,6 +125,10 @@ class Plan:
     """The share of a private network's nodes that have a flawed device, and suffer each of MACHINE_FAULTS once."""
     founder_sleeps: bool = False
     """Whether the PC with a private network's chain and bootstrap node is switched off for a night."""
+    price_rule: str | None = None
+    """The path of a Python file that sets the providers' prices."""
+    rule_share: float | None = None
+    """The share of nodes that follow `price_rule`. None means all of them."""
 
     @property
     def prompt_share(self) -> float:
@@ -176,6 +181,10 @@ class Plan:
             parts.append(f"--steps {self.steps}")
         if self.endpoint is not None:
             parts.append(f"--endpoint {self.endpoint}")
+        if self.price_rule is not None:
+            parts.append(f"--price-rule {shlex.quote(self.price_rule)}")
+        if self.rule_share is not None:
+            parts.append(f"--rule-share {self.rule_share * 100:g}%")
         parts += [f"--cheat {name}" for name in self.cheats]
         parts += [f"--drop {number}" for number in self.drop]
         return " ".join(parts)
@@ -332,6 +341,15 @@ def schedule(plan: Plan) -> list[ScheduledEvent]:
     timeline.sort(key=lambda entry: entry[0])
     events = [ScheduledEvent(number, at_s, event) for number, (at_s, event) in enumerate(timeline)]
     return [entry for entry in events if entry.number not in plan.drop]
+
+
+def rule_followers(plan: Plan) -> list[int]:
+    """Return the numbers of the nodes that follow the price rule. A larger share only adds nodes."""
+    if plan.price_rule is None:
+        return []
+    share = 1.0 if plan.rule_share is None else plan.rule_share
+    nodes = sorted(range(plan.peers), key=lambda node: Random(f"{plan.seed}/rule/{node}").random())
+    return nodes[: round(plan.peers * share)]
 
 
 def has_faulty_machine(plan: Plan, node: int) -> bool:

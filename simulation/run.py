@@ -5,7 +5,8 @@ from __future__ import annotations
 import gc
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TypeVar
 
@@ -13,6 +14,7 @@ import trio
 import trio._core._run as trio_run
 import trio.testing
 
+from ..executor.price_rule import RuleFile
 from ..protocol.contract.accounts import Contract
 from ..protocol.contract.instructions import CheckIn
 from ..protocol.limits.presence import CELL_LINGER_S, CELL_NODES_MAX
@@ -24,8 +26,8 @@ from .cheaters.decoys import add_treasury
 from .cheaters.recruiting import recruit
 from .invariants import Auditor, Violation
 from .outcomes import JobOutcome, job_outcomes
-from .plan import Plan, machine, schedule
-from .profits import Profits, count, node_profit
+from .plan import Plan, machine, rule_followers, schedule
+from .profits import COST_PERCENT, Profits, count, node_profit
 from .world.buyers import SimulatedBuyer
 from .world.devices import add_planned_flaws
 from .world.faults import run_schedule
@@ -64,6 +66,18 @@ class NodeTotals:
     pay_micro_cyx: int = 0  # Income from the node's paid claims.
     lost_deposits_micro_cyx: int = 0
     unpaid_micro_cyx: int = 0  # the prices of its claims that were closed unpaid
+    follows_rule: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class JobContract:
+    """A contract for one of the plan's jobs. A job has several if another worker had to take it over."""
+
+    job_number: int
+    provider: str
+    work_price_micro_cyx: int
+    work_mflop: float
+    started_at_s: float  # When the contract was on the chain and the job had its worker's device.
 
 
 @dataclass(slots=True)
@@ -79,12 +93,16 @@ class SimulationRun:
     virtual_s: float
     contracts: list[Contract]  # The final state of each contract.
     outcomes: list[JobOutcome]  # Only of honest buyers' jobs.
+    job_contracts: list[JobContract]  # Each job's, oldest first.
+    rule_failures: dict[str, int] = field(default_factory=dict)  # How often the price rule failed, by message.
     cpu_seconds: float = field(default=0.0)
 
 
-async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare) -> SimulationRun:
+async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare, rule_file: RuleFile | None) -> SimulationRun:
     async with open_world(plan) as world:
         _populate(world)
+        if rule_file is not None:
+            _assign_rule(world, rule_file)
         prepare(world)
         buyers = [SimulatedBuyer(world, peer) for peer in world.requesters]
         treasury = add_treasury(world)
@@ -119,6 +137,8 @@ async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare) -> Simulati
             virtual_s=virtual_s,
             contracts=list(auditor.contracts.values()),
             outcomes=job_outcomes(auditor, jobs),
+            job_contracts=_job_contracts(auditor, jobs),
+            rule_failures={} if rule_file is None else dict(rule_file.failures.most_common()),
         )
 
 
@@ -134,6 +154,15 @@ def _populate(world: World) -> None:
     world.requesters += [world.new_peer(f"requester{index}", micro_cyx=balance) for index in range(plan.requesters)]
     add_planned_flaws(world)
     recruit(world)
+
+
+def _assign_rule(world: World, rule_file: RuleFile) -> None:
+    """Give the price rule to the plan's share of nodes, with the running cost that their profit is charged."""
+    homes = {world.peers[number].home for number in rule_followers(world.plan)}
+    for peer in world.peers:
+        if peer.home in homes:
+            cost = peer.settings.rate_micro_per_s * COST_PERCENT // 100
+            peer.settings = replace(peer.settings, price_rule=rule_file.blocking_rule(peer.name), cost_micro_per_s=cost)
 
 
 async def register_in_advance(world: World) -> None:
@@ -177,8 +206,26 @@ def _node_totals(world: World, auditor: Auditor) -> list[NodeTotals]:
             pay_micro_cyx=auditor.pay[peer.node_id],
             lost_deposits_micro_cyx=auditor.lost_deposits[peer.node_id],
             unpaid_micro_cyx=auditor.unpaid[peer.node_id],
+            follows_rule=peer.settings.price_rule is not None,
         )
         for peer in world.peers
+    ]
+
+
+def _job_contracts(auditor: Auditor, jobs: list[MarketJob]) -> list[JobContract]:
+    peers = {peer.node_id: peer for peer in auditor.world.peers}
+    return [
+        JobContract(
+            job_number=job.number,
+            provider=peers[contract.worker].name,
+            work_price_micro_cyx=contract.terms.work_price,
+            work_mflop=job.mflop_per_unit * contract.terms.units,
+            started_at_s=max(
+                auditor.started_at_s[contract.job], peers[contract.worker].compute.opened_at_s.get(contract.job, 0.0)
+            ),
+        )
+        for job in jobs
+        for contract in auditor.contracts_of(job)
     ]
 
 
@@ -213,7 +260,11 @@ def run_plan(
     gc.collect()
     cpu_start_s = time.process_time()
     instruments = [_ProgressReporter(on_progress, jobs)] if on_progress is not None else []
-    run = run_in_virtual_time(plan.seed, partial(_main, plan, jobs, prepare), instruments)
+    with ExitStack() as stack:
+        rule_file = None
+        if plan.price_rule is not None:
+            rule_file = stack.enter_context(RuleFile(plan.price_rule, now_s=trio.current_time, seed=plan.seed))
+        run = run_in_virtual_time(plan.seed, partial(_main, plan, jobs, prepare, rule_file), instruments)
     run.cpu_seconds = time.process_time() - cpu_start_s
     return run
 

@@ -12,8 +12,9 @@ import click
 
 from ...protocol.stored import FIRST_RELEASE
 from ...simulation.plan import PEERS_MIN, Plan
+from ...simulation.sweep.options import SEED_MAX, SEEDS_MAX, Share
 from ..notices import note, warn
-from ..sim.sim import SEED_MAX, SEEDS_MAX, Share, plan_options
+from ..sim.sim import plan_options
 from .extending import Callback, Json, add_keys, add_option, add_removed_option, is_given, parameter, subcommand, wrap
 
 DEFAULTS = {"peers": 20, "minutes": 10.0, "jobs": 10}

@@ -6,6 +6,7 @@ to standard output, and progress and problems to standard error.
 
 from __future__ import annotations
 
+import csv
 import dataclasses
 import functools
 import json
@@ -17,175 +18,15 @@ from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from ...common.files import write_output
-from ...common.options import Command, Decorator, Heading, option, stacked
-from ...ledger.endpoint.behavior import parse_behavior
+from ...common.options import Command, Heading, option
 from ...protocol.errors import LocalError
-from ...simulation.plan import IDEAL_ENDPOINT, PEERS_MIN, PROFILES, Plan
+from ...simulation.plan import Plan
+from ...simulation.sweep.options import CONCURRENCY_MAX, PLAN_OPTIONS, SEED_MAX, SEEDS_MAX, check_plans, find_option
 
 INVARIANT_VIOLATED = 8
-PEERS_MAX = 5_000
-SEEDS_MAX = 1_000_000
-SEED_MAX = 2**53
-
-
-class Share(click.ParamType):  # type: ignore[type-arg]
-    """A click type for a fraction, written as 20% or 0.2."""
-
-    name = "fraction"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        """Return the fraction as a number from 0 to 1."""
-        if isinstance(value, float):
-            return value
-        text = str(value).strip()
-        try:
-            share = float(text[:-1]) / 100 if text.endswith("%") else float(text)
-        except ValueError:
-            share = -1.0
-        if not 0 <= share <= 1:
-            self.fail(f"{value!r} is not a fraction: write 20% or 0.2", param, ctx)
-        return share
-
-
-def _check_endpoint(context: click.Context, parameter: click.Parameter, text: str | None) -> str | None:
-    if text is not None and text != IDEAL_ENDPOINT:
-        parse_behavior(text)
-    return text and "".join(text.split())
-
-
-def _share_option(flag: str, group: Heading, help: str) -> Decorator:
-    return option(flag, default="0%", show_default=True, type=Share(), help=help, group=group)
-
-
-PRIVATE_FIELDS = ("removals", "accepts", "unattended", "machine_faults", "founder_sleeps")
-PLAN_OPTIONS = stacked(
-    option(
-        "--peers",
-        default=12,
-        show_default=True,
-        type=click.IntRange(1, PEERS_MAX),
-        help=f"Simulated nodes; at least {PEERS_MIN} without --private.",
-        group=Heading.WORKLOAD,
-    ),
-    option(
-        "--minutes",
-        default=5.0,
-        show_default=True,
-        type=click.FloatRange(0.1, 1440),
-        help="Simulated duration, in minutes.",
-        group=Heading.WORKLOAD,
-    ),
-    option(
-        "--jobs",
-        default=8,
-        show_default=True,
-        type=click.IntRange(0, 100_000),
-        help="Jobs submitted.",
-        group=Heading.WORKLOAD,
-    ),
-    option(
-        "--buyers",
-        "requesters",
-        former=("--requesters",),
-        default=4,
-        show_default=True,
-        type=click.IntRange(1, 1_000),
-        help="Number of buyers.",
-        group=Heading.WORKLOAD,
-    ),
-    option(
-        "--faults",
-        default="none",
-        show_default=True,
-        type=click.Choice(sorted(PROFILES)),
-        help="Profile of injected faults.",
-        group=Heading.FAULTS,
-    ),
-    option(
-        "--endpoint",
-        default=None,
-        metavar="BEHAVIOR,...",
-        callback=_check_endpoint,
-        help="How the chain's RPC endpoint behaves, as in `chain run`, or none (default: as --faults says).",
-        group=Heading.FAULTS,
-    ),
-    option(
-        "--fault-rate",
-        "haste",
-        former=("--haste",),
-        default=1.0,
-        show_default=True,
-        type=click.FloatRange(0, 1_000),
-        help="Multiplier for the rate of injected faults.",
-        group=Heading.FAULTS,
-    ),
-    _share_option("--cheaters", Heading.FAULTS, "Fraction of participants that cheat."),
-    option(
-        "--decoys",
-        default=8,
-        show_default=True,
-        type=click.IntRange(0, 100_000),
-        help="Jobs per decoy job of the treasury; 0 disables decoys.",
-        group=Heading.FAULTS,
-    ),
-    _share_option("--real-jobs", Heading.WORKLOAD, "Fraction of jobs with the sizes of real models."),
-    _share_option("--gpus", Heading.WORKLOAD, "Fraction of nodes with a GPU."),
-    _share_option("--prompt-jobs", Heading.WORKLOAD, "Fraction of jobs that are LLM inference."),
-    _share_option("--absent", Heading.FAULTS, "Fraction of nodes that go offline while registered as jurors."),
-    _share_option(
-        "--interruptions",
-        Heading.FAULTS,
-        "Fraction of jobs whose buyer sleeps, detaches or restarts, or whose worker sleeps or restarts.",
-    ),
-    _share_option("--long-jobs", Heading.WORKLOAD, "Fraction of jobs that are paid in several instalments."),
-    _share_option(
-        "--nights", Heading.FAULTS, "Fraction of nodes that are switched off once, for longer than any timeout."
-    ),
-    option(
-        "--steps",
-        default=0,
-        type=click.IntRange(0, 100_000),
-        help="Training steps of every job, at about 20 per second (default: random).",
-        group=Heading.WORKLOAD,
-    ),
-    option(
-        "--private",
-        is_flag=True,
-        help="Simulate a private network, with a member list, free money and no minimum jury.",
-        group=Heading.WORKLOAD,
-    ),
-    _share_option(
-        "--removals",
-        Heading.FAULTS,
-        "Fraction of nodes that are removed from the private network, and try to stay connected.",
-    ),
-    _share_option(
-        "--unattended",
-        Heading.FAULTS,
-        "Fraction of the private network's jobs whose buyer stays away, while owners pause, kill and evict.",
-    ),
-    _share_option(
-        "--machine-faults",
-        Heading.FAULTS,
-        "Fraction of the private network's nodes whose device slows down, crashes, and lacks memory and disk.",
-    ),
-    option(
-        "--founder-sleeps",
-        is_flag=True,
-        help="Switch the private network's chain and bootstrap node off once, for longer than any timeout.",
-        group=Heading.FAULTS,
-    ),
-    _share_option(
-        "--accepts",
-        Heading.WORKLOAD,
-        "Fraction of the private network's jobs whose buyer uses `job accept` if jurors are missing or refuse.",
-    ),
-    option(
-        "--cheat", "cheats", multiple=True, help="Use only this kind of cheating; repeatable.", group=Heading.FAULTS
-    ),
-)
 
 
 def plan_options(command: Command) -> Command:
@@ -193,12 +34,10 @@ def plan_options(command: Command) -> Command:
 
     @functools.wraps(command)
     def with_plan(*args: Any, cheats: tuple[str, ...], **options: Any) -> Any:
-        from ...simulation.cheaters.recruiting import check_cheats
-
         names = {field.name for field in dataclasses.fields(Plan)} - {"seed", "cheats", "drop"}
         fields = {name: options.pop(name) for name in names}
-        check_cheats(cheats)
-        _check_network(Plan(seed=0, **fields))
+        if not options.get("vary"):  # A study checks each of its combinations instead.
+            check_plans([Plan(seed=0, cheats=cheats, **fields)])
 
         def plan_of(seed: int, drop: tuple[int, ...] = ()) -> Plan:
             return Plan(seed=seed, cheats=cheats, drop=drop, **fields)
@@ -206,17 +45,6 @@ def plan_options(command: Command) -> Command:
         return command(*args, plan_of=plan_of, **options)
 
     return PLAN_OPTIONS(with_plan)
-
-
-def _check_network(plan: Plan) -> None:
-    """Raise LocalError if an option does not apply to the plan's kind of network."""
-    if plan.private:
-        if plan.endpoint_behavior != IDEAL_ENDPOINT:
-            raise LocalError(
-                "a private chain has no public endpoint", field="endpoint", fix="leave it or --private out"
-            )
-    elif field := next((name for name in PRIVATE_FIELDS if getattr(plan, name)), None):
-        raise LocalError("this is simulated only on a private network", field=field, fix="add --private")
 
 
 def _interrupt_on_sigterm() -> None:
@@ -283,11 +111,11 @@ def run_simulation(
 
     from ...simulation.report.html import html_of
     from ...simulation.report.report import brief
-    from ...simulation.report.terminal import show_report, show_violations
+    from ...simulation.report.terminal import show_report, show_rule_failures, show_violations
     from ...simulation.sweep.process import RunProcesses
+    from ...simulation.sweep.study import check_output
 
-    if html is not None and not html.absolute().parent.is_dir():
-        raise LocalError(f"{html.parent} is not a folder", field="html", fix="create it, or choose another path")
+    check_output(html, "html")
     plan = plan_of(seed, drop)
     _interrupt_on_sigterm()
     progress = ProgressLine(plan.minutes * 60)
@@ -300,6 +128,7 @@ def run_simulation(
     violated = bool(report["invariants_violated"])
     if as_json:
         click.echo(json.dumps(brief(report)))
+        show_rule_failures(Console(stderr=True), report.get("rule_failures", {}))
         if violated:
             show_violations(Console(stderr=True), report)
     else:
@@ -311,6 +140,24 @@ def run_simulation(
 @click.option("--seeds", default=100, show_default=True, type=click.IntRange(1, SEEDS_MAX), help="Seeds to run.")
 @click.option("--from", "first", default=0, show_default=True, type=click.IntRange(0, SEED_MAX), help="The first seed.")
 @plan_options
+@click.option(
+    "--vary",
+    multiple=True,
+    metavar="OPTION=A,B,...",
+    help="Run every seed with each of these values of an option, as in peers=6,12,24; at most twice.",
+)
+@option(
+    "--table",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Write a CSV file with one row per run.",
+    group=Heading.OUTPUT,
+)
+@option(
+    "--html",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Write an HTML report with plots to this file.",
+    group=Heading.OUTPUT,
+)
 @click.option(
     "--shrink",
     "trials",
@@ -324,12 +171,23 @@ def run_simulation(
     "at_once",
     former=("--at-once",),
     default=0,
-    type=click.IntRange(0, 1_024),
+    type=click.IntRange(0, CONCURRENCY_MAX),
     help="Concurrent runs; 0 means one per CPU core.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
-def sweep_seeds(seeds: int, first: int, plan_of: Callable[..., Plan], trials: int, at_once: int, as_json: bool) -> int:
+def sweep_seeds(
+    seeds: int,
+    first: int,
+    plan_of: Callable[..., Plan],
+    vary: tuple[str, ...],
+    table: Path | None,
+    html: Path | None,
+    trials: int,
+    at_once: int,
+    as_json: bool,
+) -> int:
     """Simulate many seeds, total the earnings of each kind of participant, and minimize the first failing seed.
+    With --vary, --table, --html or --price-rule, run a study instead: all runs, with means and confidence intervals.
     Exits with code 8 on a failure."""
     from rich.console import Console
 
@@ -338,6 +196,8 @@ def sweep_seeds(seeds: int, first: int, plan_of: Callable[..., Plan], trials: in
     from ...simulation.sweep.sweep import sweep, totals
 
     _interrupt_on_sigterm()
+    if vary or table or html or plan_of(first).price_rule:
+        return _study(plan_of(first), seeds, vary, table, html, at_once, as_json)
     progress = ProgressLine(0.0)
     run_count = 0
 
@@ -357,3 +217,42 @@ def sweep_seeds(seeds: int, first: int, plan_of: Callable[..., Plan], trials: in
     else:
         show_sweep(Console(), summary)
     return INVARIANT_VIOLATED if result.failed is not None or summary["against"] else 0
+
+
+def _parse_vary(text: str) -> tuple[str, list[str]]:
+    """Split `OPTION=A,B`. As in CSV, a value that contains a comma stands in double quotes."""
+    name, _, listing = text.partition("=")
+    name = name.strip()
+    if not name or not listing.strip() or not listing.isprintable():
+        raise LocalError(f"{text!r} is not an option with values", field="vary", fix="write it like peers=6,12,24")
+    if click.get_current_context().get_parameter_source(str(find_option(name).name)) is ParameterSource.COMMANDLINE:
+        raise LocalError("it is both set and varied", field=name, fix="give it only in --vary")
+    return name, [value.strip() for value in next(csv.reader([listing], skipinitialspace=True))]
+
+
+def _study(
+    base: Plan, seeds: int, vary: tuple[str, ...], table: Path | None, html: Path | None, width: int, as_json: bool
+) -> int:
+    from rich.console import Console
+
+    from ...simulation.report.terminal import show_study, show_study_problems
+    from ...simulation.sweep.design import design_study
+    from ...simulation.sweep.study import run_study, study_report
+
+    design = design_study(base, [_parse_vary(text) for text in vary], seeds)
+    progress = ProgressLine(0.0)
+    try:
+        study = run_study(
+            design, table, html, width, lambda done: progress.update(f"{done} of {design.runs} runs done")
+        )
+    finally:
+        progress.clear()
+    for path in filter(None, (table, html)):
+        click.echo(f"wrote {path}", err=True)
+    report = study_report(design, study)
+    if as_json:
+        click.echo(json.dumps({key: getattr(study, key) for key in ("runs", "summary", "violations", "rule_failures")}))
+        show_study_problems(Console(stderr=True), report)
+    else:
+        show_study(Console(), report)
+    return INVARIANT_VIOLATED if study.violations else 0

@@ -11,14 +11,17 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict
+from statistics import fmean
 from typing import Any
 
+from ...protocol.limits.shared import MICRO
 from ...scheduler.buyer.log.phases import JobPhase
 from ..cheaters.decoys import TREASURY
 from ..outcomes import summarize
 from ..profits import mean
 from ..run import SimulationRun
 from ..world.market_job import MarketJob
+from .market import job_rows, price_per_tflop, provider_groups, provider_rows
 
 EVENTS_MAX = 50_000  # events of the timeline that a report keeps
 CRASHED = 0  # The number of the invariant that a crashed run violates.
@@ -42,6 +45,15 @@ def spread(values: Sequence[float]) -> dict[str, float | int | None]:
     }
 
 
+def distribution(values: Sequence[float]) -> dict[str, float | None]:
+    """Return the count of the values, their mean, extremes and percentiles, to six decimals."""
+    shares = {"min": 0.0, "p50": 0.5, "p90": 0.9, "p95": 0.95, "p99": 0.99, "max": 1.0}
+    figures = {"mean": fmean(values) if values else None} | {name: percentile(values, shares[name]) for name in shares}
+    return {"count": len(values)} | {
+        name: None if value is None else round(value, 6) for name, value in figures.items()
+    }
+
+
 def gini(amounts: Sequence[float]) -> float:
     """Return the Gini coefficient, from 0 (equal amounts) to nearly 1. Losses count as zero."""
     ordered = sorted(max(0.0, amount) for amount in amounts)
@@ -56,6 +68,7 @@ def gini(amounts: Sequence[float]) -> float:
 def report_of(run: SimulationRun) -> Report:
     """Return the full report of a run, including its details."""
     jobs = [_job(record) for record in sorted(run.jobs, key=lambda market_job: market_job.number)]
+    market_jobs = job_rows(run)
     messages = sum(node.messages for node in run.nodes)
     volume = sum(node.volume for node in run.nodes)
     return {
@@ -64,6 +77,7 @@ def report_of(run: SimulationRun) -> Report:
         "jobs": len(jobs),
         "paid": sum(job["paid"] for job in jobs),
         "refunded": sum(job["refunded"] for job in jobs),
+        **_market(run, market_jobs),
         "honest_buyers": summarize(run.plan.seed, run.outcomes),
         "cheaters": dict(sorted(Counter(node.cheat for node in run.nodes if node.cheat not in ("", TREASURY)).items())),
         "profits": mean(run.profits),
@@ -93,10 +107,29 @@ def report_of(run: SimulationRun) -> Report:
         "details": {
             "plan": asdict(run.plan),
             "jobs": jobs,
+            "job_rows": market_jobs,
             "outcomes": [asdict(outcome) for outcome in run.outcomes],
             "nodes": [asdict(n) for n in run.nodes],
             **_events(run),
         },
+    }
+
+
+def _market(run: SimulationRun, jobs: list[dict[str, Any]]) -> Report:
+    """Return the prices, waiting times, utilisation and earnings of a run."""
+    sold_jobs = [job for job in jobs if job["sold"]]
+    providers = provider_rows(run)
+    groups = provider_groups(providers)
+    return {
+        "sold": len(sold_jobs),
+        "price_cyx": distribution([contract.work_price_micro_cyx / MICRO for contract in run.job_contracts]),
+        "price_cyx_per_tflop": distribution([price_per_tflop(contract) for contract in run.job_contracts]),
+        "wait_s": distribution([job["wait_s"] for job in sold_jobs]),
+        "buyer_queue_s": distribution([job["buyer_queue_s"] for job in sold_jobs]),
+        "utilisation": groups["all"]["utilisation"],
+        "providers": providers,
+        "provider_groups": groups,
+        "rule_failures": run.rule_failures,
     }
 
 
@@ -119,7 +152,7 @@ def _job(record: MarketJob) -> dict[str, Any]:
         "id": result.name[:8] if result is not None else "",
         "requester": record.requester,
         "at_s": round(record.at_s, 3),
-        "phase": result.phase.value if result is not None else "refused",
+        "phase": record.phase,
         "reason": result.reason if result is not None else record.error,
         "stages": {name: round(at_s, 3) for name, at_s in record.stages.items()},
         "award_ms": record.between_ms("submitted", "awarded"),

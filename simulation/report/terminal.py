@@ -1,18 +1,23 @@
-"""Prints simulation reports to the terminal: job outcomes, latencies, profits and violated invariants."""
+"""Prints simulation reports to the terminal: job outcomes, prices, latencies, profits and violated invariants."""
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any
 
 from rich.console import Console
 from rich.markup import escape
 from rich.table import Table
 
+from ...common.text import plain
 from ..invariants import INVARIANTS
 from ..profits import JUROR, LEAST_NODES
+from .curves import SHARE_METRICS
 from .report import Report
 
 _PERCENTILES = ("p50", "p90", "p99")
+PROVIDERS_SHOWN = 12
+RULE_FAILURES_SHOWN = 5
 
 
 def show_report(console: Console, report: Report) -> None:
@@ -20,10 +25,13 @@ def show_report(console: Console, report: Report) -> None:
     if "messages" in report:
         _show_market(console, report)
         _show_honest_buyers(console, report["honest_buyers"])
+        _show_prices(console, report)
+        _show_providers(console, report)
         _show_times(console, report)
         _show_costs(console, report)
         _show_profits(console, report["profits"], {kind: total[2] for kind, total in report["totals"].items()})
         _show_honest_losses(console, report["honest_losses_micro_cyx"])
+        show_rule_failures(console, report["rule_failures"])
     show_violations(console, report)
 
 
@@ -58,6 +66,102 @@ def show_sweep(console: Console, totals: Report) -> None:
     _list_violations(console, totals["shrunk_violations"])
     console.print("replay with", highlight=False)
     console.print(f"  {totals['shrunk_command']}", highlight=False, soft_wrap=True, markup=False)
+
+
+def show_study(console: Console, report: Report) -> None:
+    """Print the means of a study and its problems, given the output of `study_report`."""
+    metrics = {
+        "price_cyx_per_tflop": "CYX/TFLOP",
+        "wait_p95_s": "p95 wait, s",
+        "sold_share": "sold",
+        "utilisation": "utilisation",
+    }
+    _show_means(console, report, f"market: means and 95 % confidence intervals of {len(report['runs'])} runs", metrics)
+    metrics = {"profit_cyx": "all"}
+    if report["has_rule"]:
+        metrics = {
+            "with_rule_profit_cyx": "with rule",
+            "without_rule_profit_cyx": "without",
+            "rule_gain_cyx": "difference",
+        }
+    _show_means(console, report, "profit, CYX per provider", metrics)
+    show_study_problems(console, report)
+    if not report["violations"]:
+        console.print("[green]ok[/]  all invariants held in every run", highlight=False)
+
+
+def show_study_problems(console: Console, report: Report) -> None:
+    """Print the failures of a study's price rules, and each violation with the command that reproduces it."""
+    show_rule_failures(console, report["rule_failures"])
+    for violation in report["violations"]:
+        _list_violations(console, [violation])
+        console.print(f"  {violation['command']}", highlight=False, soft_wrap=True, markup=False)
+
+
+def show_rule_failures(console: Console, failures: dict[str, int]) -> None:
+    """Print how often the price rule failed, and its most frequent messages."""
+    if failures:
+        console.print(f"[red]price rule failures[/]  {sum(failures.values()):,}", highlight=False)
+    for message, count in Counter(failures).most_common(RULE_FAILURES_SHOWN):
+        console.print(f"  {count:,} x {plain(message)}", highlight=False, soft_wrap=True, markup=False)
+
+
+def _show_means(console: Console, report: Report, title: str, metrics: dict[str, str]) -> None:
+    table = _new_table(title, ", ".join(report["options"]), *metrics.values())
+    table.padding = (0, 1)
+    table.min_width = len(title)
+    table.columns[0].overflow = "fold"
+    for point in report["points"]:
+        cells = [_format_interval(point["metrics"][name], name in SHARE_METRICS) for name in metrics]
+        table.add_row(escape(", ".join(point["labels"])), *cells)
+    console.print(table)
+
+
+def _format_interval(interval: Report, is_share: bool) -> str:
+    if interval["mean"] is None:
+        return "-"
+    scale, unit = (100, " %") if is_share else (1, "")
+    margin = "" if interval["high"] is None else f" ± {_format_figure(scale * (interval['high'] - interval['mean']))}"
+    return f"{_format_figure(scale * interval['mean'])}{margin}{unit}"
+
+
+def _show_prices(console: Console, report: Report) -> None:
+    title = f"market: {report['sold']} of {report['jobs']} jobs sold, utilisation {100 * report['utilisation']:.1f} %"
+    columns = ("mean", "min", "p50", "p95", "max")
+    table = _new_table(title, "", *columns)
+    for name, key in (
+        ("price, CYX", "price_cyx"),
+        ("price, CYX per TFLOP", "price_cyx_per_tflop"),
+        ("wait from arrival, s", "wait_s"),
+        ("  in the buyer's queue", "buyer_queue_s"),
+    ):
+        table.add_row(name, *(_format_figure(report[key][column]) for column in columns))
+    console.print(table)
+
+
+def _show_providers(console: Console, report: Report) -> None:
+    """Print the means of the groups with and without the price rule, and the providers that earned most."""
+    providers = sorted(report["providers"], key=lambda provider: -provider["earnings_cyx"])
+    title = "providers" + (f": {PROVIDERS_SHOWN} of {len(providers)}" if len(providers) > PROVIDERS_SHOWN else "")
+    table = _new_table(f"{title} (CYX)", "", "earnings", "profit", "jobs", "utilisation")
+    groups = report["provider_groups"]
+    names = ("with_rule", "without_rule") if groups["with_rule"]["providers"] else ("all",)
+    rows = {f"{name.replace('_', ' ')}, mean of {groups[name]['providers']}": groups[name] for name in names}
+    for provider in providers[:PROVIDERS_SHOWN]:
+        notes = (provider["provider"], provider["follows_rule"] and "rule", provider["strategy"])
+        rows[", ".join(dict.fromkeys(filter(None, notes)))] = provider
+    for name, row in rows.items():
+        if row["utilisation"] is not None:
+            amounts = (_format_figure(row[key]) for key in ("earnings_cyx", "profit_cyx", "jobs_won"))
+            table.add_row(name, *amounts, f"{100 * row['utilisation']:.1f} %")
+    console.print(table)
+
+
+def _format_figure(value: float | None) -> str:
+    """Format a number with three significant digits, or with all digits before the decimal point."""
+    if value is None:
+        return "-"
+    return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
 
 
 def _list_violations(console: Console, violations: list[dict[str, Any]]) -> None:

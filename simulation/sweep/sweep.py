@@ -6,7 +6,7 @@ Each run has its own process. Results are handled in seed order, so the same see
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 
@@ -39,7 +39,7 @@ def cores() -> int:
     return os.cpu_count() or 1
 
 
-def run_all(processes: RunProcesses, plans: Iterable[Plan], width: int) -> Iterator[tuple[Plan, Report]]:
+def run_all(processes: RunProcesses, plans: Iterable[Plan], width: int) -> Generator[tuple[Plan, Report], None, None]:
     """Run the plans, `width` at a time, and yield each with its report in the original order."""
     with ThreadPoolExecutor(max_workers=width) as pool:
         pending: list[tuple[Plan, Future[Report]]] = []

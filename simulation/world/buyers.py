@@ -57,6 +57,7 @@ class SimulatedBuyer:
     async def submit(self, record: MarketJob) -> None:
         """Run one job to its end; jobs of one requester run one after another."""
         async with self.lock:
+            record.buyer_queue_s = trio.current_time() - record.at_s
             if self.world.plan.private and self.current is not None and not self.peer.cheat:
                 # As on the command line, each job has its own process, which ignores no worker of an earlier job.
                 self.world.kill_requester(self.peer)
@@ -91,6 +92,7 @@ class SimulatedBuyer:
         request = await limited_request(self.world.plan, record.number, service, self._request(record.number))
         record.limits = Quote.of(request).limits
         record.units = request.units if request.kind == "train" else 0
+        record.mflop_per_unit = request.size.work_mflop / (record.units or request.tokens)
         record.order = encode_order(request.order)
         interruption = None if self.peer.cheat else interruption_of(self.world.plan, record.number)
         if interruption is None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 
+import trio
+
 from ...executor.inprocess.costs import Workload
 from ...executor.inprocess.hash_chain import HONEST, Misbehavior, next_weights
 from ...executor.inprocess.simulated import SimulatedCompute, SimulatedWork, fixed_verdict
@@ -48,9 +50,11 @@ class WorldCompute(SimulatedCompute):
     times_results: bool = True  # False if the download of a result takes its own time.
     workloads: dict[bytes, Workload | None] = field(default_factory=dict)  # by contract
     false_units: dict[bytes, frozenset[int]] = field(default_factory=dict)  # by the Merkle root of the work
+    opened_at_s: dict[bytes, float] = field(default_factory=dict)  # when each contract first got the device
     is_ally: Callable[[JudgingTask], Awaitable[bool]] | None = None
 
     def _new_session(self, order: Order) -> SimulatedWork:
+        self.opened_at_s.setdefault(order.job[:32], trio.current_time())
         session = _RecordedWork(self, order)
         if session.workload is not None and not self.times_uploads:
             session = _UntimedUploads(self, order)

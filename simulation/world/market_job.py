@@ -39,11 +39,18 @@ class MarketJob:
     last_stage: str = ""
     unattended: UnattendedContract | None = None
     error_codes: tuple[str, ...] = ()
+    buyer_queue_s: float | None = None  # The time that it waited for its buyer's earlier jobs to end.
+    mflop_per_unit: float = 0.0  # The declared work per unit of its contracts: a step, or a billable token.
 
     @property
     def cause_codes(self) -> tuple[str, ...]:
         """The causes that its error or its result names: see `CauseCode`."""
         return self.error_codes if self.result is None else self.result.cause_codes
+
+    @property
+    def phase(self) -> str:
+        """The phase in which it ended, or "refused" if it has no result."""
+        return "refused" if self.result is None else self.result.phase.value
 
     @property
     def reason(self) -> str:
