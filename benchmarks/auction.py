@@ -4,11 +4,11 @@
 
 The auction runs on real nodes in the simulator, with intercontinental latencies and no faults. The matcher sees all
 nodes, runs every 5 s, and gives each job the best free one by the auction's own ranking. It pays no network delay, only
-the time that a real node needs from an award to the start. Its jobs are pooled over ten phases of its timer. Under load,
-both begin in the state that the matcher reaches after half an hour.
+the time that a real node needs from an award to the start. Its jobs are pooled over ten phases of its timer. Under
+load, both begin in the state that the matcher reaches after half an hour.
 
-`price_of_central` compares the mean price of the work, `wait_of_central` the 95th percentile of the time from submission
-to start, and `sold_of_central` the number of jobs sold. Each is the worst of the scenarios.
+`price_of_central` compares the mean price of the work, `wait_of_central` the 95th percentile of the time from
+submission to start, and `sold_of_central` the number of jobs sold. Each is the worst of the scenarios.
 """
 
 from __future__ import annotations

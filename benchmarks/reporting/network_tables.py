@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from . import derived
-from .formats import PERCENT, SECONDS
+from .formats import PERCENT, SECONDS, TIMES
 from .markdown import Figure
 
 OVERHEAD = Figure(
@@ -20,9 +20,27 @@ RATE_LIMITED_OVERHEAD = Figure(
     SECONDS,
     derive=derived.seconds,
 )
+AUCTION_PRICE = Figure(
+    "Mean price in the auction, against a central matcher, the worst of nine simulated markets",
+    "auction",
+    "price_of_central",
+    TIMES,
+    at_most=1.03,
+)
 
 
 TABLES = {
+    "auction": [
+        AUCTION_PRICE,
+        Figure("95th percentile of the time from submission to start", "auction", "wait_of_central", TIMES, at_most=1),
+        Figure("Jobs sold", "auction", "sold_of_central", TIMES, at_least=1),
+        Figure(
+            "Auction traffic per job and node, among 300 nodes under load",
+            "auction",
+            "loaded_300_job_kb_per_node",
+            "{:.0f} kB",
+        ),
+    ],
     "peers": [
         Figure("A blob at 50 ms and 400 Mbit/s, as a share of plain TCP", "network", "blob_of_tcp", at_least=0.8),
         Figure(

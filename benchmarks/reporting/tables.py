@@ -22,6 +22,7 @@ TABLES = {
             at_most=1.05,
         ),
         training_tables.QLORA_VRAM,
+        network_tables.AUCTION_PRICE,
     ],
     **training_tables.TABLES,
     **verification_tables.TABLES,

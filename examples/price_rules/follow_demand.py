@@ -6,7 +6,7 @@ State what a second of work costs you with `--cost`. A GPU of 300 W at 0.30 CYX 
 
 from statistics import median
 
-MARGIN = 1.05  # The least price, as a multiple of the cost.
+MARGIN = 1.15  # The least price, as a multiple of the cost. A provider keeps 90 % of a price.
 
 
 def price(job, node, market):

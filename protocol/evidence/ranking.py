@@ -7,6 +7,7 @@ that it considered, so the worker can audit it before starting, and anybody can 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from hashlib import sha256
@@ -26,6 +27,7 @@ from ..limits.data import HUB_MIN_BYTES_PER_S, LOAD_MB_PER_S, LOADED_AT_ONCE_MB,
 from ..limits.shared import GOSSIP_MESSAGE_MAX_BYTES, MICRO, SLOT_MS
 from ..messages.fields import COUNT_MAX
 from ..messages.trade import Announce, Award, Bid
+from ..network_policy import NetworkPolicy
 from ..units import JobId, MicroCyx, NodeId
 
 TRUST_HALF_MICRO_CYX = 1_000 * MICRO  # this much paid work without a failure halves a newcomer's surcharge
@@ -44,6 +46,29 @@ def asked(job: JobId, node: NodeId, repetition: int, pool_size: int) -> bool:
     answer all at once.
     """
     return _random_score(job, node) * pool_size < limits.FIRST_ASKED << 64 + 2 * repetition
+
+
+def takes_counterbids(policy: NetworkPolicy, announce: Announce) -> bool:
+    """Return whether nodes that were not asked may outbid the others.
+
+    Members send their bids directly, so nobody else hears them. A person waits for a conversation to begin.
+    """
+    return not policy.queues_jobs and not traits(announce.kind).is_interactive
+
+
+def _turn_ms(position: int) -> int:
+    """Return when the node at this position of a job's random order may counterbid, counted from the first response."""
+    return round(1_000 * limits.COUNTERBID_TURN_S * (1 + math.log(max(1.0, position / limits.FIRST_ASKED), 4)))
+
+
+def counterbid_delay_ms(job: JobId, node: NodeId, pool_size: int) -> int:
+    """Return how long `node` listens to the other bids. It need not be exact, since no other node checks it."""
+    return _turn_ms(_random_score(job, node) * pool_size >> 64)
+
+
+def counterbids_window_ms(pool_size: int) -> int:
+    """Return how long after the first bid the last node's counterbid can arrive, or 0 if all nodes were asked."""
+    return _turn_ms(pool_size) + round(1_000 * limits.COUNTERBID_ARRIVES_S) if pool_size > limits.FIRST_ASKED else 0
 
 
 def cost(announce: Announce, bid: Bid) -> int:

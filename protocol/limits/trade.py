@@ -17,6 +17,14 @@ REASONS_REPETITION = 1
 """The last repetition at which nodes say why they decline, which covers about 64 nodes. Otherwise an unwanted job would
 make every node of a large pool gossip to every other."""
 BIDS_WINDOW_S = 0.3  # time from the first bid to the award
+# counterbids, by the nodes of a large pool that were not asked
+COUNTERBID_TURN_S = 0.25  # the first turn after an auction's first response; with each turn, four times as many may bid
+COUNTERBID_ARRIVES_S = 0.6  # time allowed for hearing a bid or a decline, and for the counterbid to reach the buyer
+COUNTERBIDS_MAX_S = 3.0  # the longest time from the first bid to the award
+COUNTERBID_SAVING_MIN = 0.01  # the share of the leader's cost that a counterbid must save
+COUNTERBID_POLL_S = 0.1
+AUCTION_HEARD_S = 4.0  # how long a node follows an auction after the buyer's latest message
+AUCTIONS_HEARD_MAX = 128
 BIDS_COUNTED_MAX = 64
 BID_MAX_BYTES = 640  # including the envelope
 ANNOUNCE_MAX_BYTES = 4_096  # including the envelope

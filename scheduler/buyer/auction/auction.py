@@ -7,6 +7,8 @@ The caller feeds in bids, time and chain state, and carries out the effects that
 - Bidding closes BIDS_WINDOW_S after the first bid, or once all nodes invited by the first announce have responded. The
   award goes to the best bid whose track record and stake the chain confirms. Unconfirmed bids are checked again later,
   but do not delay the award.
+- In a pool with more nodes than were invited, bidding instead stays open for their counterbids
+  (`worker/bidding/open_auctions.py`), and a little longer after each new best bid, up to COUNTERBIDS_MAX_S.
 - The next bid is awarded if a winner declines, does not request the order within SILENT_WINNER_S, or does not start
   within its trial time, counted from our last upload to it. All awards share one contract number, so only the first
   start succeeds. A winner that was busy may bid again.
@@ -47,6 +49,8 @@ UNSOLD_MS = int(1_000 * limits.UNSOLD_AFTER_S)
 WINDOW_MS = int(1_000 * limits.BIDS_WINDOW_S)
 SILENT_MS = int(1_000 * limits.SILENT_WINNER_S)
 QUEUE_WINDOW_MS = int(1_000 * QUEUE_BIDS_WINDOW_S[0])
+COUNTERBID_MS = int(1_000 * limits.COUNTERBID_ARRIVES_S)
+COUNTERBIDS_MAX_MS = int(1_000 * limits.COUNTERBIDS_MAX_S)
 WAITING_WINDOW_MS = int(1_000 * QUEUE_BIDS_WINDOW_S[1])
 CHUNKS_PER_MB = 4
 NUMBER_SPENT_READS = 3
@@ -135,6 +139,7 @@ class Auction:
     model_nodes: frozenset[NodeId] = frozenset()
     """The nodes that serve a conversation's model. A person is waiting, so it ends once they are all busy for long."""
     judge_only_nodes: frozenset[NodeId] = frozenset()  # They never respond, so the bidding does not wait for them.
+    counterbids_ms: int = 0  # How long counterbids take to arrive after the first bid, or 0 if none can come.
     queue_bids: dict[bytes, QueueBid] = field(default_factory=dict)  # The latest direct bid of each node.
     ignored_bids: dict[NodeId, Signed[Bid]] = field(default_factory=dict)  # The bids of ignored nodes.
     announced: int = 0
@@ -203,7 +208,16 @@ class Auction:
             self.declines.pop(bid.sender, None)
             if is_first:
                 self._first_bid_ms = now_ms
-                self.gather_until_ms = now_ms + (WINDOW_MS if queue_bid is None else QUEUE_WINDOW_MS)
+                window_ms = max(WINDOW_MS, self.counterbids_ms) if queue_bid is None else QUEUE_WINDOW_MS
+                self.gather_until_ms = now_ms + window_ms
+            elif self.gather_until_ms is not None and self.bidders.leader == bid.sender:
+                self._wait_for_counterbids(now_ms)
+
+    def _wait_for_counterbids(self, now_ms: int) -> None:
+        """Keep the bidding open until the nodes can have answered a change of the leader."""
+        if self.counterbids_ms:
+            until_ms = min(now_ms + COUNTERBID_MS, self._first_bid_ms + COUNTERBIDS_MAX_MS)
+            self.gather_until_ms = max(self.gather_until_ms or 0, until_ms)
 
     def _was_busy(self, node: NodeId) -> bool:
         """Return whether a winner declined because it was busy and we have announced again since, so it may rebid."""
@@ -391,7 +405,7 @@ class Auction:
             if self.bidders.best_must_wait and not all_responded:  # A free node may have missed the announce.
                 self.gather_until_ms = self._first_bid_ms + WAITING_WINDOW_MS
                 self._announce_if_due(now_ms)
-            if now_ms < self.gather_until_ms and not all_responded:
+            if now_ms < self.gather_until_ms and (self.counterbids_ms or not all_responded):
                 return
             self.gather_until_ms = None
             self._effects.append(Reached("bids", f"{len(self.bidders.bids)} received"))

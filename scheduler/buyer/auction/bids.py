@@ -86,6 +86,11 @@ class BidBook:
         return not entry.due_ms and self.sellers.admit(entry.bid.sender)
 
     @property
+    def leader(self) -> NodeId | None:
+        """The node with the best remaining bid of the ranking."""
+        return next((entry.bid.sender for entry in self.ranking if self._may_win(entry) and not entry.rejection), None)
+
+    @property
     def best_must_wait(self) -> bool:
         """Whether the best remaining bid of the ranking is for a place behind other jobs, or at a paused node."""
         entry = next((entry for entry in self.ranking if self._may_win(entry) and not entry.rejection), None)

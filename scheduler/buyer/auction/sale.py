@@ -25,7 +25,7 @@ from ....protocol.contract.statements import award_message, job_id
 from ....protocol.envelope.envelope import Signed, open_as
 from ....protocol.envelope.gossip import trade_topic
 from ....protocol.errors import CyxError, LocalError, Refusal, RemoteError
-from ....protocol.evidence.ranking import slow_download_ms
+from ....protocol.evidence.ranking import counterbids_window_ms, slow_download_ms, takes_counterbids
 from ....protocol.job_kinds import traits
 from ....protocol.limits.data import DOWNLOAD_POLL_S
 from ....protocol.limits.deal import CHAIN_BACKOFF_S
@@ -207,6 +207,8 @@ class Sale:
         )
         auction.model_nodes = self.model_nodes
         auction.judge_only_nodes = self.judge_only_nodes
+        if takes_counterbids(self.party.policy, self.announce) and not self.sellers.only:
+            auction.counterbids_ms = counterbids_window_ms(len(registry.places))
         self.sales.sales[self.job] = self
         try:
             async with self.sales.market.subscribe(pool, self.on_response), plain_nursery() as nursery:

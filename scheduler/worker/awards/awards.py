@@ -42,6 +42,7 @@ from ...wire.party import Party
 from ...wire.protocols import STARTED
 from ...wire.supervision import plain_nursery, supervised
 from ..bidding.bidding import Bidder
+from ..bidding.counterbids import Counterbidder
 from ..bidding.quoting import Unfit
 from ..training.faults import Faults
 from ..training.session import SessionHandle
@@ -77,6 +78,10 @@ class AwardHandler:
     The key with None blocks all further awards for the job. It is removed if an award was declined because this node
     was busy.
     """
+    _counterbidder: Counterbidder = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._counterbidder = Counterbidder(self.bidder)
 
     async def run(self, pool: bytes) -> None:
         """Handle a pool's announces and awards until cancelled."""
@@ -84,6 +89,7 @@ class AwardHandler:
             await trio.sleep_forever()
 
     def _on_message(self, pool: bytes, signed: Signed[msgspec.Struct]) -> None:
+        self._counterbidder.on_response(signed)
         if isinstance(signed.message, Award):
             party = self.bidder.party
             signed_award = Signed(signed.sender, signed.message, signed.raw)
@@ -92,7 +98,9 @@ class AwardHandler:
                 self.bidder.rule_pricer.on_award(signed_award)
         match signed.message:
             case Announce() as announce if announce.pool == pool and self.bidder.sells_to(signed.sender, announce):
-                self.bidder.on_announce(Signed(signed.sender, announce, signed.raw))
+                signed_announce = Signed(signed.sender, announce, signed.raw)
+                self.bidder.on_announce(signed_announce)
+                self._counterbidder.on_announce(signed_announce)
             case Award() as award if award.worker == self.bidder.party.me:
                 self._on_award(Signed(signed.sender, award, signed.raw))
 

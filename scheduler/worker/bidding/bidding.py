@@ -16,7 +16,6 @@ from functools import partial
 
 import msgspec
 import structlog
-import trio
 
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.causes import shortened
@@ -27,7 +26,7 @@ from ....protocol.contract.pools import PROGRAM_POOLS, pools_for, precision_of, 
 from ....protocol.contract.statements import job_id
 from ....protocol.envelope.envelope import Signed
 from ....protocol.envelope.gossip import trade_topic
-from ....protocol.evidence.ranking import AwardAudit, asked, terms_of
+from ....protocol.evidence.ranking import AwardAudit, asked, counts, terms_of
 from ....protocol.job_kinds import traits
 from ....protocol.limits import trade as limits
 from ....protocol.limits.deal import LEAVING_S
@@ -46,14 +45,13 @@ from ...peers.versions import outdated_jurors_text
 from ...wire.party import Party
 from ...wire.supervision import supervised
 from .bid_log import BidLog
+from .chain_cache import REGISTRY_FRESH_S, ChainCache
 from .jurors import IsLive, JurorCount, count_jurors
 from .leases import Group, Lease, Leases, slots_needed
-from .quoting import Offer, Situation, quote
+from .quoting import Offer, Situation, draft_bid, fits, quote
 from .rule_pricing import RulePricer
 from .throughput import Throughput
 
-REGISTRY_FRESH_S = 60.0  # How long a juror registry with enough jurors stays cached.
-PURSES_KEPT_MAX = 64
 OPERATOR_REASONS = (Reason.DISK, Reason.STAKE)  # Only the node's operator can fix these.
 STAKE_LIMIT_HINT = "a slot is free, but stake is the limit"
 log = structlog.get_logger()
@@ -114,18 +112,19 @@ class Bidder:
     """Returns why a buyer's script is declined, or an empty string. None if this node cannot run any script."""
     sharing_obstacle: Callable[[bytes], str] = lambda pool: ""  # see `SlotSharing.obstacle`
     rule_pricer: RulePricer | None = None
+    on_own_bid: Callable[[Bid], None] = lambda bid: None  # Gossip does not return a message to its sender.
     leases: Leases = field(default_factory=Leases)
     private_pools: dict[bytes, Container[NodeId]] = field(default_factory=dict)
     """The pools of the models that are served on demand, each with the only buyers that may use it."""
     bid_log: BidLog = field(default_factory=BidLog)
     announces: BoundedDict[JobId, AnnounceState] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
+    chain: ChainCache = field(init=False)
     _answering: set[JobId] = field(default_factory=set)
-    _registries: dict[bytes, tuple[float, int, JurorRegistry]] = field(default_factory=dict)
-    _purses: BoundedDict[NodeId, tuple[float, Purse]] = field(default_factory=lambda: BoundedDict(PURSES_KEPT_MAX))
     _throughputs: dict[tuple[SlotKind, bytes], Throughput] = field(default_factory=dict)
     _measurements: dict[tuple[bytes, Precision], int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
+        self.chain = ChainCache(self.party)
         first_slot = main_slot(self.compute.slots)
         self._throughputs[first_slot.kind, first_slot.fingerprint] = self.throughput
         self.throughput_of(first_slot)
@@ -283,7 +282,7 @@ class Bidder:
 
     def begin(self, job: JobId, announce: Announce, work_ms: int) -> None:
         """Record that a job's contract has started and is expected to take `work_ms`."""
-        self._purses.pop(self.party.me, None)
+        self.chain.expire_own_purse()
         if self.rule_pricer is not None and not traits(announce.kind).is_interactive:
             self.rule_pricer.on_start(job, work_ms, announce.ranks)
         lease = self.active_leases.get(job)
@@ -339,7 +338,7 @@ class Bidder:
     ) -> None:
         party = self.party
         announce = signed.message
-        _, registry = await self._read_registry(announce.pool, REGISTRY_FRESH_S)
+        _, registry = await self.chain.registry(announce.pool)
         if not asked(job, party.me, repetition, len(registry.places)):
             return
         if self.respond_with_queue is not None and await self.respond_with_queue(job, signed, state, repetition):
@@ -353,12 +352,24 @@ class Bidder:
             )
             return
         if isinstance(response, Bid):
-            # Gossip drops a message that it has seen, so a renewed bid differs by a millisecond.
-            response = msgspec.structs.replace(response, starts_in_ms=response.starts_in_ms + state.busy_awards)
-            state.has_gossiped_bid = True
-        is_wanted = isinstance(response, Bid) or asked(job, party.me, limits.REASONS_REPETITION, len(registry.places))
+            return await self.publish_bid(job, signed, response, repetition)
+        is_wanted = asked(job, party.me, limits.REASONS_REPETITION, len(registry.places))
         if self.record_response(job, signed.sender, response, state, repetition) and is_wanted:
             await party.wire.publish(trade_topic(announce.pool), response)
+
+    async def publish_bid(self, job: JobId, signed: Signed[Announce], bid: Bid, repetition: int = 0) -> None:
+        state = self.announces.setdefault(job, AnnounceState(self.now_ms()))
+        # Gossip drops a message that it has seen, so a renewed bid differs by a millisecond.
+        bid = msgspec.structs.replace(bid, starts_in_ms=bid.starts_in_ms + state.busy_awards)
+        state.has_gossiped_bid = True
+        self.record_response(job, signed.sender, bid, state, repetition)
+        self.on_own_bid(bid)
+        await self.party.wire.publish(trade_topic(signed.message.pool), bid)
+
+    def may_bid_first(self, job: JobId) -> bool:
+        """Return whether we have heard of a job, have not bid for it, and are not answering its announce."""
+        state = self.announces.get(job)
+        return state is not None and not state.has_gossiped_bid and job not in self._answering
 
     def record_response(
         self, job: JobId, buyer: NodeId, response: Bid | NoBid, state: AnnounceState, repetition: int
@@ -394,13 +405,16 @@ class Bidder:
 
     # quoting --------------------------------------------------------------------------------------------------------
 
-    async def _read_registry(self, pool: bytes, max_age_s: float) -> tuple[int, JurorRegistry]:
-        """Return the slot at which a pool's juror registry was read, and the registry, cached for up to `max_age_s`."""
-        cached = self._registries.get(pool)
-        if cached is None or trio.current_time() - cached[0] >= max_age_s:
-            slot = await self.party.ledger.slot()
-            cached = self._registries[pool] = trio.current_time(), slot, await self.party.ledger.roll(pool)
-        return cached[1], cached[2]
+    async def draft(self, job: JobId, announce: Announce, buyer: NodeId) -> Bid | None:
+        """Return the bid that our best free slots would probably make, without reading the buyer's account."""
+        for group in filter(self.leases.is_free, self._groups(announce.pool, slots_needed(announce))):
+            offer = self._offer_for(job, announce.pool, group)
+            if fits(announce, offer):
+                offer = await self._priced(job, announce, buyer, offer, is_free=True)
+                bid = draft_bid(job, announce, offer, self.chain.latest_own_purse)
+                if offer.rule_decline is None and counts(announce, bid):
+                    return bid
+        return None
 
     async def quote(self, job: JobId, announce: Announce, buyer: NodeId) -> Bid | NoBid | None:
         """Return our response to an announce, or None if the chain shows no escrow account for the buyer yet."""
@@ -429,7 +443,7 @@ class Bidder:
             return offer
         if not is_free:  # The rule is asked when the job could start.
             return replace(offer, rule_price=0, rule_decline=(Reason.BUSY, "another job is running"))
-        _, registry = await self._read_registry(announce.pool, REGISTRY_FRESH_S)
+        _, registry = await self.chain.registry(announce.pool)
         is_awarded = job in self.active_leases
         return await self.rule_pricer.priced(
             job, announce, buyer, offer, providers=len(registry.places), is_awarded=is_awarded
@@ -450,10 +464,10 @@ class Bidder:
             return 0 if is_queued else sum(lease.stake for lease in self.leases.before(job))
 
         reserved_stake = stake_of_earlier_jobs()
-        purse = await self._purse(buyer)
+        purse = await self.chain.purse(buyer)
         if purse is None:
             return []
-        own_purse = await self._purse(self.party.me)
+        own_purse = await self.chain.purse(self.party.me)
         is_placed = is_queued or job in self.active_leases
         offers = [
             (group, await self._priced(job, announce, buyer, offer, is_free=is_placed or self.leases.is_free(group)))
@@ -464,7 +478,7 @@ class Bidder:
             REGISTRY_FRESH_S,
             limits.CHAIN_REREAD_S,
         ):  # Retry with a fresh registry in case a juror has joined.
-            jurors = partial(self._count_jurors, *await self._read_registry(announce.pool, max_age_s), buyer, announce)
+            jurors = partial(self._count_jurors, *await self.chain.registry(announce.pool, max_age_s), buyer, announce)
             free_in_s = max(0, self.free_at_ms - self.party.wire.clock.unix_ms()) // 1_000
             situation = Situation(purse, own_purse, self.config, jurors, self.judges_least, False, ignored_s, free_in_s)
             situation = replace(situation, cooldown_s=self.cooldown_s(buyer), is_queued=is_queued)
@@ -516,8 +530,8 @@ class Bidder:
                     reserved_stake + largest_deposit(terms_of(announce, response, 0), self.config)
                 ):
                     break
-                self._purses.pop(self.party.me, None)
-                return await self._purse(self.party.me)
+                self.chain.expire_own_purse()
+                return await self.chain.purse(self.party.me)
         return None
 
     def _count_jurors(
@@ -592,16 +606,3 @@ class Bidder:
                 hint = "this node cannot isolate the network of several ranks: it needs bubblewrap"
             return NoBid(job=job, reason=Reason.GPUS, hint=hint)
         return NoBid(job=job, reason=Reason.DRAINING, hint="no slot of this node can take such a job at the moment")
-
-    async def _purse(self, owner: NodeId) -> Purse | None:
-        """Return an escrow account, cached for a second however many jobs its owner announces.
-
-        Absence is not cached.
-        """
-        cached = self._purses.get(owner)
-        if cached is None or trio.current_time() - cached[0] >= limits.CHAIN_REREAD_S:
-            purse = await self.party.ledger.purse(owner)
-            if purse is None:
-                return None
-            cached = self._purses[owner] = trio.current_time(), purse
-        return cached[1]

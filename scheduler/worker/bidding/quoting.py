@@ -129,6 +129,12 @@ def draft_bid(job: JobId, announce: Announce, offer: Offer, own_purse: Purse | N
     return Bid(job, price, starts_in_ms, slot_ms + upload_ms, done, failed, upload_ms)
 
 
+def fits(announce: Announce, offer: Offer) -> bool:
+    """Return whether an offer passes the commonest checks that need no chain. `quote` makes all of them."""
+    is_placed = announce.region in ("", offer.region) and announce.device in ("", offer.device)
+    return is_placed and not offer.away and announce.kind in offer.kinds and announce.memory_mb <= offer.memory_mb
+
+
 def quote(job: JobId, announce: Announce, offer: Offer, situation: Situation) -> Bid | NoBid:
     """Return a bid for an announced job, or the reason for declining it."""
     bid = draft_bid(job, announce, offer, situation.own)

@@ -1,0 +1,140 @@
+"""Sends a bid that nobody invited, if it would win. `open_auctions.py` explains the mechanism."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import dataclass, field
+from random import Random
+
+import msgspec
+import trio
+
+from ....protocol.bounded_dict import BoundedDict
+from ....protocol.contract.statements import job_id
+from ....protocol.envelope.envelope import Signed
+from ....protocol.envelope.gossip import trade_topic
+from ....protocol.evidence.ranking import cost, counterbid_delay_ms, takes_counterbids
+from ....protocol.limits import trade as limits
+from ....protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
+from ....protocol.units import JobId, NodeId
+from ...wire.supervision import supervised
+from .bidding import Bidder
+from .open_auctions import Leader, OpenAuction, OpenAuctions
+
+TAKEN = "this node accepted another job first"
+
+
+@dataclass(slots=True)
+class Counterbidder:
+    """Follows the auctions of large pools. It reads the chain only for a job that this node would win."""
+
+    bidder: Bidder
+    auctions: OpenAuctions = field(default_factory=OpenAuctions)
+    _own_costs: BoundedDict[JobId, int | None] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
+    """The effective cost of our bid for each job that we have considered. None means that we will not counterbid."""
+    _is_watching: bool = False
+
+    def __post_init__(self) -> None:
+        self.bidder.on_own_bid = lambda bid: self.auctions.on_bid(self.bidder.party.me, bid, self.bidder.now_ms())
+
+    def on_announce(self, signed: Signed[Announce]) -> None:
+        """Follow an auction, unless it takes no counterbids or its pool is known to be small."""
+        party = self.bidder.party
+        is_small = 0 < self.bidder.chain.known_pool_size(signed.message.pool) <= limits.FIRST_ASKED
+        if is_small or not takes_counterbids(party.policy, signed.message):
+            return
+        job = job_id(signed.sender, signed.message.number)
+        self.auctions.on_announce(job, signed, self.bidder.now_ms())
+        if not self._is_watching:
+            self._is_watching = True
+            party.nursery.start_soon(supervised, job, self._watch)
+
+    def on_response(self, signed: Signed[msgspec.Struct]) -> None:
+        """Record another peer's bid, decline or award."""
+        now_ms = self.bidder.now_ms()
+        match signed.message:
+            case Bid() as bid:
+                self.auctions.on_bid(signed.sender, bid, now_ms)
+            case NoBid() as decline:
+                self.auctions.on_decline(signed.sender, JobId(decline.job), now_ms)
+            case Award() as award:
+                self.auctions.on_award(signed.sender, JobId(award.job), NodeId(award.worker), now_ms)
+
+    async def _watch(self) -> None:
+        try:
+            while self.auctions.by_job:
+                await trio.sleep(limits.COUNTERBID_POLL_S)
+                self.auctions.forget_ended(self.bidder.now_ms())
+                if not self._free_slots():
+                    await self._withdraw_bids()
+                elif (job := await self._choose()) is not None:
+                    await self._counterbid(job)
+        finally:
+            self._is_watching = False
+
+    async def _withdraw_bids(self) -> None:
+        """Tell the buyers in large pools that this node is taken, or each would find out by an award of its own."""
+        party = self.bidder.party
+        declines = defaultdict[bytes, list[bytes]](list)
+        for job, auction in self.auctions.by_job.items():
+            pool = auction.announce.message.pool
+            is_large = self.bidder.chain.known_pool_size(pool) > limits.FIRST_ASKED
+            is_open = auction.winner is None and job not in self.bidder.active_leases
+            if is_large and is_open and party.me in auction.bids:
+                auction.remove_bid(party.me)
+                declines[pool].append(party.wire.seal(self.bidder.decline_award(job, Reason.BUSY, TAKEN)))
+        for pool, records in declines.items():
+            await party.wire.post(trade_topic(pool), *records)
+
+    async def _choose(self) -> JobId | None:
+        """Return the job to counterbid on now, if there is one."""
+        due_auctions = {
+            job: auction for job, auction in self.auctions.by_job.items() if self._is_our_turn(job, auction)
+        }
+        if not due_auctions:
+            return None
+        for job, auction in due_auctions.items():
+            if job not in self._own_costs:
+                bid = await self.bidder.draft(job, auction.announce.message, auction.announce.sender)
+                self._own_costs[job] = None if bid is None else cost(auction.announce.message, bid)
+        leaders = self.auctions.leaders()
+        led_count = sum(leader is not None and leader.node == self.bidder.party.me for leader in leaders.values())
+        if led_count >= self._free_slots():
+            return None
+        savings = {job: self._saving(job, leaders[job]) for job in due_auctions if job in leaders}
+        savings = {job: saving for job, saving in savings.items() if saving > limits.COUNTERBID_SAVING_MIN}
+        if not savings:
+            return None
+        # Many nodes choose at the same time. They would all pick the same job without the randomness.
+        return Random(self.bidder.party.randomness.bytes(8)).choices(list(savings), list(savings.values()))[0]
+
+    def _is_our_turn(self, job: JobId, auction: OpenAuction) -> bool:
+        if auction.winner is not None or auction.opened_at_ms is None or self._own_costs.get(job, 0) is None:
+            return False
+        pool_size = self.bidder.chain.known_pool_size(auction.announce.message.pool)
+        delay_ms = counterbid_delay_ms(job, self.bidder.party.me, pool_size)
+        is_due = self.bidder.now_ms() >= auction.opened_at_ms + delay_ms
+        return is_due and pool_size > limits.FIRST_ASKED and self.bidder.may_bid_first(job)
+
+    def _free_slots(self) -> int:
+        slots, busy_slots = self.bidder.count_slots()
+        return slots - busy_slots
+
+    def _saving(self, job: JobId, leader: Leader | None) -> float:
+        """Return the share of the leader's cost that the buyer would save with this node."""
+        own_cost = self._own_costs.get(job)
+        if own_cost is None:
+            return 0.0
+        return 1.0 if leader is None else 1 - own_cost / max(1, leader.cost)
+
+    async def _counterbid(self, job: JobId) -> None:
+        signed = self.auctions.by_job[job].announce
+        response = await self.bidder.quote(job, signed.message, signed.sender)
+        if not isinstance(response, Bid):
+            self._own_costs[job] = None
+            return
+        self._own_costs[job] = cost(signed.message, response)
+        leaders = self.auctions.leaders()  # Others may have bid while we read the chain.
+        is_best = job in leaders and self._saving(job, leaders[job]) > limits.COUNTERBID_SAVING_MIN
+        if is_best and self.bidder.may_bid_first(job):
+            await self.bidder.publish_bid(job, signed, response)

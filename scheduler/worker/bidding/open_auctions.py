@@ -1,0 +1,112 @@
+"""What a node has heard of a pool's open auctions, and for which of them a counterbid is worth sending.
+
+An announce invites about 16 random nodes, since a large pool would drown in everybody's bids. The cheapest node is
+seldom among them. But bids are gossiped, so each other node can see whether it would win, and bids only then. The nodes
+take turns (`ranking.counterbid_delay_ms`), so that most have already heard a bid that they cannot beat.
+
+A node's bids on several jobs count for only one of them, because it can take only one. In this example, A leads job 1,
+so job 2 is led by B. A node that costs 4 counterbids on job 2, and one that costs 6 stays silent.
+
+    job 1:  A 2, C 7
+    job 2:  A 2, B 5
+
+A node that leads an auction sends no counterbid until it is outbid or has won. A burst of jobs thus spreads over the
+cheapest nodes, instead of all choosing the same one. A node that has won withdraws its other bids.
+
+None of this is trusted. An invited node bids whatever it has heard, so false messages can at most suppress counterbids.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from ....protocol.bounded_dict import BoundedDict
+from ....protocol.envelope.envelope import Signed
+from ....protocol.evidence.ranking import cost, counts
+from ....protocol.limits import trade as limits
+from ....protocol.messages.trade import Announce, Bid
+from ....protocol.units import JobId, NodeId
+
+
+@dataclass(slots=True)
+class OpenAuction:
+    """One auction as a bystander hears it. Times are on the node's monotonic clock."""
+
+    announce: Signed[Announce]
+    heard_at_ms: int  # The time of the buyer's latest announce or award.
+    opened_at_ms: int | None = None  # The time of the first response, from which the turns count.
+    bids: dict[NodeId, Bid] = field(default_factory=dict)
+    winner: NodeId | None = None
+    _costs: dict[NodeId, int | None] = field(default_factory=dict)
+
+    def cost_of(self, node: NodeId) -> int | None:
+        """Return the effective cost of a node's bid, or None if the buyer would not count it."""
+        if node not in self._costs:
+            announce = self.announce.message
+            self._costs[node] = cost(announce, self.bids[node]) if counts(announce, self.bids[node]) else None
+        return self._costs[node]
+
+    def remove_bid(self, node: NodeId) -> None:
+        self.bids.pop(node, None)
+        self._costs.pop(node, None)
+
+
+@dataclass(frozen=True, slots=True)
+class Leader:
+    """The bidder that will probably get a job."""
+
+    cost: int
+    node: NodeId
+
+
+@dataclass(slots=True)
+class OpenAuctions:
+    """The auctions whose buyers have been heard within AUCTION_HEARD_S."""
+
+    by_job: BoundedDict[JobId, OpenAuction] = field(default_factory=lambda: BoundedDict(limits.AUCTIONS_HEARD_MAX))
+
+    def on_announce(self, job: JobId, announce: Signed[Announce], now_ms: int) -> None:
+        """Record an announce. A repetition means that the buyer has no valid bid, whatever we have heard."""
+        auction = self.by_job.get(job)
+        if auction is None or announce.message.repetition > auction.announce.message.repetition:
+            self.by_job[job] = OpenAuction(announce, now_ms, opened_at_ms=None if auction is None else now_ms)
+
+    def on_bid(self, node: NodeId, bid: Bid, now_ms: int) -> None:
+        if (auction := self._responded_to(JobId(bid.job), now_ms)) and len(auction.bids) < limits.BIDS_HEARD_MAX:
+            auction.bids.setdefault(node, bid)
+
+    def on_decline(self, node: NodeId, job: JobId, now_ms: int) -> None:
+        """Record a NoBid. One from the winner opens the bidding again."""
+        if (auction := self._responded_to(job, now_ms)) is not None:
+            auction.remove_bid(node)
+            if auction.winner == node:
+                auction.winner = None
+                auction.heard_at_ms = now_ms
+
+    def on_award(self, buyer: NodeId, job: JobId, worker: NodeId, now_ms: int) -> None:
+        if (auction := self.by_job.get(job)) is not None and auction.announce.sender == buyer:
+            auction.winner = worker
+            auction.heard_at_ms = now_ms
+
+    def _responded_to(self, job: JobId, now_ms: int) -> OpenAuction | None:
+        auction = self.by_job.get(job)
+        if auction is not None and auction.opened_at_ms is None:
+            auction.opened_at_ms = now_ms
+        return auction
+
+    def forget_ended(self, now_ms: int) -> None:
+        heard_since_ms = now_ms - 1_000 * limits.AUCTION_HEARD_S
+        for job in [job for job, auction in self.by_job.items() if auction.heard_at_ms < heard_since_ms]:
+            del self.by_job[job]
+
+    def leaders(self) -> dict[JobId, Leader | None]:
+        """Return the leader of each auction that has no winner. Every node goes through the jobs in the same order."""
+        taken_nodes = {auction.winner for auction in self.by_job.values()}
+        leaders = dict[JobId, Leader | None]()
+        for job, auction in sorted(self.by_job.items()):
+            if auction.winner is None:
+                costs = ((auction.cost_of(node), node) for node in auction.bids if node not in taken_nodes)
+                best = min(((amount, node) for amount, node in costs if amount is not None), default=None)
+                leaders[job] = None if best is None else Leader(*best)
+                taken_nodes.add(None if best is None else best[1])
+        return leaders

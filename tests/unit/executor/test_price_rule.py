@@ -1,0 +1,86 @@
+"""A price rule's file runs in its own process, and each way in which it can fail is reported with its place."""
+
+import os
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from cyxnode.executor.price_rule import RuleFile
+from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.limits.trade import RULE_RESTART_S
+from cyxnode.protocol.ports.price_rule import PricedJob, PriceRuleFailed, PricingNode, SeenMarket, SeenSale
+
+EXAMPLE = Path(__file__).parents[3] / "examples/price_rules/follow_demand.py"
+JOB = PricedJob(kind="train", buyer="B", seconds=100.0, memory_mb=1, data_mb=1, fixed_price=2.0, max_price=5.0)
+NODE = PricingNode(device="cpu", rate=0.02, cost=0.01, slots=1, busy_slots=0, utilization=0.0)
+MARKET = SeenMarket(sales=(), jobs_per_minute=1.0, providers=4)
+
+
+def write_rule(path, body):
+    changed_at_ns = path.stat().st_mtime_ns + 10**9 if path.exists() else 10**18
+    path.write_text(f"import os, sys\ncalls = []\ndef price(job, node, market):\n    {body}\n")
+    os.utime(path, ns=(changed_at_ns, changed_at_ns))
+    return path
+
+
+def test_each_error_and_each_nonsense_is_reported_and_a_corrected_file_takes_effect(tmp_path):
+    path = write_rule(tmp_path / "rule.py", "return 1")
+    problems = {
+        "return job.secnds": "rule.py, line 4: AttributeError",
+        "sys.exit(3)": "rule.py, line 4: SystemExit",
+        "return input()": "rule.py, line 4: EOFError",
+        "raise ValueError('\\ud800' + 'x' * 10**6)": "rule.py, line 4: ValueError",
+        "return (": "SyntaxError",
+        "return '0.5'": "returned '0.5'",
+        "return True": "returned True",
+        "return -1": "returned -1",
+        "return float('nan')": "returned nan",
+        "return float('inf')": "returned inf",
+        "pass\ndel price": "has no function price",
+    }
+    with RuleFile(path) as rule_file:
+        for body, problem in problems.items():
+            write_rule(path, body)
+            with pytest.raises(PriceRuleFailed, match=problem):
+                rule_file.price(JOB, NODE, MARKET)
+        write_rule(path, "print('thinking'); return 0.9 * job.fixed_price")
+        assert rule_file.check() == ""
+        assert rule_file.price(JOB, NODE, MARKET) == 1.8
+        assert rule_file.failures.total() == len(problems)
+
+
+@pytest.mark.parametrize(
+    ("body", "problem"), [("return 9**9**9", "hung in rule.py, line 4"), ("os._exit(0)", "ended its process")]
+)
+def test_a_rule_that_hangs_or_ends_its_process_is_started_again_after_a_pause(tmp_path, body, problem):
+    path = write_rule(tmp_path / "rule.py", body)
+    times_s = [0.0]
+    with RuleFile(path, now_s=lambda: times_s[-1]) as rule_file:
+        for _ in range(2):
+            with pytest.raises(PriceRuleFailed, match=problem):
+                rule_file.price(JOB, NODE, MARKET)
+            write_rule(path, "return None")
+        times_s.append(RULE_RESTART_S)
+        assert rule_file.price(JOB, NODE, MARKET) is None
+
+
+def test_each_node_has_its_own_globals(tmp_path):
+    with RuleFile(write_rule(tmp_path / "rule.py", "calls.append(job); return len(calls)")) as rule_file:
+        assert [rule_file.price(JOB, NODE, MARKET, name) for name in "aab"] == [1, 2, 1]
+
+
+def test_a_missing_file_is_refused(tmp_path):
+    with pytest.raises(LocalError, match=r"price-rule.*is not a file"):
+        RuleFile(tmp_path / "missing.py")
+
+
+def test_the_example_follows_the_market_and_its_load_but_never_sells_below_its_cost():
+    def market_at(rate):
+        return msgspec.structs.replace(MARKET, sales=(SeenSale(age_s=5, rate=rate, bids=3, is_own=False),))
+
+    with RuleFile(EXAMPLE) as rule_file:
+        assert rule_file.price(JOB, NODE, market_at(0.03)) == pytest.approx(2.7)
+        assert rule_file.price(JOB, msgspec.structs.replace(NODE, utilization=1), market_at(0.03)) == pytest.approx(3.3)
+        assert rule_file.price(JOB, NODE, market_at(0.0001)) == pytest.approx(1.15)
+        assert rule_file.price(msgspec.structs.replace(JOB, max_price=1), NODE, MARKET) is None

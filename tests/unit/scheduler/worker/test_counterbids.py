@@ -1,0 +1,145 @@
+"""In a large pool, nodes that were not asked bid if they would win, so jobs go to the cheapest nodes."""
+
+import trio
+
+from cyxnode.protocol.envelope.envelope import Signed
+from cyxnode.protocol.envelope.gossip import trade_topic
+from cyxnode.protocol.evidence.ranking import asked, audit, counterbid_delay_ms, counterbids_window_ms
+from cyxnode.protocol.limits.trade import AUCTION_HEARD_S, AUCTIONS_HEARD_MAX, COUNTERBIDS_MAX_S, FIRST_ASKED
+from cyxnode.protocol.messages.trade import Bid
+from cyxnode.scheduler.contract.events import Reached
+from cyxnode.scheduler.worker.bidding.open_auctions import OpenAuctions
+from support.market.sale_world import CONFIG, POOL, announce, sale, world
+
+BUYER = b"b" * 32
+JOB_1 = b"1" * 32
+JOB_2 = b"2" * 32
+SELLERS = 30
+POOL_SIZE = 150
+
+
+def heard(prices_by_job):
+    auctions = OpenAuctions()
+    for job, prices in prices_by_job.items():
+        auctions.on_announce(job, Signed(BUYER, announce(), b""), 0)
+        for node, price in prices.items():
+            auctions.on_bid(node, Bid(job, price * 10**6, 0, 100_000, 0, 0), 0)
+    return auctions
+
+
+def leading_nodes(auctions):
+    return {job: leader and leader.node for job, leader in auctions.leaders().items()}
+
+
+def test_a_node_leads_only_one_auction_in_whatever_order_they_were_heard():
+    first = {JOB_1: {b"A": 2, b"C": 7}}
+    second = {JOB_2: {b"A": 2, b"B": 5}}
+    assert leading_nodes(heard(first | second)) == leading_nodes(heard(second | first)) == {JOB_1: b"A", JOB_2: b"B"}
+
+
+def test_only_the_buyers_award_ends_the_bidding_and_only_the_winners_decline_opens_it_again():
+    auctions = heard({JOB_1: {b"A": 2, b"C": 7}, JOB_2: {b"A": 2, b"B": 5}})
+    auctions.on_award(b"stranger", JOB_2, b"A", 0)
+    assert leading_nodes(auctions) == {JOB_1: b"A", JOB_2: b"B"}
+    auctions.on_award(BUYER, JOB_2, b"A", 0)
+    auctions.on_decline(b"stranger", JOB_2, 0)
+    assert leading_nodes(auctions) == {JOB_1: b"C"}
+    auctions.on_decline(b"A", JOB_2, 0)
+    assert leading_nodes(auctions) == {JOB_1: b"A", JOB_2: b"B"}
+
+
+def test_a_bid_above_the_buyers_limit_leads_nothing():
+    assert leading_nodes(heard({JOB_1: {b"A": 11}})) == {JOB_1: None}
+
+
+def test_a_node_follows_few_auctions_and_forgets_them():
+    auctions = heard({bytes([index]) * 32: {} for index in range(2 * AUCTIONS_HEARD_MAX)})
+    assert len(auctions.by_job) == AUCTIONS_HEARD_MAX
+    auctions.forget_ended(1_000 * AUCTION_HEARD_S + 1)
+    assert not auctions.by_job
+
+
+def test_the_buyer_waits_for_the_last_turn_and_not_at_all_in_a_small_pool():
+    assert counterbids_window_ms(FIRST_ASKED) == 0
+    for pool_size in (20, 300, 4_096):
+        delays_ms = [counterbid_delay_ms(JOB_1, bytes([index]) * 32, pool_size) for index in range(256)]
+        assert max(delays_ms) < counterbids_window_ms(pool_size) < 1_000 * COUNTERBIDS_MAX_S
+
+
+async def large_pool(market):
+    """Add sellers, cheapest first, and enough idle registrations that an announce asks only a few of them."""
+
+    async def work_for_ever(contract):
+        await trio.sleep_forever()
+
+    sellers = [await market.seller(rate=10_000 + 1_000 * index, engage=work_for_ever) for index in range(SELLERS)]
+    for index in range(POOL_SIZE - SELLERS - 3):
+        market.chain.fund(bytes([100 + index]) * 32, stake=10**8, pools=(POOL,))
+    return sellers
+
+
+async def test_the_cheapest_free_node_wins_although_it_was_not_asked_and_most_nodes_stay_silent(autojump_clock):
+    async with world() as market:
+        sellers = await large_pool(market)
+        buyer = await market.buyer()
+        await trio.sleep(5)
+        unasked_winners = 0
+        for number in range(1, 4):
+            job_sale, _ = sale(buyer, announce(number))
+            sold = await job_sale.run()
+            assert sold.contract.worker == sellers[number - 1].me
+            assert len(audit(sold.award, CONFIG.genesis, buyer.party.ledger.program).ranking) < SELLERS / 2
+            unasked_winners += not asked(job_sale.job, sold.contract.worker, 0, POOL_SIZE)
+        assert unasked_winners
+
+
+async def test_a_burst_spreads_over_the_cheapest_nodes_with_few_awards(autojump_clock):
+    """Eight buyers award in the same instant. One whose winner is taken falls back on the bids that it has."""
+    async with world() as market:
+        sellers = await large_pool(market)
+        sales = [sale(await market.buyer(), announce()) for _ in range(8)]
+        await trio.sleep(5)
+        async with trio.open_nursery() as nursery:
+            for job_sale, _ in sales:
+                nursery.start_soon(job_sale.run)
+        assert all(seller.engaged for seller in sellers[:7])
+        stages = [event.stage for _, events in sales for _, event in events if isinstance(event, Reached)]
+        assert stages.count("awarded") < 2 * len(sales)
+
+
+async def test_a_node_that_is_taken_withdraws_its_other_bids_and_bids_again_when_it_is_free(autojump_clock):
+    async with world() as market:
+        seller = await market.seller()
+        for index in range(FIRST_ASKED):
+            market.chain.fund(bytes([100 + index]) * 32, stake=10**8, pools=(POOL,))
+        job_sale, events = sale(await market.buyer(), announce())
+        await trio.sleep(5)
+        market.nursery.start_soon(job_sale.run)
+        while not seller.bidder.bid_log.counts["bid"]:  # noqa: ASYNC110
+            await trio.sleep(0.01)
+        seller.bidder.take(JOB_1, "train", POOL)
+        await trio.sleep(3)
+        assert "awarded" not in [event.stage for _, event in events if isinstance(event, Reached)]
+        seller.bidder.leave(JOB_1)
+        await trio.sleep(5)
+        assert len(seller.engaged) == 1
+
+
+async def test_ever_lower_false_bids_delay_an_award_only_briefly(autojump_clock):
+    async with world() as market:
+        sellers = await large_pool(market)
+        liars = [await market.party() for _ in range(12)]
+        job_sale, events = sale(await market.buyer(), announce())
+
+        async def underbid():
+            for index, liar in enumerate(liars):
+                await trio.sleep(0.4)
+                await liar.wire.publish(trade_topic(POOL), Bid(job_sale.job, 1_000 - index, 0, 100_000, 0, 0))
+
+        await trio.sleep(5)
+        began_at_s = trio.current_time()
+        market.nursery.start_soon(underbid)
+        sold = await job_sale.run()
+        assert sold.contract.worker in [seller.me for seller in sellers]
+        awarded_at_s = next(at_s for at_s, event in events if isinstance(event, Reached) and event.stage == "awarded")
+        assert 2 < awarded_at_s - began_at_s < COUNTERBIDS_MAX_S + 1.5
