@@ -20,7 +20,7 @@ import cyxnode.p2p  # noqa: F401 -- lets tests import libp2p without the package
 from cyxnode.ledger.contracts import layout
 
 collect_ignore = ["machines"]  # `make test-machines` names this folder explicitly
-pytest_plugins = ["support.harness.clocks", "mock_cuda.fixtures", "support.harness.skips"]
+pytest_plugins = ["support.harness.clocks", "mock_cuda.fixtures", "support.harness.skips", "support.harness.durations"]
 os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # as in a worker: the threads of a recheck must not spin
 os.environ.setdefault("OMP_NUM_THREADS", "1")  # Many nodes share the cores, so threads would wait for each other.
 os.environ["CYXNODE_UPNP"] = "0"  # no test may search the real LAN for a router, or open its ports
