@@ -22,7 +22,7 @@ import trio
 
 from ...protocol.envelope.cid import CHUNK_BYTES, LEAF_BYTES, chunks_in, cid_of_leaves, is_cid, leaf_of
 from ...protocol.errors import LocalError, RemoteError
-from ...protocol.limits.data import PARTIAL_KEPT_S, PRELOAD_PIECE_CHUNKS, PRELOAD_VALID_S
+from ...protocol.limits.data import PARTIAL_KEPT_S, PRELOAD_PIECE_CHUNKS, PRELOAD_REPEAT_S, PRELOAD_VALID_S
 from ...protocol.ports.machine import Blob, BlobFile, Clock
 from .backends import BlobStorage, FolderStorage, MemoryStorage
 from .hub_files import HubFileStore
@@ -181,7 +181,7 @@ class BlobStore:
             return None
         blob = self._blobs[cid]
         for piece in _pieces_of(size):
-            if not self._is_preloaded(blob, piece):
+            if not self._is_preloaded(blob, piece, PRELOAD_VALID_S):
                 for index in piece:
                     if self.chunk(cid, index) is None:
                         return None
@@ -190,9 +190,9 @@ class BlobStore:
             return None
         return self._storage.lend(cid, size)
 
-    def _is_preloaded(self, blob: StoredBlob, piece: range) -> bool:
+    def _is_preloaded(self, blob: StoredBlob, piece: range, within_s: float) -> bool:
         preloaded_at_ms = blob.preloaded_at_ms.get(piece)
-        return preloaded_at_ms is not None and 0 <= self._clock.unix_ms() - preloaded_at_ms < 1_000 * PRELOAD_VALID_S
+        return preloaded_at_ms is not None and 0 <= self._clock.unix_ms() - preloaded_at_ms < 1_000 * within_s
 
     async def preload(self, cid: str, take_ram: Callable[[int], bool]) -> None:
         """Read and verify a file piece by piece. A damaged one becomes partial, so that its job fetches the chunk."""
@@ -202,6 +202,8 @@ class BlobStore:
         for piece in _pieces_of(size):
             if not take_ram(sum(map(blob.chunk_bytes, piece))):
                 return
+            if self._is_preloaded(blob, piece, PRELOAD_REPEAT_S):
+                continue
             damaged_index = await trio.to_thread.run_sync(self._first_damaged_chunk, cid, blob, piece)
             if damaged_index is not None:
                 blob.preloaded_at_ms.clear()

@@ -40,6 +40,7 @@ UNPAID_BYTES_PER_DAY = 64 * 10**9  # a worker begins no such download while this
 DOWNLOAD_POLL_S = 5.0  # interval at which the worker and the buyer look at the progress of such a download
 PREFETCH_INTERVAL_S = 600.0  # interval at which a worker asks the jurors of a small group to download the weights
 PRELOAD_VALID_S = 2 * PREFETCH_INTERVAL_S  # how long a job relies on the hash check of weights that were loaded early
+PRELOAD_REPEAT_S = PREFETCH_INTERVAL_S / 2  # the least time before a peer can have the same weights loaded again
 PRELOAD_PIECE_CHUNKS = 32  # the chunks that are loaded between two checks for a pause and for free RAM
 PRELOADS_WAITING_MAX = 4  # the models that may wait for such a load; further ones are loaded by their jobs
 JUROR_DISK_WAIT_S = 3_600.0  # after this time, a verification takes the disk space of jobs that wait for their jurors

@@ -92,6 +92,7 @@ async def stalled_download(here, monkeypatch):
 
 
 async def test_a_hint_starts_pytorch_and_brings_the_weights_onto_the_disk_and_into_ram(hub, monkeypatch):
+    monkeypatch.setattr("cyxnode.p2p.store.store.PRELOAD_REPEAT_S", 0)
     async with provider(hub) as here:
         await send_download_hint(here.buyer, HINT, JobTerms())
         await here.idle()

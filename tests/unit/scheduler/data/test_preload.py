@@ -9,7 +9,7 @@ import trio
 from cyxnode.p2p.store.backends import FolderStorage
 from cyxnode.p2p.store.store import file_store
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES
-from cyxnode.protocol.limits.data import PRELOAD_VALID_S
+from cyxnode.protocol.limits.data import PRELOAD_REPEAT_S, PRELOAD_VALID_S
 from cyxnode.protocol.slots import DeviceSlot
 from cyxnode.scheduler.data.preload import Preloader, spare_ram_bytes
 from support.harness.clocks import ManualClock
@@ -67,6 +67,16 @@ async def test_a_bad_file_is_not_lent(model, event):
     elif event == "deletion":
         model.path.unlink()
     assert await model.store.lend(model.cid) is None
+
+
+async def test_repeated_requests_read_a_file_again_only_after_a_while(model):
+    preloader = Preloader(lambda: SIZE)
+    for _ in range(3):
+        await preloader.load(model.files)
+    assert len(model.reads) == 4
+    model.clock.now_ms += round(1_000 * PRELOAD_REPEAT_S)
+    await preloader.load(model.files)
+    assert len(model.reads) == 8
 
 
 async def test_models_load_one_at_a_time(model):

@@ -95,7 +95,8 @@ async def test_a_juror_that_is_sure_to_be_selected_loads_pytorch_before_the_clai
         assert durations_s == [PREFETCH_INTERVAL_S]
 
 
-async def test_a_juror_reads_stored_weights_into_ram_at_each_request(autojump_clock, tmp_path):
+async def test_a_juror_reads_stored_weights_into_ram_at_each_request(autojump_clock, tmp_path, monkeypatch):
+    monkeypatch.setattr("cyxnode.p2p.store.store.PRELOAD_REPEAT_S", 0)
     store = file_store(tmp_path, 10**9, VirtualClock())
     async with training(chunk_s=0, juror_store=store) as (deal, _, file):
         path = tmp_path / store.resolve(file.cid)
