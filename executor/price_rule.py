@@ -117,7 +117,7 @@ class RuleFile:
     def _start(self) -> subprocess.Popen[bytes]:
         seed = "" if self._seed is None else str(self._seed)
         command = [sys.executable, "-P", "-m", __name__, str(self._path), seed]
-        return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
 
     def _why_ended(self, output: str) -> str:
         if not output.startswith(_HANG_LINE.decode()):
@@ -130,6 +130,9 @@ class RuleFile:
         child, self._child = self._child, None
         if child is not None:
             child.kill()
+            if hasattr(os, "killpg"):
+                with suppress(OSError):
+                    os.killpg(child.pid, signal.SIGKILL)  # The processes that the rule has started.
             with suppress(OSError), child:  # This closes the pipes and waits.
                 pass
 
@@ -174,6 +177,8 @@ def _serve(path: Path, seed: str) -> None:
     answers = os.fdopen(os.dup(1), "wb")
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     os.dup2(2, 1)
+    if hasattr(os, "register_at_fork"):  # The parent notices a crash only when every copy of the pipe is closed.
+        os.register_at_fork(after_in_child=answers.close)
     sys.stdout = sys.stderr
     sys.path.append(str(path.parent))
     random.seed(seed or None)

@@ -111,7 +111,7 @@ class ProviderConfig(PeerConfig):
         "Python file whose function `price(job, node, market)` prices each job instead of --rate. It runs with your "
         "permissions, and is reloaded when it changes.",
         metavar="FILE",
-        type=click.Path(path_type=Path, dir_okay=False, resolve_path=True),
+        type=click.Path(path_type=Path, dir_okay=False),
         group=Heading.PRICE,
     )
     cost: MicroCyx | None = setting(

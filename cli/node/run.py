@@ -162,6 +162,8 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
     reach = reachability_line(as_measured_transport(ports.transport).reach_report, options.listen[1])
     rate = node.settings.rate_micro_per_s
     price = f", for {format_cyx(rate)} CYX/s" if Display(node.party.wire.policy).shows_prices else ""
+    if options.price_rule is not None:
+        price = f", at the prices of {plain(str(options.price_rule))}"
     folder = options.profile.home / options.profile.name
     hours_override = describe_override(folder, options.owner.hours)
     script_homes, damaged_consent = script_consent(folder) if node.settings.provider else ((), ())
@@ -203,6 +205,7 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
         upnp=str(provider.forwarding),
         models=registry_json(registry) if registry else [],
         rate_micro_per_s=rate,
+        **({} if options.price_rule is None else {"price_rule": str(options.price_rule.absolute())}),
         hours=None if options.owner.hours is None else str(options.owner.hours),
         cannot_sell=cannot_sell,
         scripts_from=script_homes,

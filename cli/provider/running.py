@@ -63,6 +63,8 @@ def report_invite_effect(joined: JoinResult | None) -> None:
 def summary(record: ProcessRecord, state: str) -> list[str]:
     status: dict[str, Any] = record.facts
     price = f"price {staking.cyx(status['rate_micro_per_s'])} per slot and second"
+    if "price_rule" in status:
+        price = f"prices by {plain(status['price_rule'])}"
     return [
         f"node {status['node']} {state} (process {record.pid})",
         *([f"at its start: {status['cannot_sell']}"] if status.get("cannot_sell") else []),

@@ -58,6 +58,7 @@ SLOWDOWN_MAX = 4  # a unit may take this multiple of its bid time, since the mac
 # a provider's price rule
 RULE_CALL_S = 2.0
 RULE_LOAD_S = 30.0  # for running the file, with its imports
+RULE_PRICE_HOLDS_S = 600.0  # well beyond an auction, so that no bid expires before its award
 RULE_RESTART_S = 60.0  # how long a rule that has hung or crashed is not called
 # reference speeds and prices, on which all nodes must agree
 REFERENCE_MFLOP_PER_S = 5_000  # about one CPU core

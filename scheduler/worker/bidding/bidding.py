@@ -406,7 +406,12 @@ class Bidder:
     # quoting --------------------------------------------------------------------------------------------------------
 
     async def draft(self, job: JobId, announce: Announce, buyer: NodeId) -> Bid | None:
-        """Return the bid that our best free slots would probably make, without reading the buyer's account."""
+        """Return the bid that our best free slots would probably make.
+
+        This reads the chain only before it calls a price rule, which a key without an escrow account must not drive.
+        """
+        if self.rule_pricer is not None and await self.chain.purse(buyer) is None:
+            return None
         for group in filter(self.leases.is_free, self._groups(announce.pool, slots_needed(announce))):
             offer = self._offer_for(job, announce.pool, group)
             if fits(announce, offer):

@@ -26,7 +26,7 @@ TAKEN = "this node accepted another job first"
 
 @dataclass(slots=True)
 class Counterbidder:
-    """Follows the auctions of large pools. It reads the chain only for a job that this node would win."""
+    """Follows the auctions of large pools. It asks for a full quote only for a job that this node would win."""
 
     bidder: Bidder
     auctions: OpenAuctions = field(default_factory=OpenAuctions)
@@ -97,7 +97,7 @@ class Counterbidder:
             if job not in self._own_costs:
                 bid = await self.bidder.draft(job, auction.announce.message, auction.announce.sender)
                 self._own_costs[job] = None if bid is None else cost(auction.announce.message, bid)
-        leaders = self.auctions.leaders()
+        leaders = self.auctions.leaders(self.bidder.party.me, self._free_slots())
         led_count = sum(leader is not None and leader.node == self.bidder.party.me for leader in leaders.values())
         if led_count >= self._free_slots():
             return None
@@ -134,7 +134,8 @@ class Counterbidder:
             self._own_costs[job] = None
             return
         self._own_costs[job] = cost(signed.message, response)
-        leaders = self.auctions.leaders()  # Others may have bid while we read the chain.
+        # Others may have bid while we read the chain.
+        leaders = self.auctions.leaders(self.bidder.party.me, self._free_slots())
         is_best = job in leaders and self._saving(job, leaders[job]) > limits.COUNTERBID_SAVING_MIN
         if is_best and self.bidder.may_bid_first(job):
             await self.bidder.publish_bid(job, signed, response)

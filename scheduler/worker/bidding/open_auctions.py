@@ -10,8 +10,8 @@ so job 2 is led by B. A node that costs 4 counterbids on job 2, and one that cos
     job 1:  A 2, C 7
     job 2:  A 2, B 5
 
-A node that leads an auction sends no counterbid until it is outbid or has won. A burst of jobs thus spreads over the
-cheapest nodes, instead of all choosing the same one. A node that has won withdraws its other bids.
+A node counterbids only while it has more free slots than auctions that it leads. A burst of jobs thus spreads over the
+cheapest nodes, instead of all choosing the same one. A node whose last slot is taken withdraws its other bids.
 
 None of this is trusted. An invited node bids whatever it has heard, so false messages can at most suppress counterbids.
 """
@@ -99,14 +99,18 @@ class OpenAuctions:
         for job in [job for job, auction in self.by_job.items() if auction.heard_at_ms < heard_since_ms]:
             del self.by_job[job]
 
-    def leaders(self) -> dict[JobId, Leader | None]:
-        """Return the leader of each auction that has no winner. Every node goes through the jobs in the same order."""
-        taken_nodes = {auction.winner for auction in self.by_job.values()}
+    def leaders(self, me: NodeId, free_slots: int) -> dict[JobId, Leader | None]:
+        """Return the leader of each auction that has no winner. Every node goes through the jobs in the same order.
+
+        Other nodes are assumed to have one slot. Where they have more, that only causes a few more counterbids.
+        """
+        room = {auction.winner: 0 for auction in self.by_job.values() if auction.winner is not None} | {me: free_slots}
         leaders = dict[JobId, Leader | None]()
         for job, auction in sorted(self.by_job.items()):
             if auction.winner is None:
-                costs = ((auction.cost_of(node), node) for node in auction.bids if node not in taken_nodes)
+                costs = ((auction.cost_of(node), node) for node in auction.bids if room.get(node, 1) > 0)
                 best = min(((amount, node) for amount, node in costs if amount is not None), default=None)
                 leaders[job] = None if best is None else Leader(*best)
-                taken_nodes.add(None if best is None else best[1])
+                if best is not None:
+                    room[best[1]] = room.get(best[1], 1) - 1
         return leaders

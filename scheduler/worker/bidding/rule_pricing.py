@@ -1,15 +1,18 @@
 """Prices jobs by the owner's rule, and keeps the history that the rule is shown.
 
-The rule is asked once per job and kind of slot. Its answer holds for the auction, and for good once the job has been
-awarded, so that a rule that follows demand does not make the node decline its own bid.
+The rule is asked once per job and kind of slot. Its answer holds for RULE_PRICE_HOLDS_S, and for good once the job has
+been awarded, so that a rule that follows demand does not make the node decline its own bid. A bid does not name the
+announce that it answers. So an answer holds only for the same terms, or a buyer could award a larger job at its price.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 import structlog
+from msgspec import structs
 
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.envelope.envelope import Signed
@@ -27,6 +30,7 @@ HISTORY_MS = 600_000
 SALES_KEPT = 64
 DECLINED_HINT = PHRASES[DeclineCause.RULE_DECLINED][1]
 FAILED_HINT = PHRASES[DeclineCause.RULE_FAILED][1]
+_Question = tuple[JobId, Announce, str, int]  # With the device, and the time for which the job would hold it.
 log = structlog.get_logger()
 
 
@@ -55,9 +59,7 @@ class RulePricer:
     cost_micro_per_s: int
     count_slots: Callable[[], tuple[int, int]]
     _began_at_ms: int = field(init=False)
-    _answers: BoundedDict[tuple[JobId, str, int], _RuleAnswer] = field(
-        default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX)
-    )
+    _answers: BoundedDict[_Question, _RuleAnswer] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
     _announces: BoundedDict[JobId, tuple[int, bytes]] = field(
         default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX)
     )
@@ -98,24 +100,25 @@ class RulePricer:
         self, job: JobId, announce: Announce, buyer: NodeId, offer: Offer, *, providers: int, is_awarded: bool
     ) -> Offer:
         """Return `offer` with the rule's price, or with the reason why there is none."""
-        key = job, offer.device, lease_ms(announce, offer)
-        answer = self._answers.get(key)
-        if is_awarded:  # The measured throughput, and with it the key, may have changed since the bid.
-            answer = answer or self._latest_price(job, offer.device)
-        if answer is None or self._now_ms() > answer.expires_at_ms:
+        terms = structs.replace(announce, repetition=0, sent_at_ms=0, addresses=())
+        key = job, terms, offer.device, lease_ms(announce, offer)
+        answer = self._valid_answer(key)
+        if answer is None and is_awarded:  # The measured throughput may have changed since the bid.
+            earlier_answers = (self._valid_answer(other) for other in reversed(self._answers) if other[:3] == key[:3])
+            answer = next((earlier for earlier in earlier_answers if earlier is not None and earlier.price), None)
+        if answer is None:
             new_answer = await self._ask(job, announce, buyer, offer, providers)
-            answer = self._answers.get(key)  # Another task may have asked meanwhile, and sent its bid.
-            if answer is None or self._now_ms() > answer.expires_at_ms:
-                answer = self._answers[key] = new_answer
+            # Another task may have asked meanwhile, and sent its bid.
+            answer = self._answers[key] = self._valid_answer(key) or new_answer
         if is_awarded:
-            answer.expires_at_ms = float("inf")
+            answer.expires_at_ms = math.inf
         return replace(
             offer, rule_price=answer.price, rule_decline=None if answer.price else (Reason.PRICE, answer.hint)
         )
 
-    def _latest_price(self, job: JobId, device: str) -> _RuleAnswer | None:
-        answers = (answer for key, answer in reversed(self._answers.items()) if key[:2] == (job, device))
-        return next((answer for answer in answers if answer.price), None)
+    def _valid_answer(self, key: _Question) -> _RuleAnswer | None:
+        answer = self._answers.get(key)
+        return answer if answer is not None and self._now_ms() <= answer.expires_at_ms else None
 
     async def _ask(self, job: JobId, announce: Announce, buyer: NodeId, offer: Offer, providers: int) -> _RuleAnswer:
         priced_job = PricedJob(
@@ -127,7 +130,7 @@ class RulePricer:
             fixed_price=fixed_price(announce, offer) / MICRO,
             max_price=announce.price_limit / MICRO,
         )
-        expires_at_ms = self._now_ms() + 1_000 * limits.UNSOLD_AFTER_S
+        expires_at_ms = self._now_ms() + 1_000 * limits.RULE_PRICE_HOLDS_S
         try:
             price = await self.rule(priced_job, self._node(offer), self._market(announce.pool, offer, providers))
         except PriceRuleFailed as error:

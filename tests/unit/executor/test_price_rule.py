@@ -4,12 +4,14 @@ import os
 from pathlib import Path
 
 import msgspec
+import psutil
 import pytest
 
 from cyxnode.executor.price_rule import RuleFile
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.trade import RULE_RESTART_S
 from cyxnode.protocol.ports.price_rule import PricedJob, PriceRuleFailed, PricingNode, SeenMarket, SeenSale
+from support.processes.commands import running, until
 
 EXAMPLE = Path(__file__).parents[3] / "examples/price_rules/follow_demand.py"
 JOB = PricedJob(kind="train", buyer="B", seconds=100.0, memory_mb=1, data_mb=1, fixed_price=2.0, max_price=5.0)
@@ -63,6 +65,16 @@ def test_a_rule_that_hangs_or_ends_its_process_is_started_again_after_a_pause(tm
             write_rule(path, "return None")
         times_s.append(RULE_RESTART_S)
         assert rule_file.price(JOB, NODE, MARKET) is None
+
+
+def test_a_helper_that_the_rule_has_forked_neither_hides_its_crash_nor_outlives_it(tmp_path):
+    pid_file = tmp_path / "helper"
+    body = f"pid = os.fork(); pid or __import__('time').sleep(10**6); open({str(pid_file)!r}, 'w').write(str(pid))"
+    path = write_rule(tmp_path / "rule.py", f"{body}; os._exit(0)")
+    with RuleFile(path) as rule_file, pytest.raises(PriceRuleFailed, match="ended its process"):
+        rule_file.price(JOB, NODE, MARKET)
+    helpers = [process for process in psutil.process_iter() if process.pid == int(pid_file.read_text())]
+    until(lambda: not running(helpers), "the helper has ended")
 
 
 def test_each_node_has_its_own_globals(tmp_path):

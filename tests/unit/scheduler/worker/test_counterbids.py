@@ -27,8 +27,15 @@ def heard(prices_by_job):
     return auctions
 
 
-def leading_nodes(auctions):
-    return {job: leader and leader.node for job, leader in auctions.leaders().items()}
+def leading_nodes(auctions, me=b"bystander", free_slots=1):
+    return {job: leader and leader.node for job, leader in auctions.leaders(me, free_slots).items()}
+
+
+def test_a_node_sees_itself_lead_as_many_auctions_as_it_has_free_slots():
+    auctions = heard({job: {b"A": 2} for job in (JOB_1, JOB_2, b"3" * 32)})
+    assert list(leading_nodes(auctions, b"A", 2).values()) == [b"A", b"A", None]
+    auctions.on_award(BUYER, JOB_1, b"A", 0)
+    assert list(leading_nodes(auctions, b"A", 1).values()) == [b"A", None]
 
 
 def test_a_node_leads_only_one_auction_in_whatever_order_they_were_heard():

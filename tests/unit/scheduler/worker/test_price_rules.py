@@ -56,6 +56,26 @@ async def test_a_job_without_a_usable_price_is_declined_and_the_next_is_sold(aut
         assert (await sell(buyer, 2)).contract.terms.work_price == 1
 
 
+@pytest.mark.parametrize("changes", [{"work_mflop": 380_000}, {"memory_mb": 4_000}, {"price_limit": 9 * CYX}])
+async def test_a_price_holds_only_for_the_terms_that_the_rule_has_seen(autojump_clock, changes):
+    async with world() as market:
+        seller, _ = await seller_with_rule(market, [1.0, 3.0])
+        buyer = (await market.buyer()).party.me
+        assert (await seller.bidder.quote(bytes(32), announce(), buyer)).price == CYX
+        await trio.sleep(61)
+        seller.bidder.take(bytes(32), "train", POOL)
+        assert (await seller.bidder.quote(bytes(32), announce(repetition=5), buyer)).price == CYX
+        assert (await seller.bidder.quote(bytes(32), announce(**changes), buyer)).price == 3 * CYX
+
+
+async def test_a_key_without_an_escrow_account_does_not_reach_the_rule(autojump_clock):
+    async with world() as market:
+        seller, calls = await seller_with_rule(market, [1.0])
+        assert await seller.bidder.draft(bytes(32), announce(), b"x" * 32) is None
+        assert await seller.bidder.quote(bytes(32), announce(), b"x" * 32) is None
+        assert not calls
+
+
 async def test_a_busy_node_asks_its_rule_only_when_it_is_free(autojump_clock):
     async with world() as market:
         seller, calls = await seller_with_rule(market, [2.0])
