@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 
 from . import derived, network_tables, serving_tables, training_tables, verification_tables
@@ -12,7 +13,6 @@ TABLES = {
     "headline": [
         training_tables.WALL_TIME,
         training_tables.UNVERIFIED_WALL_TIME,
-        training_tables.STEP_TIME,
         Figure(
             "Training time against plain PyTorch, the worst of CNN, ResNet-18 and GPT",
             "training",
@@ -22,6 +22,10 @@ TABLES = {
             at_most=1.05,
         ),
         training_tables.QLORA_VRAM,
+        replace(
+            verification_tables.VERIFICATION_SHARE,
+            label="Cost of verifying a 30-minute 8B LoRA job, as a share of its price (simulated)",
+        ),
         network_tables.AUCTION_PRICE,
     ],
     **training_tables.TABLES,
