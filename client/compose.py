@@ -90,7 +90,7 @@ async def open_client(
     """Connect a buyer to the real network.
 
     The buyer queries the DHT when it has too few peers, but does not serve DHT requests. Several processes may open the
-    same identity concurrently (docs/adr/0045).
+    same identity concurrently (docs/adr/0005).
     """
     from ..scheduler.buyer.service import open_requester
 

@@ -1,7 +1,7 @@
 """Serves and fetches the signed settings of an open network, so that any peer's address is enough to join it.
 
 The settings are the network's invite, which holds no secret. The peer that serves them is not trusted: a fingerprint
-names the authority's key, whose signature covers every setting. See docs/adr/0074.
+names the authority's key, whose signature covers every setting. See docs/adr/0058.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Batch plans, which list the examples and the shape of every training batch (ADR 0047).
+"""Batch plans, which list the examples and the shape of every training batch (ADR 0021).
 
 A plan is an extra int32 tensor in the training blob, of shape [epochs, batches, 1 + largest batch size]. Each entry
 holds the batch shape's index in `Program.passes`, then the row indices, then zeros. Examples are truncated to the

@@ -73,7 +73,7 @@ class Dht:
         host: Any = DhtHost(raw, self.protocol)
         self.table = Table(host, width, keeps=self._is_fresh, serves=self._is_server, remote_host=raw.remote_host)
         self.providers = Providers(raw.node_id)
-        # KadDHT.run is never called, since its refresh connects every node to every other (docs/adr/0016).
+        # KadDHT.run is never called, since its refresh connects every node to every other (docs/adr/0011).
         self._library = KadDHT(host, DHTMode.SERVER, validator=NamespacedValidator({}), validator_changed=True)
         self._library.routing_table = self.table
         self._library.provider_store = ProviderStore(self.providers, raw)  # type: ignore[assignment]

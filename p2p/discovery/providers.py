@@ -67,7 +67,7 @@ class Providers:
         providers = [
             (node, record.addresses) for node, record in self._keys.get(key, {}).items() if record.expires_s > now_s
         ]
-        # With a fixed selection, an attacker who floods a key could hide the other providers (docs/adr/0016).
+        # With a fixed selection, an attacker who floods a key could hide the other providers (docs/adr/0011).
         return dict(self.rng.sample(providers, min(len(providers), DHT_PROVIDERS_SENT_MAX)))
 
     def expire(self, now_s: float) -> None:

@@ -1,4 +1,4 @@
-"""Decides which peers get a message itself (the mesh), and which only its id (IHAVE). See docs/adr/0075.
+"""Decides which peers get a message itself (the mesh), and which only its id (IHAVE). See docs/adr/0031.
 
 The libp2p router and the simulator's router share these rules.
 """

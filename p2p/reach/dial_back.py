@@ -133,7 +133,7 @@ async def reaches(network: Swarm, node: NodeId, host: str, port: int) -> bool:
     ipaddress.ip_address(host)  # rejects host names, so that nothing is resolved
     with trio.move_on_after(DIAL_BACK_TIMEOUT_S):
         try:
-            # The host's `connect` would reuse the connection on which the request arrived (docs/adr/0013).
+            # The host's `connect` would reuse the connection on which the request arrived (docs/adr/0011).
             raw = RawConnection(TrioTCPStream(await trio.open_tcp_stream(host, port)), True)
             secured = await network.upgrader.upgrade_security(raw, True, libp2p_id(node))
             await secured.close()

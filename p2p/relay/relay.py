@@ -1,7 +1,7 @@
 """A circuit relay v2 server, which forwards streams to nodes that cannot be dialled.
 
 It sees only encrypted packets and buffers one chunk per direction, so a slow reader blocks the sender through flow
-control. It uses only existing connections and never dials for others. Its limits are in `quota.py`, and docs/adr/0013
+control. It uses only existing connections and never dials for others. Its limits are in `quota.py`, and docs/adr/0011
 explains why py-libp2p's own relay is not used.
 """
 

@@ -1,4 +1,4 @@
-"""Records the epochs of a DataLoader as examples and a batch plan (ADR 0047).
+"""Records the epochs of a DataLoader as examples and a batch plan (ADR 0021).
 
 Nodes never run user code, so every batch is drawn here before the job starts. An example that is identical to its
 previous draw is stored once. If augmentation or padding changed it, it is stored again.

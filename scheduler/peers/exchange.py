@@ -90,7 +90,7 @@ class PeerExchange:
         """
         wire = self.presence.wire
         # Bootstrap nodes receive no gossip. Sending them our heartbeat lets them introduce the two sides of a partition
-        # to each other (docs/adr/0015).
+        # to each other (docs/adr/0008).
         record = self.presence.fresh_record()
         heartbeat = self.presence.own_heartbeat
         request = PeersRequest(capability=record, heartbeat=heartbeat, execution_class=pool, wanted=wanted)

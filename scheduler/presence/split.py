@@ -116,7 +116,7 @@ class PartitionDetector:
     def _update_view(self, now_ms: int) -> None:
         """Recompute our digest after the view has changed, and mark the reports that now agree with it."""
         self.views[self.digest] = now_ms
-        # Include this node, so that all nodes of a connected shard compute the same digest (docs/adr/0015).
+        # Include this node, so that all nodes of a connected shard compute the same digest (docs/adr/0008).
         self.digest = membership_digest([self.me, *self.last_gossip_ms])
         for report in self.reports.values():
             if report.digest == self.digest:

@@ -100,7 +100,7 @@ class Wire:
         batch = self._pending.setdefault(topic, [])
         batch += records
         try:
-            # Batching pays because every node must process each gossip message, whatever its size (docs/adr/0014).
+            # Batching pays because every node must process each gossip message, whatever its size (docs/adr/0008).
             await trio.sleep(window_s)
         except trio.Cancelled:
             batch[:] = [record for record in batch if record not in records]
