@@ -18,6 +18,8 @@ from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import Lamports, MicroCyx
 from support.chain.contract_world import CYX, POOL, PROGRAM, Rejected, World, refused, signs
+from support.chain.program_errors import ErrorCode
+from support.chain.program_layout import with_field
 
 Step = tuple[KeyPair, list[Instruction]]
 
@@ -38,21 +40,69 @@ def _seat(world: World) -> ix.Instruction:
     return ix.Seat(contract.job)
 
 
-DEAL = [0, 220, 121, 161, 161]
-STEPS: dict[str, tuple[Callable[[World], Step], list[int]]] = {
-    # for each account of the instruction, the error when an unknown one is put in its place; 0: the signer itself
-    "deposit": (_step_of("buyer", lambda _: ix.Deposit(MicroCyx(1), Lamports(1))), [0, 160, 121, 140, 128, 106, 107]),
-    "withdraw": (_step_of("buyer", lambda _: ix.Withdraw(MicroCyx(1), Lamports(1))), [0, 161, 121, 140, 128, 106]),
-    "stake": (_step_of("buyer", lambda _: ix.Stake(1)), [0, 161, 121]),
-    "check_in": (_step_of("worker", lambda _: ix.CheckIn(POOL, 1)), [0, 161, 180, 121, 107]),
-    "start": (_step_of("worker", lambda world: world.award(world.terms())), [0, 208, 161, 161, 121, 260, 107]),
-    "claim": (_step_of("worker", lambda world: world.claim(world.started())), [*DEAL, 180]),
-    "seat": (_step_of("buyer", _seat), [220, 180, 241]),
-    "judge": (_step_of("worker", lambda world: world.approval(world.seated())), [*DEAL, 260, 161, 161]),
-    "accept": (_step_of("worker", lambda world: world.acceptance(world.started())), [*DEAL, 260]),
-    "notice": (_step_of("buyer", lambda world: ix.Notice(world.started().job)), [0, 220]),
-    "close": (_step_of("worker", lambda world: ix.Close(world.started().job)), [*DEAL, 161]),
-    "release": (_step_of("buyer", lambda world: ix.Release(world.closed().job)), [0, 220, 161]),
+SIGNER = None  # The position of the signer, whose key cannot be replaced.
+DEAL = [SIGNER, ErrorCode.CONTRACT_MISSING, ErrorCode.CONFIG_MISSING, ErrorCode.PURSE_MISSING, ErrorCode.PURSE_MISSING]
+STEPS: dict[str, tuple[Callable[[World], Step], list[ErrorCode | None]]] = {
+    # for each account of the instruction, the error when an unknown one is put in its place
+    "deposit": (
+        _step_of("buyer", lambda _: ix.Deposit(MicroCyx(1), Lamports(1))),
+        [
+            SIGNER,
+            ErrorCode.PURSE_ADDRESS,
+            ErrorCode.CONFIG_MISSING,
+            ErrorCode.TOKEN_ACCOUNT,
+            ErrorCode.VAULT_ADDRESS,
+            ErrorCode.TOKEN_PROGRAM,
+            ErrorCode.SYSTEM_PROGRAM,
+        ],
+    ),
+    "withdraw": (
+        _step_of("buyer", lambda _: ix.Withdraw(MicroCyx(1), Lamports(1))),
+        [
+            SIGNER,
+            ErrorCode.PURSE_MISSING,
+            ErrorCode.CONFIG_MISSING,
+            ErrorCode.TOKEN_ACCOUNT,
+            ErrorCode.VAULT_ADDRESS,
+            ErrorCode.TOKEN_PROGRAM,
+        ],
+    ),
+    "stake": (_step_of("buyer", lambda _: ix.Stake(1)), [SIGNER, ErrorCode.PURSE_MISSING, ErrorCode.CONFIG_MISSING]),
+    "check_in": (
+        _step_of("worker", lambda _: ix.CheckIn(POOL, 1)),
+        [SIGNER, ErrorCode.PURSE_MISSING, ErrorCode.ROLL_ADDRESS, ErrorCode.CONFIG_MISSING, ErrorCode.SYSTEM_PROGRAM],
+    ),
+    "start": (
+        _step_of("worker", lambda world: world.award(world.terms())),
+        [
+            SIGNER,
+            ErrorCode.CONTRACT_ADDRESS,
+            ErrorCode.PURSE_MISSING,
+            ErrorCode.PURSE_MISSING,
+            ErrorCode.CONFIG_MISSING,
+            ErrorCode.INSTRUCTIONS_ADDRESS,
+            ErrorCode.SYSTEM_PROGRAM,
+        ],
+    ),
+    "claim": (_step_of("worker", lambda world: world.claim(world.started())), [*DEAL, ErrorCode.ROLL_ADDRESS]),
+    "seat": (
+        _step_of("buyer", _seat),
+        [ErrorCode.CONTRACT_MISSING, ErrorCode.ROLL_ADDRESS, ErrorCode.SLOT_HASHES_ADDRESS],
+    ),
+    "judge": (
+        _step_of("worker", lambda world: world.approval(world.seated())),
+        [*DEAL, ErrorCode.INSTRUCTIONS_ADDRESS, ErrorCode.PURSE_MISSING, ErrorCode.PURSE_MISSING],
+    ),
+    "accept": (
+        _step_of("worker", lambda world: world.acceptance(world.started())),
+        [*DEAL, ErrorCode.INSTRUCTIONS_ADDRESS],
+    ),
+    "notice": (_step_of("buyer", lambda world: ix.Notice(world.started().job)), [SIGNER, ErrorCode.CONTRACT_MISSING]),
+    "close": (_step_of("worker", lambda world: ix.Close(world.started().job)), [*DEAL, ErrorCode.PURSE_MISSING]),
+    "release": (
+        _step_of("buyer", lambda world: ix.Release(world.closed().job)),
+        [SIGNER, ErrorCode.CONTRACT_MISSING, ErrorCode.PURSE_MISSING],
+    ),
 }
 
 
@@ -71,7 +121,7 @@ def test_an_unknown_account_is_refused_in_each_position(name: str) -> None:
     signer, (*before, step) = prepare(world)
     assert len(step.accounts) == len(errors)
     for at, error in enumerate(errors):
-        if error:
+        if error is not SIGNER:
             with refused(error):
                 world.send([*before, _with(step, at, Pubkey.new_unique())], [signs(signer)])
     world.send([*before, step], [signs(signer)])
@@ -101,11 +151,11 @@ def test_a_written_account_must_be_writable(name: str) -> None:
         before = []
     for at, account in enumerate(step.accounts):
         if account.is_writable and not account.is_signer:
-            with refused(105):
+            with refused(ErrorCode.NOT_WRITABLE):
                 world.send([*before, _with(step, at, account.pubkey, writable=False)], [signs(signer)])
 
 
-@pytest.mark.parametrize("name", [name for name, (_, errors) in STEPS.items() if errors[0] == 0])
+@pytest.mark.parametrize("name", [name for name, (_, errors) in STEPS.items() if errors[0] is SIGNER])
 def test_nobody_acts_for_another_key(name: str) -> None:
     """The right key is in the signer's position, but has not signed."""
     prepare, _ = STEPS[name]
@@ -113,7 +163,7 @@ def test_nobody_acts_for_another_key(name: str) -> None:
     _, (*before, step) = prepare(world)
     accounts = [AccountMeta(step.accounts[0].pubkey, False, True), *step.accounts[1:]]
     signed = [one for one in before if not one.accounts]  # the precompile, not what creates a token account
-    with refused(104):
+    with refused(ErrorCode.SIGNER_MISSING):
         world.send([*signed, Instruction(PROGRAM, bytes(step.data), accounts)], [world.admin])
 
 
@@ -124,11 +174,11 @@ def test_a_forged_config_is_refused() -> None:
     real = world.svm.get_account(layout.config_address(PROGRAM))
     assert real is not None
     forged = Pubkey.new_unique()
-    data = bytes(real.data[:104]) + world.worker.node_id + bytes(real.data[136:])
+    data = with_field(bytes(real.data), "Config.treasury", world.worker.node_id)
     world.svm.set_account(forged, Account(real.lamports, data, Pubkey.new_unique()))
     signed, accept = world.encode(world.worker, world.acceptance(contract))
     thief = _with(_with(accept, 2, forged), 4, layout.purse_address(PROGRAM, world.worker.node_id))
-    with refused(121):
+    with refused(ErrorCode.CONFIG_MISSING):
         world.send([signed, thief], [signs(world.worker)])
 
 
@@ -137,12 +187,18 @@ def test_accounts_of_another_layout_are_not_read(change: str) -> None:
     """A later version of the program could leave such accounts, with the right owner and address."""
     world = World(3)
     (instruction,) = world.encode(world.worker, world.claim(world.started()))
-    for at, error in (1, 237 if change == "version" else 220), (2, 121), (3, 161), (5, 180):
+    contract_error = ErrorCode.FORMER if change == "version" else ErrorCode.CONTRACT_MISSING
+    for at, error in (
+        (1, contract_error),
+        (2, ErrorCode.CONFIG_MISSING),
+        (3, ErrorCode.PURSE_MISSING),
+        (5, ErrorCode.ROLL_ADDRESS),
+    ):
         address = instruction.accounts[at].pubkey
         old = world.svm.get_account(address)
         assert old is not None
         data = bytes(old.data)
-        least = layout.ROLL_HEAD_BYTES if at == 5 else len(data)
+        least = layout.ROLL_HEAD_BYTES if error is ErrorCode.ROLL_ADDRESS else len(data)
         changed = {"tag": b"\x01" + data[1:], "version": data[:1] + b"\x09" + data[2:], "shorter": data[: least - 1]}
         world.svm.set_account(address, Account(old.lamports, changed[change], old.owner))
         with refused(error):
@@ -188,7 +244,7 @@ def test_lamports_sent_to_a_released_contract_do_not_revive_it() -> None:
     address = layout.contract_address(PROGRAM, contract.job)
     (release,) = world.encode(world.buyer, ix.Release(contract.job))
     revive = transfer(TransferParams(from_pubkey=Pubkey(world.buyer.node_id), to_pubkey=address, lamports=10_000_000))
-    with refused(220):
+    with refused(ErrorCode.CONTRACT_MISSING):
         world.send([release, revive, release], [signs(world.buyer)])
     world.send([release, revive], [signs(world.buyer)])
     remaining_account = world.svm.get_account(address)
@@ -196,5 +252,5 @@ def test_lamports_sent_to_a_released_contract_do_not_revive_it() -> None:
         0,
         Pubkey.default(),
     )
-    with refused(202):
+    with refused(ErrorCode.NUMBER_USED):
         world.submit(world.worker, world.award(contract.terms))

@@ -15,6 +15,8 @@ from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import Lamports, MicroCyx
 from support.chain.contract_world import CLAIM_DEPOSIT, CYX, MEMORY_MB, POOL, PROGRAM, World, refused, signs
 from support.chain.jury_draw import jury
+from support.chain.program_errors import ErrorCode
+from support.chain.program_layout import with_field, with_key
 
 DEFAULT_COMPUTE_UNITS = 200_000  # of an instruction, without a compute budget
 TRANSACTION_MAX_BYTES = 1_232
@@ -41,9 +43,9 @@ def test_the_sender_of_seat_cannot_choose_the_jury() -> None:
     seated = world.contract()
     assert not set(friends) & set(world.jury(seated))
     assert world.jury(seated) == _drawn(world, contract)
-    with refused(266):
+    with refused(ErrorCode.SIGNER_STRANGER):
         world.submit(world.worker, world.approval(seated, friends[:4]))
-    with refused(240):
+    with refused(ErrorCode.SEATED):
         world.submit(friends[0], ix.Seat(contract.job))
 
 
@@ -75,9 +77,8 @@ def test_a_key_gets_no_second_registration_in_a_pool() -> None:
     world = World(8)
     for juror in world.jurors:
         (encoded,) = world.encode(juror, ix.CheckIn(POOL, MEMORY_MB))
-        another = Instruction(
-            PROGRAM, bytes(encoded.data[:4]) + b"\xff" * 4 + bytes(encoded.data[8:]), encoded.accounts
-        )
+        past_the_end = with_field(bytes(encoded.data), "CheckInData.place", 2**32 - 1)
+        another = Instruction(PROGRAM, past_the_end, encoded.accounts)
         world.send([another], [signs(juror)])
     assert [place.key for place in world.roll().places] == [juror.node_id for juror in world.jurors]
 
@@ -86,7 +87,7 @@ def test_a_key_with_two_registrations_of_an_earlier_release_has_one_seat() -> No
     world = World(8)
     address = layout.registry_address(PROGRAM, POOL)
     data = world.data(address)
-    world.set_data(address, data[:4] + (16).to_bytes(4, "little") + data[8:] + data[40:])
+    world.set_data(address, with_field(data, "Roll.length", 16) + data[layout.ROLL_HEAD_BYTES :])
     world.advance()
     contract = world.started()
     for _ in range(8):
@@ -103,7 +104,7 @@ def test_approvals_of_a_claim_are_void_for_its_repeat() -> None:
     world.submit(world.worker, ix.Claim(contract.job, 2, contract.claim.units, contract.claim.digest))
     world.advance()
     world.submit(world.worker, ix.Seat(contract.job))
-    with refused(264):
+    with refused(ErrorCode.MESSAGE):
         world.send(stale, [signs(world.worker)])
 
 
@@ -113,9 +114,9 @@ def test_nobody_can_start_a_contract_in_a_workers_name() -> None:
     thief = world.add("thief")
     signed, start = world.encode(world.worker, world.award(world.terms(), buyer=thief))
     accounts = [AccountMeta(Pubkey(world.worker.node_id), False, True), *start.accounts[1:]]
-    with refused(104):
+    with refused(ErrorCode.SIGNER_MISSING):
         world.send([signed, Instruction(PROGRAM, bytes(start.data), accounts)], [signs(thief)])
-    with refused(264):  # Nor can another key use the worker's award.
+    with refused(ErrorCode.MESSAGE):  # Nor can another key use the worker's award.
         world.send(
             [signed, world.encode(world.buyer, world.award(world.terms(), buyer=thief))[-1]], [signs(world.buyer)]
         )
@@ -143,13 +144,13 @@ def test_an_award_number_can_be_used_only_once() -> None:
     first = world.award(terms)
     second = world.award(terms, world.jurors[0])
     world.submit(world.worker, first)
-    with refused(202):
+    with refused(ErrorCode.NUMBER_USED):
         world.submit(world.jurors[0], second)
     contract = world.contract()
     world.submit(world.worker, world.acceptance(contract), ix.Close(contract.job))
     world.submit(world.buyer, ix.Release(contract.job))
     for worker, award in ((world.worker, first), (world.jurors[0], second)):
-        with refused(202):
+        with refused(ErrorCode.NUMBER_USED):
             world.submit(worker, award)
 
 
@@ -163,15 +164,15 @@ def test_replayed_contract_instructions_are_refused() -> None:
             world.send(encoded, [signs(signer)])
         world.advance()
 
-    twice(world.worker, world.award(world.terms()), 202)
+    twice(world.worker, world.award(world.terms()), ErrorCode.NUMBER_USED)
     contract = world.contract()
-    twice(world.worker, world.claim(contract), 230)
-    twice(world.worker, ix.Seat(contract.job), 240)
-    twice(world.worker, world.approval(world.contract()), 229)
-    twice(world.worker, world.acceptance(contract, 5), 239)
-    twice(world.buyer, ix.Notice(contract.job), 232)
-    twice(world.worker, ix.Close(contract.job), 228)
-    twice(world.buyer, ix.Release(contract.job), 220)
+    twice(world.worker, world.claim(contract), ErrorCode.CLAIM_NUMBER)
+    twice(world.worker, ix.Seat(contract.job), ErrorCode.SEATED)
+    twice(world.worker, world.approval(world.contract()), ErrorCode.NO_CLAIM)
+    twice(world.worker, world.acceptance(contract, 5), ErrorCode.UNITS_PAID)
+    twice(world.buyer, ix.Notice(contract.job), ErrorCode.NOTICE_GIVEN)
+    twice(world.worker, ix.Close(contract.job), ErrorCode.CLOSED)
+    twice(world.buyer, ix.Release(contract.job), ErrorCode.CONTRACT_MISSING)
 
 
 def test_the_last_payment_and_the_close_fit_one_transaction() -> None:
@@ -197,17 +198,17 @@ def test_locked_funds_cannot_be_withdrawn() -> None:
     """Locked funds cannot be withdrawn: a registration's stake, a claim's deposit and a contract's price."""
     world = World(1)
     juror = world.jurors[0]
-    with refused(165):
+    with refused(ErrorCode.FREE_STAKE):
         world.submit(juror, ix.Stake(-200 * CYX - 1))
     world.submit(juror, ix.CheckIn(POOL, 0))  # It is offline, but its stake stays locked for three days.
-    with refused(165):
+    with refused(ErrorCode.FREE_STAKE):
         world.submit(juror, ix.Stake(-200 * CYX - 1))
     world.advance(slots=648_001)
     world.submit(juror, ix.Stake(-300 * CYX))
     world.claimed()
-    with refused(165):
+    with refused(ErrorCode.FREE_STAKE):
         world.submit(world.worker, ix.Stake(CLAIM_DEPOSIT - 1 - 2_000 * CYX))
-    with refused(163):
+    with refused(ErrorCode.BALANCE):
         world.submit(world.buyer, ix.Withdraw(MicroCyx(950 * CYX + 1), Lamports(0)))
     world.submit(world.buyer, ix.Withdraw(MicroCyx(950 * CYX), Lamports(0)))
 
@@ -219,8 +220,9 @@ def test_jury_selection_works_on_a_full_registry() -> None:
     (place,) = world.roll().places
     data = world.data(address)
     assert data is not None
-    filler_entries = b"".join(at.to_bytes(32, "big") + data[72:96] for at in range(1, 4_095))
-    world.set_data(address, data[:4] + (4_095).to_bytes(4, "little") + data[8:] + filler_entries)
+    entry = data[layout.ROLL_HEAD_BYTES :]
+    filler_entries = b"".join(with_key(entry, number) for number in range(1, 4_095))
+    world.set_data(address, with_field(data, "Roll.length", 4_095) + filler_entries)
     result = world.submit(world.worker, ix.CheckIn(POOL, 1))
     assert (len(world.roll().places), world.roll().places[0]) == (4_096, place)
     world.advance()

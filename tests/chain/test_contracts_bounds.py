@@ -30,8 +30,11 @@ from support.chain.contract_world import (
     refused,
     signs,
 )
+from support.chain.program_errors import ErrorCode
+from support.chain.program_layout import FIELDS, offset_of, with_field, with_key
 
 AMOUNT_MAX = 2**63 // 10_000
+MINT_IS_INITIALISED_AT = 45  # The offset of that flag in an SPL Token mint.
 
 
 def _founding(world: World, at: int, account: Pubkey, **changes: object) -> Instruction:
@@ -44,15 +47,23 @@ def _founding(world: World, at: int, account: Pubkey, **changes: object) -> Inst
 def test_initialisation_checks_every_account() -> None:
     """Initialisation refuses a wrong account in each position, and accepts settings at their limits."""
     world = World(founded=False)
-    for at, error in enumerate([0, 120, 128, 160, 122, 106, 107, 126]):
-        if error:
-            with refused(error):
-                world.send([_founding(world, at, Pubkey.new_unique())], [world.admin])
+    errors = [
+        ErrorCode.CONFIG_ADDRESS,
+        ErrorCode.VAULT_ADDRESS,
+        ErrorCode.PURSE_ADDRESS,
+        ErrorCode.MINT_INVALID,
+        ErrorCode.TOKEN_PROGRAM,
+        ErrorCode.SYSTEM_PROGRAM,
+        ErrorCode.PROGRAM_DATA,
+    ]
+    for at, error in enumerate(errors, start=1):  # The first account is the signer.
+        with refused(error):
+            world.send([_founding(world, at, Pubkey.new_unique())], [world.admin])
     instruction = _founding(
         world, 0, world.admin.pubkey(), place_stake=AMOUNT_MAX, waits=Waits(1, 2, 3, 4), deposit_divisor=255
     )
     unsigned = [AccountMeta(world.admin.pubkey(), False, True), *instruction.accounts[1:]]
-    with refused(104):
+    with refused(ErrorCode.SIGNER_MISSING):
         world.send([Instruction(PROGRAM, bytes(instruction.data), unsigned)], [world.wallet("stranger")])
     world.send([instruction], [world.admin])
     config = world.data(layout.config_address(PROGRAM))
@@ -69,7 +80,7 @@ def test_the_authority_of_another_program_cannot_initialise() -> None:
     world.svm.set_account(program_data_address(other), Account(SOL, data, LOADER_PROGRAM))
     instruction = initialise(PROGRAM, thief.pubkey(), world.config)
     accounts = [*instruction.accounts[:-1], AccountMeta(program_data_address(other), False, False)]
-    with refused(126):
+    with refused(ErrorCode.PROGRAM_DATA):
         world.send([Instruction(PROGRAM, bytes(instruction.data), accounts)], [thief])
 
 
@@ -82,11 +93,11 @@ def test_a_forged_mint_is_refused(change: str) -> None:
     owner = real.owner
     forged = {
         "owner": (data, Pubkey.new_unique()), "length": (data + bytes(83), owner),
-        "not initialised": (data[:45] + b"\0" + data[46:], owner),
+        "not initialised": (data[:MINT_IS_INITIALISED_AT] + b"\0" + data[MINT_IS_INITIALISED_AT + 1 :], owner),
     }[change]  # fmt: skip
     address = Pubkey.new_unique()
     world.svm.set_account(address, Account(SOL, *forged))
-    with refused(122):
+    with refused(ErrorCode.MINT_INVALID):
         world.send([_founding(world, 4, address)], [world.admin])
 
 
@@ -100,7 +111,7 @@ def test_a_forged_token_account_is_refused(change: str) -> None:
     owner = Pubkey.new_unique() if change == "owner" else real.owner
     data = bytes(real.data) + (b"" if change == "owner" else bytes(5))
     world.svm.set_account(world.ata(buyer), Account(real.lamports, data, owner))
-    with refused(140):
+    with refused(ErrorCode.TOKEN_ACCOUNT):
         world.submit(world.buyer, ix.Deposit(MicroCyx(1), Lamports(0)))
 
 
@@ -136,7 +147,7 @@ def test_a_rise_in_rent_blocks_only_the_withdrawal_of_lamports() -> None:
     before = world.purse(world.buyer)
     world.submit(world.buyer, ix.Withdraw(MicroCyx(0), Lamports(before.lamports)))
     world.svm.set_rent(Rent(2 * 6_960, 1.0, 50))
-    with refused(164):
+    with refused(ErrorCode.RENT_STAYS):
         world.submit(world.buyer, ix.Withdraw(MicroCyx(0), Lamports(1)))
     world.submit(world.buyer, ix.Withdraw(before.balance, Lamports(0)))
     assert world.tokens(Pubkey(world.buyer.node_id)) == before.balance > 0
@@ -152,7 +163,7 @@ def test_terms_at_their_limits_are_accepted() -> None:
     world.submit(world.worker, world.award(terms))
     assert (world.purse(world.buyer).balance, world.purse(world.buyer).lamports) == (0, 0)
     assert world.contract().terms == terms
-    with refused(163):  # within the bound of amounts, beyond the balance
+    with refused(ErrorCode.BALANCE):  # within the bound of amounts, beyond the balance
         world.submit(world.worker, world.award(world.terms(number=2, price=AMOUNT_MAX, fee=AMOUNT_MAX)))
 
 
@@ -161,7 +172,7 @@ def test_job_numbers_can_be_used_out_of_order_but_only_once() -> None:
     for number in (70, 7, 69, 133, 134):
         world.started(number=number, price=MicroCyx(1), fee=MicroCyx(0))
     for number in (7, 69, 70, 133, 134):
-        with refused(202):
+        with refused(ErrorCode.NUMBER_USED):
             world.submit(world.worker, world.award(world.terms(number=number, price=MicroCyx(1), fee=MicroCyx(0))))
     world.started(number=71, price=MicroCyx(1), fee=MicroCyx(0))
 
@@ -178,7 +189,9 @@ def test_a_claim_may_lock_all_free_stake_and_the_last_units() -> None:
 def test_the_largest_price_is_shared_out_exactly() -> None:
     world = World(3)
     units = 2**32 - 1
-    world.patch(layout.purse_address(PROGRAM, world.buyer.node_id), 40, AMOUNT_MAX.to_bytes(8, "little"))
+    world.patch(
+        layout.purse_address(PROGRAM, world.buyer.node_id), offset_of("Purse.balance"), AMOUNT_MAX.to_bytes(8, "little")
+    )
     contract = world.started(price=AMOUNT_MAX, units=units, instalment=units, min_jury=0)
     assert world.claimed(contract, units - 1).spent == AMOUNT_MAX * (units - 1) // units
     assert world.claimed(contract, 1).spent == AMOUNT_MAX
@@ -207,9 +220,9 @@ def test_a_claim_can_be_seated_for_512_slots_and_then_only_closed() -> None:
     in_time = world.claimed(world.started(number=2))
     world.advance(slots=512)
     world.submit(world.worker, ix.Seat(in_time.job))
-    with refused(242):
+    with refused(ErrorCode.SLOT_HASH_MISSING):
         world.submit(world.worker, ix.Seat(late.job))
-    with refused(249):
+    with refused(ErrorCode.NOT_SEATED):
         world.claimed(late)
     assert world.closed(late).unpaid_claim == late.claim.digest
     assert world.purse(world.worker).stake == 2_000 * CYX - CLAIM_DEPOSIT
@@ -222,10 +235,9 @@ def test_expired_registrations_do_not_prevent_jury_selection() -> None:
     places = world.roll().places
     data = world.data(address)
     assert data is not None
-    expired_entries = b"".join(
-        at.to_bytes(32, "big") + bytes(8) + (1).to_bytes(8, "little") + bytes(8) for at in range(1, 4_092)
-    )
-    world.set_data(address, data[:4] + (4_096).to_bytes(4, "little") + data[8:] + expired_entries)
+    expired_entry = with_field(bytes(layout.PLACE_BYTES), "Place.until", 1)
+    expired_entries = b"".join(with_key(expired_entry, number) for number in range(1, 4_092))
+    world.set_data(address, with_field(data, "Roll.length", 4_096) + expired_entries)
     assert {juror.node_id for juror in world.jury(world.seated())} == {place.key for place in places}
 
 
@@ -233,10 +245,10 @@ def test_a_registry_entry_is_reusable_one_slot_after_its_retention_ends() -> Non
     world = World(1)
     (place,) = world.roll().places
     check_in = world.encode(world.worker, ix.CheckIn(POOL, 1))[0]
-    data = bytes(check_in.data[:4]) + bytes(4) + bytes(check_in.data[8:])
+    data = with_field(bytes(check_in.data), "CheckInData.place", 0)
     world.advance(slots=place.until + 648_000 - world.slot)
     step = Instruction(PROGRAM, data, check_in.accounts)
-    with refused(182):
+    with refused(ErrorCode.PLACE_TAKEN):
         world.send([step], [signs(world.worker)])
     world.advance()
     world.send([step], [signs(world.worker)])
@@ -249,7 +261,7 @@ def test_one_lock_covers_all_pools_until_three_days_after_the_last_registration(
     for number in range(12):
         world.submit(juror, ix.CheckIn(pool_id(f"pool {number}"), 1))
     world.advance(slots=HOUR + 648_000)
-    with refused(165):
+    with refused(ErrorCode.FREE_STAKE):
         world.submit(juror, ix.Stake(-1))
     world.advance()
     world.submit(juror, ix.Stake(-100 * CYX))
@@ -259,7 +271,9 @@ def test_extra_stake_locks_of_an_earlier_release_expire() -> None:
     """A registration adds no lock, whichever of the old ones have expired."""
     world = World()
     juror = world.add("juror", stake=200 * CYX)
-    world.patch(layout.purse_address(PROGRAM, juror.node_id), 96 + 6 * 8, world.slot.to_bytes(8, "little") * 2)
+    last_two_locks = world.slot.to_bytes(8, "little") * 2
+    offset = FIELDS["Purse.locks"].stop - len(last_two_locks)
+    world.patch(layout.purse_address(PROGRAM, juror.node_id), offset, last_two_locks)
     for free in (0, 0, 100):
         world.submit(juror, ix.CheckIn(POOL, 1))
         assert world.purse(juror).free_stake == free * CYX
@@ -275,7 +289,7 @@ def test_an_old_quorum_lowers_the_approvals_and_never_raises_them(jurors, min_ju
     world.upgrade()
     contract = world.seated(contract)
     for count in {needed - 1, needed + 1} - {0, 5}:
-        with refused(268):
+        with refused(ErrorCode.SIGNATURES):
             world.submit(world.worker, world.approval(contract, world.jury(contract)[:count]))
     world.submit(world.worker, world.approval(contract, world.jury(contract)[-needed:]))
     assert len(world.contract().signers) == needed
@@ -292,7 +306,7 @@ def test_a_buyer_can_close_exactly_at_each_deadline() -> None:
     world.paid(paid)
     for contract, wait in (idle, 1_500), (paid, 1_600), (claimed, HOUR // 2):
         world.advance(slots=notice_slot + wait - 1 - world.slot)
-        with refused(234):
+        with refused(ErrorCode.CLOSE_EARLY):
             world.submit(world.buyer, ix.Close(contract.job))
         world.advance()
         world.submit(world.buyer, ix.Close(contract.job))

@@ -22,6 +22,8 @@ from support.chain.contract_world import (
     signs,
 )
 from support.chain.jury_draw import jury
+from support.chain.program_errors import ErrorCode
+from support.chain.program_layout import with_field, with_key
 
 either_release = pytest.mark.parametrize("program", [None, PROGRAM_0_4_0], ids=["current", "0.4.0"])
 
@@ -49,10 +51,10 @@ def test_the_claim_after_a_paid_one_has_its_own_draw(program):
     contract = world.claimed(world.paid(world.seated()))
     world.upgrade()
     assert contract.claim.seed == b""
-    with refused(249):
+    with refused(ErrorCode.NOT_SEATED):
         world.claimed(contract)
     world.submit(world.worker, ix.Seat(contract.job))
-    assert world.contract().claim.seed == world.hashes[contract.claim.slot][:16]
+    assert world.contract().claim.seed == world.hashes[contract.claim.slot][: layout.SEED_BYTES]
 
 
 @pytest.mark.parametrize("memories_mb", [[0], [MEMORY_MB + 1], [MEMORY_MB - 1], [0, MEMORY_MB], [1, 2, MEMORY_MB]])
@@ -71,7 +73,7 @@ def test_no_registration_after_a_claim_changes_a_small_jury(memories_mb):
 def test_entries_are_reserved_only_if_no_other_key_can_take_them_before_the_seat(place_kept, reserved):
     world = World(3)
     address = layout.config_address(PROGRAM)
-    world.set_data(address, world.data(address)[:-4] + place_kept.to_bytes(4, "little"))
+    world.set_data(address, with_field(world.data(address), "Config.place_kept", place_kept))
     assert world.claimed().claim.reserved == reserved
 
 
@@ -80,8 +82,11 @@ def test_a_claim_on_a_full_registry_needs_less_than_the_default_compute_units():
     world = World(1)
     address = layout.registry_address(PROGRAM, POOL)
     data = world.data(address)
-    small_jurors = b"".join(index.to_bytes(32, "big") + data[72:88] + bytes(8) for index in range(4_095))
-    world.set_data(address, data[:4] + (4_096).to_bytes(4, "little") + data[8:40] + small_jurors + data[40:])
+    header = with_field(data[: layout.ROLL_HEAD_BYTES], "Roll.length", 4_096)
+    capable_juror = data[layout.ROLL_HEAD_BYTES :]
+    small_juror = with_field(capable_juror, "Place.memory_mb", 0)
+    small_jurors = b"".join(with_key(small_juror, number) for number in range(4_095))
+    world.set_data(address, header + small_jurors + capable_juror)
     assert world.submit(world.worker, world.claim(world.started())).compute_units_consumed() < 100_000
     assert world.contract().claim.reserved == (4_095,)
 

@@ -24,6 +24,7 @@ from refusals.table import other
 from support.chain.contract_world import CLAIM_DEPOSIT, CYX, HOUR, MEMORY_MB, POOL, PROGRAM, refused, signs
 from support.chain.former_world import DIGEST, FALSE, OVERLOOKED, RIGHT
 from support.chain.former_world import FormerWorld as W
+from support.chain.program_errors import ErrorCode
 
 Steps = tuple[Callable[[W], None], ...]
 SEATED: Steps = (W.old_claim, W.old_seat)
@@ -116,7 +117,7 @@ def test_a_contract_is_converted_after_a_rise_in_rent_and_keeps_its_lamports() -
     world = world_after(CARRIED)
     world.upgrade()
     world.svm.set_rent(Rent(6_960, 1.5, 50))
-    with refused(109):
+    with refused(ErrorCode.RENT):
         world.send([convert(PROGRAM, world.config, world.raw)], [world.admin])
     world.svm.set_rent(Rent(7_000, 1.0, 50))
     lamports = world.purse(world.worker).lamports
@@ -151,24 +152,28 @@ def test_a_former_contract_can_only_be_converted_and_only_once() -> None:
     with pytest.raises(RemoteError):
         layout.decode_contract(world.raw)
     notice = world.encode(world.buyer, ix.Notice(world.started(number=2).job))[0]
-    with refused(237):
+    with refused(ErrorCode.FORMER):
         world.send([other(notice, 1, world.address)], [signs(world.buyer)])
-    for at, error in enumerate([220, 121, *[161] * 6]):
+    first_purse_at = 2
+    for at, error in enumerate([ErrorCode.CONTRACT_MISSING, ErrorCode.CONFIG_MISSING, *[ErrorCode.PURSE_MISSING] * 6]):
         with refused(error):
             world.send([other(step, at, Pubkey.new_unique())], [world.admin])
-        if at >= 2:
-            with refused(162):
-                world.send([other(step, at, step.accounts[2 + (at == 2)].pubkey)], [world.admin])
+        if at >= first_purse_at:
+            other_purse = step.accounts[first_purse_at + 1 if at == first_purse_at else first_purse_at]
+            with refused(ErrorCode.PURSE_OWNER):
+                world.send([other(step, at, other_purse.pubkey)], [world.admin])
     for error, data, accounts in (
-        (101, bytes(step.data) + b"\0", step.accounts), (103, bytes(step.data), step.accounts[:-1]),
-        (103, bytes(step.data), []), (105, bytes(step.data), other(step, 0, writable=False).accounts),
-    ):  # fmt: skip
+        (ErrorCode.INSTRUCTION_LENGTH, bytes(step.data) + b"\0", step.accounts),
+        (ErrorCode.ACCOUNTS_COUNT, bytes(step.data), step.accounts[:-1]),
+        (ErrorCode.ACCOUNTS_COUNT, bytes(step.data), []),
+        (ErrorCode.NOT_WRITABLE, bytes(step.data), other(step, 0, writable=False).accounts),
+    ):
         with refused(error):
             world.send([Instruction(PROGRAM, data, accounts)], [world.admin])
     world.send([step], [world.admin])
-    with refused(238):
+    with refused(ErrorCode.CONVERTED):
         world.send([step], [world.admin])
-    with refused(228):
+    with refused(ErrorCode.CLOSED):
         world.submit(world.worker, ix.Close(world.job))
 
 

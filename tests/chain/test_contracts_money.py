@@ -14,6 +14,7 @@ from cyxnode.ledger.contracts import layout
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.accounts import NO_DIGEST
 from support.chain.contract_world import CLAIM_DEPOSIT, CYX, World
+from support.chain.program_layout import offset_of
 
 
 def gains(world: World) -> tuple[int, int, int, int, int]:
@@ -73,7 +74,7 @@ def test_each_failed_claim_loses_one_deposit_to_the_treasury() -> None:
 
 def test_the_deposit_follows_the_networks_divisor() -> None:
     world = World()
-    world.patch(layout.config_address(world.program), 3, b"\x05")
+    world.patch(layout.config_address(world.program), offset_of("Config.deposit_divisor"), b"\x05")
     world.claimed()
     assert world.purse(world.worker).at_risk == 4_200_000
 

@@ -13,6 +13,8 @@ from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import Lamports, MicroCyx
 from support.chain.contract_world import CYX, HOUR, POOL, PROGRAM, World, keys, refused, signs
+from support.chain.program_errors import ErrorCode
+from support.chain.program_layout import offset_of, with_field
 
 
 def _done(world: World, number: int) -> int:
@@ -24,7 +26,7 @@ def _done(world: World, number: int) -> int:
 def test_the_track_record_grows_and_saturates() -> None:
     world = World()
     assert [_done(world, number) for number in (1, 2, 3)] == [50 * CYX, 100 * CYX, 150 * CYX]
-    world.patch(layout.purse_address(PROGRAM, world.worker.node_id), 64, b"\xff" * 8)
+    world.patch(layout.purse_address(PROGRAM, world.worker.node_id), offset_of("Purse.done"), b"\xff" * 8)
     assert _done(world, 4) == 2**64 - 1
 
 
@@ -62,7 +64,7 @@ def test_the_lock_ends_three_days_after_the_last_check_out_that_ended_a_registra
 def test_the_next_free_index_appends_a_registry_entry() -> None:
     world = World(1)
     instruction = world.encode(world.worker, ix.CheckIn(POOL, 1))[0]
-    data = bytes(instruction.data[:4]) + b"\x01\0\0\0" + bytes(instruction.data[8:])
+    data = with_field(bytes(instruction.data), "CheckInData.place", 1)
     world.send([Instruction(PROGRAM, data, instruction.accounts)], [signs(world.worker)])
     assert [place.key for place in world.roll().places] == [world.jurors[0].node_id, world.worker.node_id]
 
@@ -100,5 +102,5 @@ def test_an_out_of_order_job_number_is_used_only_once() -> None:
     for number in (6, 5):
         world.started(number=number, price=MicroCyx(1), fee=MicroCyx(0))
     for number in (5, 6):
-        with refused(202):
+        with refused(ErrorCode.NUMBER_USED):
             world.submit(world.worker, world.award(world.terms(number=number, units=5)))

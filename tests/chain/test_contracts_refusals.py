@@ -14,12 +14,18 @@ from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.units import Lamports, MicroCyx
 from refusals import TABLE
 from refusals.accounts import initialisation
-from refusals.table import DEPOSIT, Attempt, send
+from refusals.table import DEPOSIT, UNINITIALISED, Attempt, send
 from support.chain.contract_world import POOL, PROGRAM, Rejected, World, refused
+from support.chain.program_errors import ErrorCode
 
-UNREACHABLE = {108: "the runtime always has a clock: the system call cannot fail"}
-CONVERSION = {237, 238}  # in test_contracts_convert.py
-SIGNED_ELSEWHERE = {103, 262, 263, 264}
+UNREACHABLE = {ErrorCode.CLOCK: "the runtime always has a clock: the system call cannot fail"}
+CONVERSION = {ErrorCode.FORMER, ErrorCode.CONVERTED}  # in test_contracts_convert.py
+SIGNED_ELSEWHERE = {
+    ErrorCode.ACCOUNTS_COUNT,
+    ErrorCode.PRECOMPILE_LENGTH,
+    ErrorCode.PRECOMPILE_FOREIGN,
+    ErrorCode.MESSAGE,
+}
 """Their tests are in this file below, and in test_contracts_signatures.py: one for each instruction or field."""
 
 
@@ -29,7 +35,7 @@ SIGNED_ELSEWHERE = {103, 262, 263, 264}
     [(code, jurors, attempt) for code, attempts in sorted(TABLE.items()) for jurors, attempt in attempts],
 )
 def test_each_attempt_is_refused_with_its_code(code: int, jurors: int, attempt: Attempt) -> None:
-    world = World(founded=False) if jurors < 0 else World(jurors)
+    world = World(founded=False) if jurors == UNINITIALISED else World(jurors)
     with refused(code):
         attempt(world)
 
@@ -54,31 +60,25 @@ def test_every_instruction_refuses_wrong_data_lengths_and_account_counts() -> No
     world = World(7)
     transactions = _every_instruction(world)
     transactions.append((KeyPair(world.admin.secret()), [initialisation(world)]))
-    assert sorted(bytes(instruction.data)[0] for _, (*_, instruction) in transactions) == [
-        1,
-        2,
-        3,
-        4,
-        7,
-        *range(17, 26),
-    ]
+    tags = sorted(bytes(instruction.data)[0] for _, (*_, instruction) in transactions)
+    assert tags == [1, 2, 3, 4, 7, *range(17, 26)]
     for signer, (*before, instruction) in transactions:
         data = bytes(instruction.data)
         accounts = instruction.accounts
         for wrong in (data + b"\0", data[:-1]):
-            with refused(101):
+            with refused(ErrorCode.INSTRUCTION_LENGTH):
                 send(world, signer, *before, Instruction(PROGRAM, wrong, accounts))
         for fewer in (accounts[:-1], [*accounts, accounts[-1]]):
-            with refused(103):
+            with refused(ErrorCode.ACCOUNTS_COUNT):
                 send(world, signer, *before, Instruction(PROGRAM, data, fewer))
-        with refused(103):
+        with refused(ErrorCode.ACCOUNTS_COUNT):
             send(world, signer, *before, Instruction(PROGRAM, data, []))
 
 
 def test_instructions_of_earlier_releases_are_unknown() -> None:
     world = World()
     for number in FormerInstruction:
-        with refused(100):
+        with refused(ErrorCode.INSTRUCTION_UNKNOWN):
             send(world, world.buyer, Instruction(PROGRAM, bytes([number]), []))
 
 
@@ -88,8 +88,8 @@ def test_every_error_text_names_a_fix() -> None:
 
 def test_the_refused_helper_fails_on_success_or_another_code() -> None:
     world = World()
-    with pytest.raises(AssertionError, match="accepted"), refused(163):
+    with pytest.raises(AssertionError, match="accepted"), refused(ErrorCode.BALANCE):
         world.submit(world.buyer, ix.Stake(1))
-    with pytest.raises(AssertionError, match="not 164"), refused(164):
+    with pytest.raises(AssertionError, match=f"not {ErrorCode.RENT_STAYS:d}"), refused(ErrorCode.RENT_STAYS):
         world.submit(world.buyer, ix.Stake(2**60))
     assert issubclass(Rejected, Exception)

@@ -22,7 +22,9 @@ from cyxnode.protocol.contract.statements import acceptance_message, approval_me
 from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 from support.chain.contract_world import CYX, POOL, PROGRAM, World, refused, signs
+from support.chain.program_errors import ErrorCode
 
+PRECOMPILE_INVALID_SIGNATURE = 2  # An error code of the Ed25519 precompile itself.
 PROXY = Pubkey.from_string("Proxy11111111111111111111111111111111111111")
 
 
@@ -45,7 +47,7 @@ def _judge(world: World, contract: Contract, *before: Instruction) -> None:
 def test_a_signature_with_a_flipped_bit_is_refused(world: World) -> None:
     approval = world.approval(world.seated())
     (first, good), *rest = approval.signatures
-    with refused(2, index=0):  # the precompile's own InvalidSignature
+    with refused(PRECOMPILE_INVALID_SIGNATURE, index=0):
         world.submit(world.worker, replace(approval, signatures=((first, bytes([good[0] ^ 1]) + good[1:]), *rest)))
 
 
@@ -61,7 +63,7 @@ CHANGES: dict[str, Callable[[Contract], Contract]] = {
 @pytest.mark.parametrize("change", CHANGES)
 def test_an_approval_of_another_claim_is_refused(world: World, change: str) -> None:
     contract = world.seated()
-    with refused(264):
+    with refused(ErrorCode.MESSAGE):
         _judge(world, contract, _signed(world, contract, world.message(CHANGES[change](contract))))
 
 
@@ -74,7 +76,7 @@ def test_an_approval_for_another_chain_program_or_statement_is_refused(world: Wo
         approval_message(bytes(32), bytes(PROGRAM), contract, *claim_fields), b"CYX2" + right[4:],
         approval_message(genesis, bytes(32), contract, *claim_fields), right[:4] + b"\x03" + right[5:],
     ):  # fmt: skip
-        with refused(264):
+        with refused(ErrorCode.MESSAGE):
             _judge(world, contract, _signed(world, contract, message))
 
 
@@ -86,7 +88,7 @@ def test_terms_changed_after_the_award_are_refused(world: World) -> None:
     for name, value in asdict(terms).items():
         changed = replace(terms, **{name: bytes(32) if isinstance(value, bytes) else value + 1})
         *_, start = world.encode(world.worker, replace(award, terms=changed))
-        with refused(213 if name == "quorum" else 264):
+        with refused(ErrorCode.QUORUM if name == "quorum" else ErrorCode.MESSAGE):
             world.send([signed, start], [signs(world.worker)])
 
 
@@ -94,7 +96,7 @@ def test_an_acceptance_pays_only_the_units_that_it_names(world: World) -> None:
     contract = world.started()
     signed, _ = world.encode(world.worker, world.acceptance(contract, 1))
     _, accept = world.encode(world.worker, world.acceptance(contract, 2))
-    with refused(264):
+    with refused(ErrorCode.MESSAGE):
         world.send([signed, accept], [signs(world.worker)])
 
 
@@ -102,7 +104,7 @@ def test_an_award_to_another_worker_is_refused(world: World) -> None:
     award = world.award(world.terms())
     signed, _ = world.encode(world.worker, award)
     *_, start = world.encode(world.jurors[0], award)
-    with refused(264):
+    with refused(ErrorCode.MESSAGE):
         world.send([signed, start], [signs(world.jurors[0])])
 
 
@@ -111,7 +113,7 @@ def test_the_precompile_must_directly_precede_the_instruction(world: World) -> N
     signed = _signed(world, contract, world.message(contract))
     judge = world.encode(world.worker, world.approval(contract))[-1]
     for instructions in ([judge, signed], [signed, set_compute_unit_limit(100_000), judge]):
-        with refused(261):
+        with refused(ErrorCode.PRECOMPILE_MISSING):
             world.send(instructions, [signs(world.worker)])
     world.send([set_compute_unit_limit(100_000), signed, judge], [signs(world.worker)])
 
@@ -125,7 +127,7 @@ def test_a_first_instruction_is_refused_for_lack_of_a_precompile(world: World, f
     contract = world.seated()
     signed = _signed(world, contract, world.message(contract), count=1)
     judge = world.encode(world.worker, world.approval(contract))[-1]
-    with refused(261):
+    with refused(ErrorCode.PRECOMPILE_MISSING):
         world.send([judge, *[signed] * following], [signs(world.worker)])
 
 
@@ -137,7 +139,7 @@ def test_precompile_offsets_into_another_instruction_are_refused(world: World, f
     data = bytearray(honest.data)
     for entry in range(data[0]):
         struct.pack_into("<H", data, 2 + 14 * entry + 2 * field, 0)
-    with refused(263, index=2):
+    with refused(ErrorCode.PRECOMPILE_FOREIGN, index=2):
         _judge(world, contract, honest, Instruction(ED25519_PRECOMPILE, bytes(data), []))
 
 
@@ -145,7 +147,7 @@ def test_precompile_offsets_into_another_instruction_are_refused(world: World, f
 def test_a_signed_message_of_another_length_is_refused(world: World, length: int) -> None:
     contract = world.seated()
     message = (world.message(contract) + b"!")[:length]
-    with refused(262):
+    with refused(ErrorCode.PRECOMPILE_LENGTH):
         _judge(world, contract, _signed(world, contract, message))
 
 
@@ -172,7 +174,7 @@ def test_a_precompile_instruction_with_accounts_is_accepted(world: World) -> Non
 
 def test_a_precompile_without_signatures_is_refused(world: World) -> None:
     contract = world.seated()
-    with refused(268):
+    with refused(ErrorCode.SIGNATURES):
         _judge(world, contract, Instruction(ED25519_PRECOMPILE, b"\0\0", []))
 
 
@@ -181,7 +183,7 @@ def test_an_acceptance_with_two_signatures_is_refused(world: World) -> None:
     message = acceptance_message(world.config.genesis, bytes(PROGRAM), contract, 10)
     accept = world.encode(world.worker, world.acceptance(contract))[-1]
     both = [SignedMessage(key.node_id, key.sign(message), message) for key in (world.buyer, world.worker)]
-    with refused(268):
+    with refused(ErrorCode.SIGNATURES):
         world.send([ed25519(both), accept], [signs(world.worker)])
 
 
@@ -204,11 +206,11 @@ def test_another_program_needs_the_same_signatures_and_is_paid_once(world: World
     contract = world.seated()
     signed, judge = world.encode(world.worker, world.approval(contract))
     worker = [signs(world.worker)]
-    with refused(261):
+    with refused(ErrorCode.PRECOMPILE_MISSING):
         world.send([_through_proxy(judge)], worker)
-    with refused(261):
+    with refused(ErrorCode.PRECOMPILE_MISSING):
         world.send([signed, _through_proxy(judge, times=0), _through_proxy(judge)], worker)
-    with refused(229):
+    with refused(ErrorCode.NO_CLAIM):
         world.send([signed, _through_proxy(judge, times=2)], worker)
     world.send([signed, _through_proxy(judge)], worker)
 

@@ -22,10 +22,11 @@ from cyxnode.protocol.contract.statements import Statement, terms_bytes
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.limits import shared, trade
 from support.chain.contract_world import POOL, PROGRAM, World
+from support.chain.program_errors import ErrorCode
+from support.chain.program_layout import FIELDS, TYPE_BYTES, offset_of
 
 FOLDER = layout.PROGRAM_PATH.parent
 OWN = FOLDER / "contracts"
-SIZES = {"u8": 1, "u16": 2, "u32": 4, "u64": 8, "i64": 8, "Key": 32, "Terms": 140}
 
 
 def _constants(name: str) -> dict[str, int]:
@@ -40,6 +41,7 @@ def test_c_error_codes_match_the_python_error_texts() -> None:
     assert sorted(codes.values()) == sorted(errors.ERRORS)
     assert len(set(codes.values())) == len(codes), "a number is used twice"
     assert codes["E_PLACE_TAKEN"] == errors.PLACE_TAKEN
+    assert codes == {f"E_{code.name}": code for code in ErrorCode}
 
 
 def test_every_error_is_used() -> None:
@@ -99,7 +101,7 @@ def test_offsets_in_comments_are_true() -> None:
             for entry in names.split(","):
                 count = re.search(r"\[(\w+)\]", entry)
                 times = 1 if count is None else constants[count[1]] if count[1].isupper() else int(count[1])
-                at += SIZES[kind] * times
+                at += TYPE_BYTES[kind] * times
         assert at == int(end), name
 
 
@@ -130,10 +132,21 @@ def test_decoders_refuse_foreign_bytes(kind: str) -> None:
     for wrong in (b"", data[:1], data[:-1], data + b"\0", b"\0" + data[1:], data[:1] + b"\x09" + data[2:]):
         with pytest.raises(RemoteError):
             decode(wrong)
-    corruptions = {
-        "roll": [(4, 6), (4, 8)],
-        # closed with an open claim, jurors, signers, the terms' units and instalment, paid units, spent, claimed units
-        "contract": [(2, 1), (2, 2), (4, 8), (5, 5), (192, 0), (196, 11), (244, 7), (255, 1), (284, 0), (284, 5)],
+    terms_at = offset_of("Contract.terms")
+    corruptions = {  # Each is the offset of one byte, and its new value.
+        "roll": [(offset_of("Roll.length"), 6), (offset_of("Roll.length"), 8)],
+        "contract": [
+            (offset_of("Contract.closed"), 1),  # although a claim is open
+            (offset_of("Contract.closed"), 2),
+            (offset_of("Contract.jurors"), 8),
+            (offset_of("Contract.signer_count"), 5),
+            (terms_at + offset_of("Terms.units"), 0),
+            (terms_at + offset_of("Terms.instalment"), 11),
+            (offset_of("Contract.paid_units"), 7),
+            (FIELDS["Contract.spent"].stop - 1, 1),  # its most significant byte
+            (offset_of("Contract.claim_units"), 0),
+            (offset_of("Contract.claim_units"), 5),
+        ],
     }
     for at, value in corruptions.get(kind, []):
         with pytest.raises(RemoteError):

@@ -16,70 +16,73 @@ from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.units import Lamports, MicroCyx
 from refusals.table import DEPOSIT, Attempt, other, own, refuses, send
 from support.chain.contract_world import CYX, POOL, PROGRAM, SOL, World, keys, signs
+from support.chain.program_errors import ErrorCode
+
+from .table import UNINITIALISED
 
 # any instruction
 
 
-@refuses(100)
+@refuses(ErrorCode.INSTRUCTION_UNKNOWN)
 def _(world: World) -> None:
     send(world, world.buyer, Instruction(PROGRAM, b"\x1b", []))
 
 
-@refuses(101)
+@refuses(ErrorCode.INSTRUCTION_LENGTH)
 def _(world: World) -> None:
     send(world, world.buyer, Instruction(PROGRAM, b"", []))
 
 
-@refuses(102)
+@refuses(ErrorCode.ACCOUNTS_TOO_MANY)
 def _(world: World) -> None:
     send(world, world.buyer, Instruction(PROGRAM, b"\x15", [AccountMeta(Pubkey.new_unique(), False, False)] * 21))
 
 
-@refuses(104)
+@refuses(ErrorCode.SIGNER_MISSING)
 def _(world: World) -> None:
     send(world, world.worker, other(own(world, ix.Stake(1)), 0, signer=False))
 
 
-@refuses(105)
+@refuses(ErrorCode.NOT_WRITABLE)
 def _(world: World) -> None:
     send(world, world.buyer, other(own(world, ix.Stake(1)), 1, writable=False))
 
 
-@refuses(105)
+@refuses(ErrorCode.NOT_WRITABLE)
 def _(world: World) -> None:
     """Another pays for the transaction, so the payer of the deposit could be passed as read-only."""
     instruction = other(own(world, DEPOSIT), 0, writable=False)
     world.send([instruction], [world.admin, signs(world.buyer)])
 
 
-@refuses(105, -1)
+@refuses(ErrorCode.NOT_WRITABLE, UNINITIALISED)
 def _(world: World) -> None:
     world.send([other(initialisation(world), 1, writable=False)], [world.admin])
 
 
-@refuses(106)
+@refuses(ErrorCode.TOKEN_PROGRAM)
 def _(world: World) -> None:
     send(world, world.buyer, other(own(world, DEPOSIT), 5, Pubkey.new_unique()))
 
 
-@refuses(107)
+@refuses(ErrorCode.SYSTEM_PROGRAM)
 def _(world: World) -> None:
     send(world, world.buyer, other(own(world, DEPOSIT), 6, Pubkey.new_unique()))
 
 
-@refuses(109)
+@refuses(ErrorCode.RENT)
 def _(world: World) -> None:
     world.svm.set_rent(Rent(3_480, 3.0, 50))
     world.submit(world.buyer, ix.Withdraw(MicroCyx(0), Lamports(1)))
 
 
-@refuses(109, 1)
+@refuses(ErrorCode.RENT, jurors=1)
 def _(world: World) -> None:
     world.svm.set_rent(Rent(3_480, 3.0, 50))
     world.submit(world.worker, ix.CheckIn(POOL, 1))
 
 
-@refuses(109)
+@refuses(ErrorCode.RENT)
 def _(world: World) -> None:
     world.svm.set_rent(Rent(3_480, 3.0, 50))
     world.fund(keys("new"), 0)
@@ -97,11 +100,11 @@ def _check_in_with(lamports: int) -> Attempt:
     return attempt
 
 
-refuses(110)(_check_in_with(1_000_000))
-refuses(110)(_check_in_with(1_300_000))
+refuses(ErrorCode.LAMPORTS)(_check_in_with(1_000_000))
+refuses(ErrorCode.LAMPORTS)(_check_in_with(1_300_000))
 
 
-@refuses(110)
+@refuses(ErrorCode.LAMPORTS)
 def _(world: World) -> None:
     world.submit(world.buyer, ix.Deposit(MicroCyx(0), Lamports(2 * SOL)))
 
@@ -113,75 +116,75 @@ def initialisation(world: World, signer: Keypair | None = None, **changes: objec
     return initialise(PROGRAM, (signer or world.admin).pubkey(), replace(world.config, **changes))  # type: ignore[arg-type]
 
 
-@refuses(111)
+@refuses(ErrorCode.ACCOUNT_IN_USE)
 def _(world: World) -> None:
     world.send([initialisation(world)], [world.admin])
 
 
-@refuses(120, -1)
+@refuses(ErrorCode.CONFIG_ADDRESS, UNINITIALISED)
 def _(world: World) -> None:
     world.send([other(initialisation(world), 1, Pubkey.new_unique())], [world.admin])
 
 
-@refuses(121)
+@refuses(ErrorCode.CONFIG_MISSING)
 def _(world: World) -> None:
     send(world, world.buyer, other(own(world, ix.Stake(1)), 2, Pubkey.new_unique()))
 
 
-@refuses(122, -1)
+@refuses(ErrorCode.MINT_INVALID, UNINITIALISED)
 def _(world: World) -> None:
     world.send([initialisation(world, mint=bytes(world.new_mint("nine", 9)))], [world.admin])
 
 
-@refuses(122, -1)
+@refuses(ErrorCode.MINT_INVALID, UNINITIALISED)
 def _(world: World) -> None:
     world.send([initialisation(world, mint=bytes(world.admin.pubkey()))], [world.admin])
 
 
-@refuses(123, -1)
+@refuses(ErrorCode.PLACE_STAKE, UNINITIALISED)
 def _(world: World) -> None:
     world.send([initialisation(world, place_stake=2**63 // 10_000 + 1)], [world.admin])
 
 
-@refuses(129, -1)
+@refuses(ErrorCode.DIVISOR, UNINITIALISED)
 def _(world: World) -> None:
     world.send([initialisation(world, deposit_divisor=0)], [world.admin])
 
 
-@refuses(124, -1)
+@refuses(ErrorCode.TREASURY_ZERO, UNINITIALISED)
 def _(world: World) -> None:
     world.send([initialisation(world, treasury=bytes(32))], [world.admin])
 
 
-@refuses(125, -1)
+@refuses(ErrorCode.GENESIS_ZERO, UNINITIALISED)
 def _(world: World) -> None:
     world.send([initialisation(world, genesis=bytes(32))], [world.admin])
 
 
-@refuses(126, -1)
+@refuses(ErrorCode.PROGRAM_DATA, UNINITIALISED)
 def _(world: World) -> None:
     world.send([other(initialisation(world), 7, Pubkey.new_unique())], [world.admin])
 
 
-@refuses(127, -1)
+@refuses(ErrorCode.AUTHORITY, UNINITIALISED)
 def _(world: World) -> None:
     other_key = world.wallet("stranger")
     world.send([initialisation(world, other_key)], [other_key])
 
 
-@refuses(127, -1)
+@refuses(ErrorCode.AUTHORITY, UNINITIALISED)
 def _(world: World) -> None:
     world.set_authority(None)
     world.send([initialisation(world)], [world.admin])
 
 
-@refuses(127, -1)
+@refuses(ErrorCode.AUTHORITY, UNINITIALISED)
 def _(world: World) -> None:
     """The authority was revoked, but the loader leaves the old key's bytes after the flag."""
     world.patch(program_data_address(PROGRAM), 12, b"\0")
     world.send([initialisation(world)], [world.admin])
 
 
-@refuses(128)
+@refuses(ErrorCode.VAULT_ADDRESS)
 def _(world: World) -> None:
     send(world, world.buyer, other(own(world, DEPOSIT), 4, world.ata(Pubkey(world.buyer.node_id))))

@@ -12,11 +12,12 @@ from cyxnode.protocol.contract.accounts import Contract
 from cyxnode.protocol.units import Lamports, MicroCyx
 from refusals.table import JOB, Attempt, other, own, refuses, send
 from support.chain.contract_world import HOUR, PROGRAM, SOL, World
+from support.chain.program_errors import ErrorCode
 
 # start
 
 
-@refuses(200)
+@refuses(ErrorCode.PARTIES)
 def _(world: World) -> None:
     world.submit(world.worker, world.award(world.terms(), buyer=world.worker))
 
@@ -25,46 +26,46 @@ def _terms(**changes: object) -> Attempt:
     return lambda world: world.submit(world.worker, world.award(world.terms(**changes)))
 
 
-refuses(201)(_terms(number=0))
-refuses(203)(_terms(units=0))
-refuses(204)(_terms(memory_mb=0))
-refuses(210)(_terms(judging_slots=0))
-refuses(210)(_terms(judging_slots=6_480_001))
-refuses(211)(_terms(instalment=11))
-refuses(212)(_terms(min_jury=8))
-refuses(213)(_terms(min_jury=2, quorum=1))
-refuses(207)(_terms(price=2**63 // 10_000 + 1))
-refuses(207)(_terms(fee=2**63 // 10_000 + 1))
+refuses(ErrorCode.NUMBER_ZERO)(_terms(number=0))
+refuses(ErrorCode.UNITS_ZERO)(_terms(units=0))
+refuses(ErrorCode.MEMORY_ZERO)(_terms(memory_mb=0))
+refuses(ErrorCode.JUDGING_SLOTS)(_terms(judging_slots=0))
+refuses(ErrorCode.JUDGING_SLOTS)(_terms(judging_slots=6_480_001))
+refuses(ErrorCode.INSTALMENT)(_terms(instalment=11))
+refuses(ErrorCode.MIN_JURY)(_terms(min_jury=8))
+refuses(ErrorCode.QUORUM)(_terms(min_jury=2, quorum=1))
+refuses(ErrorCode.AMOUNT)(_terms(price=2**63 // 10_000 + 1))
+refuses(ErrorCode.AMOUNT)(_terms(fee=2**63 // 10_000 + 1))
 
 
-@refuses(202)
+@refuses(ErrorCode.NUMBER_USED)
 def _(world: World) -> None:
     world.started(number=65)
     world.started(number=2)
     world.submit(world.worker, world.award(world.terms(number=1)))
 
 
-@refuses(202)
+@refuses(ErrorCode.NUMBER_USED)
 def _(world: World) -> None:
     world.started(number=5)
     world.started(number=6)
     world.submit(world.worker, world.award(world.terms(number=5, units=7)))
 
 
-@refuses(206)
+@refuses(ErrorCode.LAST_SLOT)
 def _(world: World) -> None:
     award = world.award(world.terms())
     world.advance(slots=151)
     world.submit(world.worker, award)
 
 
-@refuses(208)
+@refuses(ErrorCode.CONTRACT_ADDRESS)
 def _(world: World) -> None:
     signed, start = world.encode(world.worker, world.award(world.terms()))
     send(world, world.worker, signed, other(start, 1, layout.contract_address(PROGRAM, JOB)))
 
 
-@refuses(209)
+@refuses(ErrorCode.PURSE_LAMPORTS)
 def _(world: World) -> None:
     needed = world.svm.minimum_balance_for_rent_exemption(layout.CONTRACT_BYTES)
     world.submit(world.buyer, ix.Withdraw(MicroCyx(0), Lamports(SOL // 10 - needed + 1)))
@@ -94,39 +95,39 @@ def _accept(units: int) -> Move:
 
 
 for _move in (_claim(1), _accept(1)):
-    refuses(222)(_by("buyer", "started", _move))
-refuses(222, 3)(_by("buyer", "seated", World.approval))
-refuses(223)(_by("worker", "started", _plain(ix.Notice)))
-refuses(223)(_by("worker", "closed", _plain(ix.Release)))
+    refuses(ErrorCode.WORKER)(_by("buyer", "started", _move))
+refuses(ErrorCode.WORKER, jurors=3)(_by("buyer", "seated", World.approval))
+refuses(ErrorCode.REQUESTER)(_by("worker", "started", _plain(ix.Notice)))
+refuses(ErrorCode.REQUESTER)(_by("worker", "closed", _plain(ix.Release)))
 for _move in (_claim(0), _claim(5), _accept(11)):
-    refuses(224)(_by("worker", "started", _move))
+    refuses(ErrorCode.UNITS)(_by("worker", "started", _move))
 for _move in (_claim(1), _accept(1), _plain(ix.Close)):
-    refuses(228)(_by("worker", "closed", _move))
-refuses(228)(_by("buyer", "closed", _plain(ix.Notice)))
-refuses(229)(_by("worker", "started", _plain(ix.Seat)))
-refuses(229, 3)(_by("worker", "paid", lambda _, contract: ix.Judge(contract.job, ())))
-refuses(230)(_by("worker", "claimed", _claim(1, number=1)))
-refuses(230)(_by("worker", "claimed", _claim(1, number=3)))
-refuses(233)(_by("buyer", "started", _plain(ix.Close)))
-refuses(235)(_by("buyer", "started", _plain(ix.Release)))
-refuses(236)(_by("treasury", "started", _plain(ix.Close)))
-refuses(239)(_by("worker", "started", _accept(0)))
-refuses(239)(_by("worker", "claimed", _accept(3)))
-refuses(239, 3)(_by("worker", "paid", _accept(4)))
+    refuses(ErrorCode.CLOSED)(_by("worker", "closed", _move))
+refuses(ErrorCode.CLOSED)(_by("buyer", "closed", _plain(ix.Notice)))
+refuses(ErrorCode.NO_CLAIM)(_by("worker", "started", _plain(ix.Seat)))
+refuses(ErrorCode.NO_CLAIM, jurors=3)(_by("worker", "paid", lambda _, contract: ix.Judge(contract.job, ())))
+refuses(ErrorCode.CLAIM_NUMBER)(_by("worker", "claimed", _claim(1, number=1)))
+refuses(ErrorCode.CLAIM_NUMBER)(_by("worker", "claimed", _claim(1, number=3)))
+refuses(ErrorCode.NOTICE_MISSING)(_by("buyer", "started", _plain(ix.Close)))
+refuses(ErrorCode.NOT_CLOSED)(_by("buyer", "started", _plain(ix.Release)))
+refuses(ErrorCode.STRANGER)(_by("treasury", "started", _plain(ix.Close)))
+refuses(ErrorCode.UNITS_PAID)(_by("worker", "started", _accept(0)))
+refuses(ErrorCode.UNITS_PAID)(_by("worker", "claimed", _accept(3)))
+refuses(ErrorCode.UNITS_PAID, jurors=3)(_by("worker", "paid", _accept(4)))
 
 
-@refuses(220)
+@refuses(ErrorCode.CONTRACT_MISSING)
 def _(world: World) -> None:
     send(world, world.buyer, other(own(world, ix.Notice(world.started().job)), 1, Pubkey.new_unique()))
 
 
-@refuses(224)
+@refuses(ErrorCode.UNITS)
 def _(world: World) -> None:
     """A conversation has no claims."""
     world.claimed(world.started(instalment=0), 1)
 
 
-@refuses(224)
+@refuses(ErrorCode.UNITS)
 def _(world: World) -> None:
     """The claim fits an instalment, but exceeds the remaining units."""
     contract = world.started()
@@ -139,29 +140,29 @@ def _noticed(world: World, contract: Contract) -> Contract:
     return contract
 
 
-@refuses(231, 3)
+@refuses(ErrorCode.LAST_CLAIM, jurors=3)
 def _(world: World) -> None:
     world.claimed(world.paid(_noticed(world, world.started())))
 
 
-@refuses(231, 3)
+@refuses(ErrorCode.LAST_CLAIM, jurors=3)
 def _(world: World) -> None:
     world.claimed(world.seated(world.seated(_noticed(world, world.started()))))
 
 
-@refuses(232)
+@refuses(ErrorCode.NOTICE_GIVEN)
 def _(world: World) -> None:
     _noticed(world, _noticed(world, world.started()))
 
 
-@refuses(234)
+@refuses(ErrorCode.CLOSE_EARLY)
 def _(world: World) -> None:
     contract = _noticed(world, world.started())
     world.advance(slots=1_500 - 1)
     world.submit(world.buyer, ix.Close(contract.job))
 
 
-@refuses(234)
+@refuses(ErrorCode.CLOSE_EARLY)
 def _(world: World) -> None:
     contract = _noticed(world, world.claimed())
     world.advance(slots=HOUR // 2 - 1)

@@ -13,6 +13,7 @@ from cyxnode.protocol.units import JobId, Lamports, MicroCyx
 from support.chain.contract_world import CYX, World, signs
 
 Attempt = Callable[[World], object]
+UNINITIALISED = -1  # In place of a number of jurors: the program has no Config yet.
 TABLE: dict[int, list[tuple[int, Attempt]]] = {}
 """Code -> (jurors in the world, what is refused with it). The last thing that an attempt does must be refused."""
 
