@@ -8,7 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from cyxnode.protocol import inference, order, scripts
-from cyxnode.protocol.envelope.envelope import KINDS, Envelope
+from cyxnode.protocol.envelope.envelope import KINDS, Envelope, wire_name
 from cyxnode.protocol.evidence import replies
 from cyxnode.protocol.evidence.frozen import receipt3
 from cyxnode.protocol.messages import deal, hosting, metrics, presence, queue
@@ -114,7 +114,9 @@ NESTED_TYPES: dict[str, tuple[type[msgspec.Struct], str]] = {
 
 def _row(kind: type[msgspec.Struct], route: str) -> str:
     fields = ", ".join(field.encode_name for field in msgspec.structs.fields(kind))
-    return f"- **{kind.__name__}** ({route}): `{fields}`"
+    if wire_name(kind) != kind.__name__:
+        route += f"; `{kind.__name__}` in the code"
+    return f"- **{wire_name(kind)}** ({route}): `{fields}`"
 
 
 def message_list() -> str:

@@ -27,11 +27,19 @@ PROTOCOL_VERSION = 3
 M = TypeVar("M", bound=msgspec.Struct)
 M_co = TypeVar("M_co", bound=msgspec.Struct, covariant=True)
 
-KINDS: dict[str, type[Message]] = {kind.__name__: kind for kind in (
+_WIRE_NAMES: dict[type[msgspec.Struct], str] = {deal.JurorKeepalive: "Looking", deal.PartHeader: "Shown"}
+
+
+def wire_name(kind: type[msgspec.Struct]) -> str:
+    """Return a message type's name on the wire. Signatures cover it, so a class that is renamed must keep it."""
+    return _WIRE_NAMES.get(kind, kind.__name__)
+
+
+KINDS: dict[str, type[Message]] = {wire_name(kind): kind for kind in (
     presence.Heartbeat, presence.Capability, presence.PeersRequest, presence.PeersAnswer,
     trade.Announce, trade.NoBid, trade.Bid, trade.Award,
     deal.OrderRequest, deal.OrderAnswer, deal.Started, deal.Progress, deal.Cancel, deal.Update, deal.ClaimRequest,
-    deal.Claimed, deal.Summons, deal.Looking, deal.Opinion, deal.ShowRequest, deal.Shown, deal.AcceptAnswer,
+    deal.Claimed, deal.Summons, deal.JurorKeepalive, deal.Opinion, deal.ShowRequest, deal.PartHeader, deal.AcceptAnswer,
     deal.UnpaidRequest, deal.Unpaid, deal.AcceptRequest, deal.PrefetchRequest, deal.ComputedRequest, deal.Computed,
     queue.QueueBid, queue.QueueRequest, queue.QueueList, hosting.HostRequest, hosting.HostStatus,
     conversation.Prompt, conversation.Stop, conversation.Piece, conversation.Answered,
@@ -70,7 +78,7 @@ Opener = Callable[[bytes, bytes], Signed[msgspec.Struct]]  # opens envelopes as 
 
 def kind_of(message: msgspec.Struct) -> str:
     """Return the name of a message's type on the wire."""
-    name = type(message).__name__
+    name = wire_name(type(message))
     if KINDS.get(name) is not type(message):
         raise TypeError(f"{name} cannot be sent in an envelope")
     return name
@@ -118,5 +126,5 @@ def open_as(data: bytes, genesis: bytes, kind: type[M], *, max_bytes: int = RESP
     """Decode and verify an envelope that must contain a message of type `kind`."""
     signed = open_any(data, genesis, max_bytes=max_bytes)
     if not isinstance(signed.message, kind):
-        raise RemoteError(f"expected {kind.__name__}, got {type(signed.message).__name__}", peer=signed.sender)
+        raise RemoteError(f"expected {wire_name(kind)}, got {kind_of(signed.message)}", peer=signed.sender)
     return Signed(signed.sender, signed.message, data)

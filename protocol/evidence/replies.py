@@ -91,14 +91,14 @@ def claimed_response(reply: Reply, prompt_index: int) -> Generated:
     )
 
 
-def shown(reply: Reply | None) -> bytes:
-    """Encode a reply as the part 'w' of its leaf. None stands for the empty leaf 0."""
+def leaf_bytes(reply: Reply | None) -> bytes:
+    """Encode a reply as the WEIGHTS part of its leaf. None stands for the empty leaf 0."""
     return codec.encode(reply) if reply is not None else b""
 
 
 def tree_of(replies: Sequence[Reply]) -> Tree:
     """Build the Merkle tree whose root the claim contains."""
-    return Tree([leaf_hash(single(shown(reply))) for reply in (None, *replies)])
+    return Tree([leaf_hash(single(leaf_bytes(reply))) for reply in (None, *replies)])
 
 
 def read_reply(data: bytes) -> Reply:

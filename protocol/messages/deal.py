@@ -17,12 +17,11 @@ from ..limits.shared import SPEC_MAX_BYTES
 from ..limits.trade import UNITS_MAX
 from ..limits.verification import SLICES_MAX
 from ..probe import PROBE_BYTES
+from ..tree import Part
 from ..units import Bytes32, CidText
 from .fields import Count, Evidence, JobMessage, Message, Micro, Ppm, Sig, Text, UInt53
 
 Leaf = Annotated[int, Meta(ge=0, le=UNITS_MAX)]  # 0 is the first state; unit n leads from leaf n - 1 to leaf n
-PartName = Literal["w", "m", "v", "b", "g", "s"]
-"""The values of `tree.Part`. In an inference job, the part 'w' holds the response and the others are empty."""
 PaymentState = Literal["working", "no jurors", "no funds", "refused"]
 Metrics = Annotated[tuple[Micro, ...], Meta(max_length=METRICS_MAX)]
 Evaluation = Annotated[tuple[Micro, ...], Meta(min_length=2, max_length=1 + METRICS_MAX)]  # a step, then its Metrics
@@ -199,7 +198,7 @@ class Computed(JobMessage, frozen=True):
 
 
 class Summons(JobMessage, frozen=True):
-    """The worker asks a juror to verify the open claim. The answer is a stream of Looking, and at last an Opinion."""
+    """The worker asks a juror to verify the open claim. The juror sends keepalives, and at last an Opinion."""
 
     number: Count
     file: Annotated[bytes, Meta(max_length=CLAIM_MAX_BYTES)]
@@ -210,7 +209,7 @@ class PrefetchRequest(JobMessage, frozen=True):
     """A worker asks a juror of a small group to download the job's frozen weights before the first claim."""
 
 
-class Looking(JobMessage, frozen=True):
+class JurorKeepalive(JobMessage, frozen=True):
     """A keepalive that a juror sends every few seconds while it verifies a claim."""
 
 
@@ -229,15 +228,15 @@ class Opinion(JobMessage, frozen=True):
 
 
 class ShowRequest(JobMessage, frozen=True):
-    """A juror asks for parts of a state."""
+    """A juror asks for parts of a state. In an inference job, WEIGHTS holds the response and the others are empty."""
 
     leaf: Leaf
-    parts: Annotated[tuple[PartName, ...], Meta(min_length=1, max_length=5)]
+    parts: Annotated[tuple[Part, ...], Meta(min_length=1, max_length=5)]
     slices: Annotated[bytes, Meta(max_length=4 * SLICES_MAX)] = b""  # see `evidence/slices.py`; empty: the parts whole
     offset: UInt53 | UnsetType = UNSET  # the bytes of the first part that have already arrived, and are left out
 
 
-class Shown(Message, frozen=True):
+class PartHeader(Message, frozen=True):
     """The header of one requested part of a state, followed by `size` bytes.
 
     `parts` are the hashes of all parts of the state. With `gradient` and `loss` they form its leaf (`tree.PartHashes`),
@@ -266,10 +265,10 @@ class DataRequest(Message, frozen=True):
     leaves: bool  # whether to send the chunk hashes, which a resumed download already has
 
 
-class Given(IntEnum):
+class DataStatus(IntEnum):
     """The status of a blob request."""
 
-    YES = 0
+    GRANTED = 0
     REFUSED = 1  # the peer has no role in that job, or the blob does not belong to it
     ABSENT = 2
     BUSY = 3  # too many concurrent requests; retry later
@@ -278,7 +277,7 @@ class Given(IntEnum):
 class DataAnswer(Message, frozen=True):
     """The response to a DataRequest. If it is granted, any requested chunk hashes follow in further frames."""
 
-    given: Given
+    given: DataStatus
     size: Annotated[int, Meta(ge=0, le=STORED_MAX_BYTES)]  # in bytes; 0 unless the request is granted
 
 

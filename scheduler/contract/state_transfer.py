@@ -1,6 +1,6 @@
 """Transfers training states to jurors.
 
-A stream carries one ShowRequest, followed by a Shown header and the bytes of each requested part. While the server
+A stream carries one ShowRequest, followed by a PartHeader and the bytes of each requested part. While the server
 recomputes a state it sends empty frames as keepalives. Large parts are received into files rather than into memory,
 and continue on a new stream if theirs breaks.
 """
@@ -29,7 +29,7 @@ from ...protocol.limits.verification import (
     KEEPALIVE_INTERVAL_S,
     REBUILD_TIMEOUT_S,
 )
-from ...protocol.messages.deal import ClaimFile, Shown, ShowRequest
+from ...protocol.messages.deal import ClaimFile, PartHeader, ShowRequest
 from ...protocol.ports.machine import Store
 from ...protocol.ports.transport import Stream
 from ...protocol.saved_weights import check_saved
@@ -77,14 +77,14 @@ async def show(wire: Wire, stream: Stream, authorize: StateAuthorizer, limiter: 
         stream, ShowRequest, within_s=limits.REQUEST_TIMEOUT_S, max_bytes=limits.FRAME_MAX_BYTES
     )
     message = signed.message
-    absent = wire.seal(Shown(size=ABSENT, parts=(), proof=()))
+    absent = wire.seal(PartHeader(size=ABSENT, parts=(), proof=()))
     find = await authorize(signed.sender, JobId(message.job))
     if find is None:
         await stream.send(absent)
         return await stream.close()
     # Take a slot only after authorization, or idle streams of untrusted peers could block the jurors.
     async with limiter.take(signed.sender):
-        for part in map(Part, dict.fromkeys(message.parts)):
+        for part in dict.fromkeys(message.parts):
             state = None
             async with plain_nursery() as nursery:
                 done = trio.Event()
@@ -97,9 +97,9 @@ async def show(wire: Wire, stream: Stream, authorize: StateAuthorizer, limiter: 
                 break
             data = state.parts[part]
             hashes = state.hashes
-            header = Shown(len(data), hashes.state, state.proof, hashes.gradient, hashes.loss)
+            header = PartHeader(len(data), hashes.state, state.proof, hashes.gradient, hashes.loss)
             await stream.send(wire.seal(header))
-            offset = (message.offset or 0) if part.value == message.parts[0] else 0
+            offset = (message.offset or 0) if part is message.parts[0] else 0
             for start in range(offset, len(data), limits.BLOB_CHUNK_BYTES):
                 chunk = bytes(data[start : start + limits.BLOB_CHUNK_BYTES])
                 await send_frame(stream, chunk, limits.BLOB_FRAME_TIMEOUT_S)
@@ -135,7 +135,7 @@ async def fetch_state(
     parts = dict[Part, Buffer]()
     try:
         await reader.stream.send(wire.seal(request))
-        for index, part in enumerate(map(Part, request.parts)):
+        for index, part in enumerate(request.parts):
             header = await _receive_header(wire, reader.stream)
             if header.size == ABSENT:
                 return None
@@ -153,19 +153,19 @@ async def fetch_state(
     return ShownState(parts, hashes, header.proof)
 
 
-async def _receive_header(wire: Wire, stream: Stream) -> Shown:
-    """Return the next Shown header, skipping keepalives."""
+async def _receive_header(wire: Wire, stream: Stream) -> PartHeader:
+    """Return the next PartHeader, skipping keepalives."""
     last_frame_s = -math.inf
     while not (frame := await next_frame(stream, limits.STREAM_IDLE_TIMEOUT_S)):
         await trio.sleep_until(last_frame_s + 1)  # Read at most one keepalive per second, so that a flood costs no CPU.
         last_frame_s = trio.current_time()
-    signed = open_as(frame, wire.genesis, Shown, max_bytes=16_384)
+    signed = open_as(frame, wire.genesis, PartHeader, max_bytes=16_384)
     if signed.sender != stream.peer:
         raise RemoteError("the message is signed by a different peer", peer=stream.peer)
     return signed.message
 
 
-def _proven_hashes(claim: ClaimFile, leaf: int, header: Shown, max_bytes: int) -> PartHashes:
+def _proven_hashes(claim: ClaimFile, leaf: int, header: PartHeader, max_bytes: int) -> PartHashes:
     """Check a header's size and Merkle proof before the data is downloaded, and return its hashes."""
     if header.size > max_bytes or len(header.parts) != len(STATE) or len(header.proof) > PROOF_MAX:
         raise RemoteError(f"a checkpoint cannot have {header.size} bytes in {len(header.parts)} parts")
@@ -182,7 +182,7 @@ class _PartReader:
     stream: Stream
     can_resume: bool
 
-    async def receive(self, request: ShowRequest, header: Shown, store: Store) -> tuple[Buffer, bytes]:
+    async def receive(self, request: ShowRequest, header: PartHeader, store: Store) -> tuple[Buffer, bytes]:
         """Receive the first part of `request`, whose header has been read, and return it with its hash."""
         hasher = blake3()
 
@@ -214,7 +214,7 @@ class _PartReader:
             raise RemoteError("the data sent does not match the declared size", peer=self.stream.peer)
         return chunk
 
-    async def _resume(self, request: ShowRequest, header: Shown, offset: int) -> bool:
+    async def _resume(self, request: ShowRequest, header: PartHeader, offset: int) -> bool:
         """Try for RECONNECT_S to open a stream that continues at `offset`."""
         peer = self.stream.peer
         deadline = trio.current_time() + RECONNECT_S

@@ -26,7 +26,7 @@ from ...protocol.hub import HubFile
 from ...protocol.limits import data as limits
 from ...protocol.limits.shared import FRAME_MAX_BYTES, REQUEST_TIMEOUT_S
 from ...protocol.limits.trade import DATA_MIN_BYTES_PER_S
-from ...protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given, OrderAnswer, OrderRequest
+from ...protocol.messages.deal import DataAnswer, DataRange, DataRequest, DataStatus, OrderAnswer, OrderRequest
 from ...protocol.order import ScriptOrder, as_judged, decode_order, order_hash
 from ...protocol.ports.compute import Order
 from ...protocol.ports.machine import Blob, Blobs, Store
@@ -118,12 +118,12 @@ class DataService:
             blobs = await self._authorize(request, stream.peer)
         if blobs is None and not authorization.cancelled_caught:
             _log.info("data_refused", peer=base58(stream.peer), job=base58(request.job), cid=request.cid)
-            return await self._decline(stream, Given.REFUSED)
+            return await self._decline(stream, DataStatus.REFUSED)
         async with self._upload_limiter.take(stream.peer, until=deadline) as has_slot:
             request = replace_struct(request, cid=self.store.resolve(request.cid))
             if blobs is not None and has_slot and (size := blobs.size(request.cid)) is not None:
                 return await self._send_blob(stream, request, blobs, size)
-        await self._decline(stream, Given.ABSENT if blobs is not None and has_slot else Given.BUSY)
+        await self._decline(stream, DataStatus.ABSENT if blobs is not None and has_slot else DataStatus.BUSY)
 
     async def _authorize(self, request: DataRequest, peer: NodeId) -> Blobs | None:
         """Return the blobs from which a request may be served, or None if the peer is not entitled."""
@@ -133,15 +133,15 @@ class DataService:
         is_allowed = await allowed(peer) if callable(allowed) else peer in allowed
         return self.store if is_allowed else None
 
-    async def _decline(self, stream: Stream, status: Given) -> None:
+    async def _decline(self, stream: Stream, status: DataStatus) -> None:
         await stream.send(codec.encode(DataAnswer(given=status, size=0)))
         await self._receive(stream, REQUEST_TIMEOUT_S)  # The peer closes the stream once it has read the response.
 
     async def _send_blob(self, stream: Stream, request: DataRequest, blobs: Blobs, size: int) -> None:
         size_and_leaves = blobs.leaves(request.cid) if request.leaves else (size, b"")
         if size_and_leaves is None:
-            return await self._decline(stream, Given.ABSENT)
-        await stream.send(codec.encode(DataAnswer(given=Given.YES, size=size)))
+            return await self._decline(stream, DataStatus.ABSENT)
+        await stream.send(codec.encode(DataAnswer(given=DataStatus.GRANTED, size=size)))
         for start in range(0, len(size_and_leaves[1]), FRAME_MAX_BYTES):
             await send_frame(stream, size_and_leaves[1][start : start + FRAME_MAX_BYTES], limits.CHUNK_TIMEOUT_S)
         remaining_chunks = chunks_in(size)

@@ -40,7 +40,7 @@ from ...protocol.limits.data import (
 )
 from ...protocol.limits.trade import DATA_MIN_BYTES_PER_S
 from ...protocol.limits.verification import UPLOAD_MIN_BYTES_PER_S
-from ...protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given
+from ...protocol.messages.deal import DataAnswer, DataRange, DataRequest, DataStatus
 from ...protocol.ports.transport import Stream
 from ...protocol.units import JobId, NodeId, base58
 from ..wire.supervision import plain_nursery
@@ -90,7 +90,11 @@ class NotFetched(TransientError):
 
 
 _ANSWER_BYTES = 128
-_DECLINED = {Given.REFUSED: FetchCause.REFUSED, Given.ABSENT: FetchCause.ABSENT, Given.BUSY: FetchCause.BUSY}
+_DECLINED = {
+    DataStatus.REFUSED: FetchCause.REFUSED,
+    DataStatus.ABSENT: FetchCause.ABSENT,
+    DataStatus.BUSY: FetchCause.BUSY,
+}
 _RETRYABLE = {FetchCause.UNREACHABLE, FetchCause.BUSY}
 _TEMPORARY = {*_RETRYABLE, FetchCause.SLOW}
 
@@ -292,7 +296,7 @@ class BlobSource:
         with trio.fail_after(ANSWER_S):
             await stream.send(codec.encode(request))
             answer = codec.decode(await stream.receive() or b"", DataAnswer, max_bytes=_ANSWER_BYTES)
-        if answer.given is not Given.YES:
+        if answer.given is not DataStatus.GRANTED:
             raise _Failed(_DECLINED[answer.given])
         return answer.size
 

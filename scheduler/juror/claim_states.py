@@ -107,7 +107,7 @@ class ClaimStates:
         """Download parts into the cache, and return whether a source has provided them."""
         download = self._download = _Download(frozenset((leaf, part, slices) for part in parts), max_bytes)
         try:
-            request = ShowRequest(self._contract.job, leaf, tuple(part.value for part in parts), slices)
+            request = ShowRequest(self._contract.job, leaf, tuple(parts), slices)
             if (fetched_state := await self._fetch(request, download)) is not None:
                 self._cache |= dict.fromkeys(download.keys, fetched_state)
             return fetched_state is not None
@@ -132,8 +132,8 @@ class ClaimStates:
 
     async def _fetch(self, request: ShowRequest, download: _Download) -> ShownState | None:
         # Buffers and slices are small. Activation masks have no proof, so the worker sends them.
-        is_large = request.parts != (Part.BUFFERS.value,)
-        if is_large and Part.SIDES.value not in request.parts and not request.slices:
+        is_large = request.parts != (Part.BUFFERS,)
+        if is_large and Part.SIDES not in request.parts and not request.slices:
             fetched_state = None
             deadline = trio.current_time() + self._peer_timeout_s
             with trio.move_on_at(deadline):

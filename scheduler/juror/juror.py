@@ -21,7 +21,7 @@ from ...protocol.limits import deal as limits
 from ...protocol.limits.shared import REQUEST_TIMEOUT_S
 from ...protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ...protocol.limits.verification import PASSED_ON_S
-from ...protocol.messages.deal import Looking, Opinion, Summons
+from ...protocol.messages.deal import JurorKeepalive, Opinion, Summons
 from ...protocol.ports.compute import Compute
 from ...protocol.ports.transport import Stream
 from ...protocol.units import JobId, NodeId, base58, format_cyx
@@ -94,7 +94,7 @@ class Juror:
         if (opinion := self._known_opinion(contract, summons)) is None:
             verification = self._ensure_verification(contract, summons)
             while not (reason := self._why_postponed(contract.worker)) and not verification.done.is_set():
-                await stream.send(wire.seal(Looking(job=contract.job)))
+                await stream.send(wire.seal(JurorKeepalive(job=contract.job)))
                 with trio.move_on_after(limits.JUROR_KEEPALIVE_S):
                     await verification.done.wait()
             opinion = verification.opinion

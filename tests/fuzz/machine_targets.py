@@ -49,7 +49,7 @@ from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.cid import cid_of, leaf_of
 from cyxnode.protocol.errors import CyxError, PeerUnreachable, RemoteError
 from cyxnode.protocol.limits.shared import RESPONSE_MAX_BYTES
-from cyxnode.protocol.messages.deal import DataAnswer, Given
+from cyxnode.protocol.messages.deal import DataAnswer, DataStatus
 from cyxnode.protocol.ports.transport import GossipVerdict
 from cyxnode.protocol.units import JobId
 from cyxnode.scheduler.data.service import DataService
@@ -133,7 +133,7 @@ _LATER_MS = 2**50
 
 def giving(size: int) -> bytes:
     """Return the stream of a peer that serves BLOB and declares `size` as its length."""
-    answer = codec.encode(DataAnswer(given=Given.YES, size=size))
+    answer = codec.encode(DataAnswer(given=DataStatus.GRANTED, size=size))
     return b"\xff" + framed(answer) + framed(leaf_of(BLOB)) + framed(BLOB) + Signal.END.value
 
 

@@ -33,7 +33,7 @@ from cyxnode.protocol.envelope.envelope import seal
 from cyxnode.protocol.envelope.gossip import pack
 from cyxnode.protocol.evidence.verification import FailedClaim
 from cyxnode.protocol.inference import InferTask
-from cyxnode.protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given
+from cyxnode.protocol.messages.deal import DataAnswer, DataRange, DataRequest, DataStatus
 from cyxnode.protocol.order import AnswerOrder, ConversationOrder, TrainOrder, encode_order
 from cyxnode.protocol.tree import Tree
 from fuzz import byte_targets, conversation_targets, machine_targets, member_targets, queue_targets
@@ -178,7 +178,7 @@ def _streams() -> Iterable[bytes]:
 def _blobs() -> Iterable[bytes]:
     right = len(machine_targets.BLOB)
     yield from map(machine_targets.giving, (right, right - 1, right + 1, 0))
-    yield b"\xff" + framed(codec.encode(DataAnswer(given=Given.BUSY, size=0))) + END
+    yield b"\xff" + framed(codec.encode(DataAnswer(given=DataStatus.BUSY, size=0))) + END
     for cid in (machine_targets.CID, CID):
         request = framed(codec.encode(DataRequest(cid=cid, job=machine_targets.JOB, leaves=True)))
         yield b"\x03" + request + 2 * framed(codec.encode(DataRange(first=0, count=2))) + END

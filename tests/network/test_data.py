@@ -15,7 +15,7 @@ from cyxnode.p2p.store.store import file_store
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import PeerUnreachable
 from cyxnode.protocol.limits.data import RANGE_CHUNKS, SERVED_PER_PEER_MAX
-from cyxnode.protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given
+from cyxnode.protocol.messages.deal import DataAnswer, DataRange, DataRequest, DataStatus
 from cyxnode.scheduler.data.service import DataService
 from cyxnode.scheduler.data.source import NotFetched
 from cyxnode.scheduler.wire.wire import DATA, Wire
@@ -63,7 +63,7 @@ async def test_a_peer_that_reads_nothing_costs_little_memory(tmp_path: Path) -> 
         greedy.learn(far.wire.me, far.wire.transport.addresses())
         cid = await far.store.put((bytes(MIB) for _ in range(300)), until_ms=LATER_MS)
         far.grant(cid, {greedy.node_id}, job=JOB, until_ms=LATER_MS)
-        answers: list[Given] = []
+        answers: list[DataStatus] = []
 
         async def greed(stream) -> None:
             await stream.send(codec.encode(DataRequest(cid=cid, job=JOB, leaves=False)))
@@ -85,7 +85,7 @@ async def test_a_peer_that_reads_nothing_costs_little_memory(tmp_path: Path) -> 
             peak = tracemalloc.get_traced_memory()[1]
         finally:
             tracemalloc.stop()
-        assert answers.count(Given.YES) == SERVED_PER_PEER_MAX
+        assert answers.count(DataStatus.GRANTED) == SERVED_PER_PEER_MAX
         assert peak < 24 * MIB
 
 

@@ -17,7 +17,7 @@ from msgspec import UNSET, structs
 from ....protocol.causes import shortened
 from ....protocol.envelope.codec import encode
 from ....protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
-from ....protocol.evidence.replies import Replies, Reply, shown, tree_of
+from ....protocol.evidence.replies import Replies, Reply, leaf_bytes, tree_of
 from ....protocol.inference import InferTask, TokensGenerated, max_billable_tokens, merge_calls
 from ....protocol.limits.verification import PERTURBED_RUNS_MAX
 from ....protocol.ports.compute import BatchDone, InferenceSession, TrialResult, WorkDone
@@ -136,7 +136,7 @@ class AnswerWork:
                 f"there is no response {leaf} among {len(self._replies)}", field="leaf", fix="run the job first"
             )
         reply = self._replies[leaf - 1] if leaf else None
-        data = shown(reply)
+        data = leaf_bytes(reply)
         parts = {part: data if part is Part.WEIGHTS else b""}
         return ShownState(parts, single(data), tree_of(self._replies).proof(leaf))
 

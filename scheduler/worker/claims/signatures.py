@@ -14,7 +14,7 @@ from ....protocol.envelope.identity import verify
 from ....protocol.errors import CyxError, RemoteError
 from ....protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S, POSTPONED_MAX_S, VERIFICATION_MAX_S
 from ....protocol.limits.trade import REFERENCE_MICRO_PER_S
-from ....protocol.messages.deal import Approval, Looking, Opinion, Summons
+from ....protocol.messages.deal import Approval, JurorKeepalive, Opinion, Summons
 from ....protocol.messages.fields import Message
 from ....protocol.phrases.refusals import is_postponed
 from ....protocol.probe import probe_matches
@@ -181,7 +181,7 @@ class SignatureCollector:
             while True:
                 # A silent juror is replaced after JUROR_SILENT_S, but may still respond for a while longer.
                 signed = await wire.receive(stream, Message, within_s=3 * JUROR_SILENT_S)
-                if not isinstance(signed.message, Looking):
+                if not isinstance(signed.message, JurorKeepalive):
                     break
                 self._tracker.record_keepalive(juror, trio.current_time())
                 if juror in self.undecided:

@@ -7,9 +7,10 @@ from pathlib import Path
 import msgspec
 
 from cyxnode.protocol.envelope import codec
-from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION, kind_of, seal
+from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION, kind_of, seal, wire_name
 from cyxnode.protocol.envelope.gossip import pack
 from cyxnode.protocol.messages.trade import Reason
+from cyxnode.protocol.tree import Part
 from fuzz.sample_receipt import receipt
 from support.network.sample_messages import GENESIS, INNER, KEY, MESSAGES
 
@@ -89,6 +90,8 @@ def message_types_digest():
                 if (value.cls.__name__, field.name) not in ADDED_FIELDS
             )
             value = msgspec.structs.replace(value, fields=fields)
+        if isinstance(value, msgspec.inspect.EnumType) and value.cls is Part:  # Releases list its values as a Literal.
+            value = msgspec.inspect.LiteralType(tuple(sorted(part.value for part in Part)))
         if isinstance(value, msgspec.inspect.LiteralType):
             value = msgspec.structs.replace(value, values=tuple(without_scripts(value.values)))
         if isinstance(value, msgspec.Struct):
@@ -100,13 +103,13 @@ def message_types_digest():
         return list(map(described, value)) if isinstance(value, tuple) else repr(value)
 
     vectors = recorded_vectors(PROTOCOL_VERSION)
-    kinds = [kind for kind in map(type, (*MESSAGES, *INNER)) if f"body.{kind.__name__}" in vectors]
+    kinds = [kind for kind in map(type, (*MESSAGES, *INNER)) if f"body.{wire_name(kind)}" in vectors]
     types = msgspec.inspect.multi_type_info(kinds)
     return sha256(json.dumps(described(types)).encode()).hexdigest()
 
 
 def current_vectors():
-    bodies = {f"body.{type(message).__name__}": codec.encode(message).hex() for message in (*MESSAGES, *INNER)}
+    bodies = {f"body.{wire_name(type(message))}": codec.encode(message).hex() for message in (*MESSAGES, *INNER)}
     sealed = {f"envelope.{kind_of(message)}": seal(KEY, GENESIS, message).hex() for message in MESSAGES}
     gossip = {"gossip.two records": pack([bytes.fromhex(sealed[f"envelope.{kind}"]) for kind in PRESENCE]).hex()}
     return bodies | sealed | gossip | {"receipt": json.dumps(receipt(), sort_keys=True)}

@@ -8,6 +8,7 @@ from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.messages import conversation, deal, hosting, members, queue, scripts, trade
 from cyxnode.protocol.messages.fields import Message
 from cyxnode.protocol.messages.presence import Capability, Heartbeat, ModelOffer, PeersAnswer, PeersRequest, SlotGroup
+from cyxnode.protocol.tree import Part
 
 KEY = KeyPair(bytes(range(32)))
 GENESIS = bytes(range(160, 192))
@@ -80,10 +81,10 @@ MESSAGES: tuple[Message, ...] = (
     deal.Update(job=JOB, reason="two claims failed", opinions=(b"opinion",)),
     deal.Claimed(job=JOB, claim=APPROVED, history=CID),
     deal.Summons(job=JOB, number=2, file=codec.encode(CLAIM_FILE), history=CID),
-    deal.Looking(job=JOB),
+    deal.JurorKeepalive(job=JOB),
     deal.Opinion(job=JOB, number=2, status="valid", signature=run(28, 64), probe=run(31, 256)),
-    deal.ShowRequest(job=JOB, leaf=416, parts=("m", "v", "g")),
-    deal.Shown(40_000, (run(4), run(5), run(6), run(7)), (run(8), run(9)), gradient=run(10), loss=run(11, 4)),
+    deal.ShowRequest(job=JOB, leaf=416, parts=(Part.MOMENTS, Part.SQUARES, Part.GRADIENT)),
+    deal.PartHeader(40_000, (run(4), run(5), run(6), run(7)), (run(8), run(9)), gradient=run(10), loss=run(11, 4)),
     deal.AcceptAnswer(job=JOB, units=1_000, signature=run(27, 64)),
     deal.UnpaidRequest(job=JOB),
     scripts.CredentialsRequest(job=JOB),
@@ -131,7 +132,7 @@ INNER: tuple[Message, ...] = (
     CLAIM_FILE,
     APPROVED,
     deal.DataRequest(cid=CID, job=JOB, leaves=True),
-    deal.DataAnswer(given=deal.Given.YES, size=9_000_000),
+    deal.DataAnswer(given=deal.DataStatus.GRANTED, size=9_000_000),
     deal.DataRange(first=16, count=16),
 )
 """What travels inside another message, or alone on a stream."""

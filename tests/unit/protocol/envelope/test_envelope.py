@@ -18,7 +18,7 @@ from cyxnode.protocol.envelope.envelope import (
 )
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import RemoteError
-from cyxnode.protocol.messages.deal import AcceptAnswer, Cancel, ClaimFile, Looking
+from cyxnode.protocol.messages.deal import AcceptAnswer, Cancel, ClaimFile, JurorKeepalive
 from cyxnode.protocol.messages.fields import Message
 from support.network.sample_messages import GENESIS, INNER, JOB, KEY, MESSAGES, run
 
@@ -52,7 +52,7 @@ def test_an_envelope_of_another_network_is_refused() -> None:
 
 
 def test_the_signature_covers_the_kind() -> None:
-    twin = Looking(job=CANCEL.job)
+    twin = JurorKeepalive(job=CANCEL.job)
     assert codec.encode(twin) == codec.encode(CANCEL)
     assert_refused(changed(kind="Looking"), "signature is wrong")
 

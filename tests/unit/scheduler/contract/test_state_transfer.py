@@ -20,7 +20,7 @@ from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import CyxError, LocalError
 from cyxnode.protocol.evidence.slices import encode_slices
 from cyxnode.protocol.limits.shared import STATE_MAX_BYTES
-from cyxnode.protocol.messages.deal import ClaimFile, Shown, ShowRequest
+from cyxnode.protocol.messages.deal import ClaimFile, PartHeader, ShowRequest
 from cyxnode.protocol.ports.transport import Stream
 from cyxnode.protocol.tree import STATE, Part, ShownState, Tree, leaf_hash
 from cyxnode.protocol.units import JobId, NodeId
@@ -47,7 +47,7 @@ CLAIM = ClaimFile(
     result_bytes=1,
     ended="",
 )
-REQUEST = ShowRequest(job=JOB, leaf=4, parts=("w",))
+REQUEST = ShowRequest(job=JOB, leaf=4, parts=(Part.WEIGHTS,))
 
 
 class SingleStreamTransport:
@@ -109,24 +109,20 @@ async def test_parts_arrive_with_their_proof() -> None:
     hashes = hashes_of(STATES[4])
     all_parts = {part: proven(4, part) for part in STATE}
     state = ShownState(parts_of(STATES[4]), hashes, TREE.proof(4))
-    assert (
-        await fetch_as_juror(
-            all_parts, show_request=msgspec.structs.replace(REQUEST, parts=tuple(part.value for part in STATE))
-        )
-        == state
-    )
+    assert await fetch_as_juror(all_parts, show_request=msgspec.structs.replace(REQUEST, parts=STATE)) == state
     assert await fetch_as_juror(all_parts) == dataclasses.replace(state, parts=all_parts[Part.WEIGHTS].parts)
     assert await fetch_as_juror({Part.WEIGHTS: None}) is None
     half = {**all_parts, Part.SQUARES: None}
-    assert await fetch_as_juror(half, show_request=msgspec.structs.replace(REQUEST, parts=("w", "v"))) is None, (
-        "a part that is hidden hides all"
-    )
+    assert (
+        await fetch_as_juror(half, show_request=msgspec.structs.replace(REQUEST, parts=(Part.WEIGHTS, Part.SQUARES)))
+        is None
+    ), "a part that is hidden hides all"
 
 
 async def test_activation_masks_need_no_hash_in_the_claim() -> None:
     masks = dataclasses.replace(proven(4), parts={Part.SIDES: b"as they fell"})
     received_state = await fetch_as_juror(
-        {Part.SIDES: masks}, show_request=msgspec.structs.replace(REQUEST, parts=("s",))
+        {Part.SIDES: masks}, show_request=msgspec.structs.replace(REQUEST, parts=(Part.SIDES,))
     )
     assert received_state is not None and received_state.parts == {Part.SIDES: b"as they fell"}
     received_state.check(TREE.root, 11, 4)
@@ -136,7 +132,7 @@ async def test_activation_masks_have_their_own_size_limit(monkeypatch: pytest.Mo
     monkeypatch.setattr(state_transfer, "MASKS_MAX_BYTES", 3)
     masks = dataclasses.replace(proven(4), parts={Part.SIDES: b"long"})
     with pytest.raises(CyxError, match="cannot have 4 bytes"):
-        await fetch_as_juror({Part.SIDES: masks}, show_request=msgspec.structs.replace(REQUEST, parts=("s",)))
+        await fetch_as_juror({Part.SIDES: masks}, show_request=msgspec.structs.replace(REQUEST, parts=(Part.SIDES,)))
 
 
 @pytest.mark.parametrize(
@@ -158,7 +154,7 @@ async def test_a_state_that_does_not_match_the_claim_is_rejected(answer: ShownSt
 
 async def test_the_size_limit_applies_to_the_sum_of_all_parts() -> None:
     parts = {part: proven(4, part) for part in STATE}
-    whole = msgspec.structs.replace(REQUEST, parts=tuple(part.value for part in STATE))
+    whole = msgspec.structs.replace(REQUEST, parts=STATE)
     size = sum(len(one.parts[part]) for part, one in parts.items())
     assert await fetch_as_juror(parts, show_request=whole, most_bytes=size) is not None
     with pytest.raises(CyxError, match="a checkpoint cannot have"):
@@ -199,7 +195,7 @@ async def test_a_request_signed_by_another_key_than_the_peers_is_rejected() -> N
 
 
 async def test_a_state_above_the_maximum_size_is_rejected() -> None:
-    head = Shown(size=STATE_MAX_BYTES + 1, parts=proven(4).hashes.state, proof=proven(4).proof)
+    head = PartHeader(size=STATE_MAX_BYTES + 1, parts=proven(4).hashes.state, proof=proven(4).proof)
     ours, theirs = MemoryStream.pair(
         WORKER.node_id, JUROR.node_id, lambda act: act(), lambda act: act(), lambda *_: None
     )

@@ -94,7 +94,7 @@ async def test_a_sampled_checkpoint_transfer_resumes_after_a_disconnect(autojump
         serve_states(worker.wire, SHOW, authorize)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(restart_router, world, worker.wire.me, break_after_s)
-            request = ShowRequest(JOB, 0, tuple(part.value for part in parts))
+            request = ShowRequest(JOB, 0, tuple(parts))
             claim = SimpleNamespace(root=tree.root, units=1)
             nursery.start_soon(clear_later, sent_bytes, break_after_s + 1)
             state = await fetch_state(juror.wire, juror.store, worker.wire.me, SHOW, request, claim, SIZE)

@@ -18,7 +18,7 @@ from cyxnode.protocol.envelope.cid import CHUNK_BYTES, cid_of, leaf_of
 from cyxnode.protocol.errors import PeerUnreachable
 from cyxnode.protocol.limits.data import STORED_MAX_BYTES
 from cyxnode.protocol.limits.shared import FRAME_MAX_BYTES
-from cyxnode.protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given
+from cyxnode.protocol.messages.deal import DataAnswer, DataRange, DataRequest, DataStatus
 from cyxnode.protocol.ports.transport import Stream
 from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.data import source
@@ -37,7 +37,7 @@ Give = Callable[[int], Awaitable[bytes]]
 async def answer(stream: Stream, give: Give, size: int = len(BLOB), leaves: bytes = LEAVES) -> None:
     """Send an honest source's header, then answer each requested chunk with `give`."""
     request = codec.decode(await stream.receive() or b"", DataRequest, max_bytes=512)
-    await stream.send(codec.encode(DataAnswer(given=Given.YES, size=size)))
+    await stream.send(codec.encode(DataAnswer(given=DataStatus.GRANTED, size=size)))
     if request.leaves:
         await stream.send(leaves)
     while (frame := await stream.receive()) is not None:

@@ -17,7 +17,7 @@ from cyxnode.protocol.envelope.cid import CHUNK_BYTES
 from cyxnode.protocol.errors import ChainUnreachable, LocalError, PeerUnreachable
 from cyxnode.protocol.limits import data as limits
 from cyxnode.protocol.limits.data import RANGE_CHUNKS, SERVED_PER_PEER_MAX
-from cyxnode.protocol.messages.deal import DataAnswer, DataRange, DataRequest, Given
+from cyxnode.protocol.messages.deal import DataAnswer, DataRange, DataRequest, DataStatus
 from cyxnode.protocol.ports.transport import Stream
 from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.data.source import FetchCause, NotFetched
@@ -40,20 +40,20 @@ async def test_each_job_has_its_own_grant(autojump_clock: MockClock) -> None:
         worker = await world.transport(3)
         cid = await server.store.put(noise(100), until_ms=LATER_MS)
 
-        async def access(node: MemoryTransport, job: JobId) -> Given:
+        async def access(node: MemoryTransport, job: JobId) -> DataStatus:
             return (await ask(node, server.wire.me, cid, job))[1].given
 
         async def is_juror(node: NodeId) -> bool:
             await trio.sleep(1.0)  # as if the chain were asked
             return node == juror.node_id
 
-        assert await access(worker, JOB) is Given.REFUSED
+        assert await access(worker, JOB) is DataStatus.REFUSED
         server.grant(cid, {worker.node_id}, job=JOB, until_ms=LATER_MS)
         server.grant(cid, is_juror, job=OTHER, until_ms=world.clock.unix_ms() + 60_000)
-        assert [await access(worker, JOB), await access(worker, OTHER)] == [Given.YES, Given.REFUSED]
-        assert [await access(juror, JOB), await access(juror, OTHER)] == [Given.REFUSED, Given.YES]
+        assert [await access(worker, JOB), await access(worker, OTHER)] == [DataStatus.GRANTED, DataStatus.REFUSED]
+        assert [await access(juror, JOB), await access(juror, OTHER)] == [DataStatus.REFUSED, DataStatus.GRANTED]
         await trio.sleep(60.0)
-        assert [await access(worker, JOB), await access(juror, OTHER)] == [Given.YES, Given.REFUSED]
+        assert [await access(worker, JOB), await access(juror, OTHER)] == [DataStatus.GRANTED, DataStatus.REFUSED]
 
 
 async def test_an_unreachable_chain_causes_a_retry_and_no_permanent_refusal(autojump_clock: MockClock) -> None:
@@ -91,7 +91,7 @@ async def test_a_peer_that_never_reads_uses_bounded_memory_and_blocks_nobody(
         honest = await world.node(3)
         cid = await server.store.put((noise(MIB) for _ in range(60)), until_ms=LATER_MS)
         server.grant(cid, {greedy.node_id, honest.wire.me}, job=JOB, until_ms=LATER_MS)
-        answers: list[Given] = []
+        answers: list[DataStatus] = []
 
         async def request_without_reading() -> None:
             stream, answer = await ask(greedy, server.wire.me, cid)
@@ -110,7 +110,10 @@ async def test_a_peer_that_never_reads_uses_bounded_memory_and_blocks_nobody(
             assert await honest.bring(small, [server.wire.me], job=JOB, max_bytes=2 * MIB) == 2 * MIB
         peak = tracemalloc.get_traced_memory()[1]
         tracemalloc.stop()
-        assert answers.count(Given.YES) == SERVED_PER_PEER_MAX and set(answers) == {Given.YES, Given.BUSY}
+        assert answers.count(DataStatus.GRANTED) == SERVED_PER_PEER_MAX and set(answers) == {
+            DataStatus.GRANTED,
+            DataStatus.BUSY,
+        }
         assert peak < SERVED_PER_PEER_MAX * (MEMORY_WINDOW_BYTES + 2 * CHUNK_BYTES) + 12 * MIB
 
 
