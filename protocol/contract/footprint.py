@@ -83,7 +83,10 @@ def juror_states_mb(kind: str, state_mb: int, *, split: bool = False) -> int:
     """
     if kind == "predict":
         return state_mb
-    return state_mb * ((SLICED_STATES_JUDGED if is_sliced(kind, state_mb) else STATES_JUDGED) + STATES_HELD * split)
+    states = SLICED_STATES_JUDGED if is_sliced(kind, state_mb) else STATES_JUDGED
+    if split:
+        states += STATES_HELD
+    return state_mb * states
 
 
 def upload_mb(kind: str, state_mb: int, *, split: bool = False, saved_mb: int = 0, judged: bool = True) -> int:

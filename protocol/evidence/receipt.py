@@ -186,7 +186,9 @@ def _findings(receipt: dict[str, Any], settlement: Settled) -> list[str]:
         if accepted := len(receipt6.accepted_instalments(settlement)):
             signatures.append(f"not verified: the buyer accepted {accepted} claim{'s' * (accepted > 1)}")
         approved = "; ".join(signatures) or "not verified: the job was sold without a jury"
-        paid = f"{units} were paid" + f" in {len(instalments)} instalments" * (len(instalments) > 1)
+        paid = f"{units} were paid"
+        if len(instalments) > 1:
+            paid += f" in {len(instalments)} instalments"
         lines.append(f"{approved}; {paid}, according to the file")
     else:
         lines += [f"{len(jurors)} jurors signed {'RIGHT' if contract.right else contract.status}"] if jurors else []

@@ -85,7 +85,8 @@ def verification_of(
     elif ended and ranges:
         verdict = VERIFIED
         detail = "jurors checked a sample of every paid claim"
-        detail += "; the worker and its jurors are your own nodes" * all(entry.basis == "own home" for entry in ranges)
+        if all(entry.basis == "own home" for entry in ranges):
+            detail += "; the worker and its jurors are your own nodes"
     elif ended:
         verdict = NOTHING_PAID
         detail = "the job ended without a paid claim"

@@ -86,7 +86,8 @@ def requirements(
             return f"use a smaller model: its frozen weights alone take {frozen_mb:,} MB"
         if frozen_mb + trained_mb >= offered_mb:
             return FEWER_WEIGHTS
-        return f"use a smaller batch_size{' with more gradient accumulation' * (kind == 'train')}, or shorter examples"
+        accumulation = " with more gradient accumulation" if kind == "train" else ""
+        return f"use a smaller batch_size{accumulation}, or shorter examples"
 
     def disk_fix(offered_mb: int) -> str:
         if data_mb < offered_mb:

@@ -113,7 +113,8 @@ class Providers:
                 nodes.add(node)
         if nodes:
             names = ", ".join(sorted({members.home_of(node) or base58(node)[:8] for node in nodes})[:IDS_SHOWN_MAX])
-            text = f"no provider {'that can take the job ' * bool(alive)}is online (no answer from {names})"
+            subject = "no provider that can take the job" if alive else "no provider"
+            text = f"{subject} is online (no answer from {names})"
             return Absence(text, has_offline_fit=True)
         if is_anybody_online or sellers.only:
             return None

@@ -121,7 +121,9 @@ class WorkerDeadlines:
         is_heard = trio.current_time() - status.heard_s <= limits.REDIAL_S
         if not (is_heard or await link.redial() or await link.is_online()):
             return None
-        claims = contract.claims - self._last_progress.claims + (self._last_progress.claim is not None)
+        claims = contract.claims - self._last_progress.claims
+        if self._last_progress.claim is not None:
+            claims += 1  # The claim that was open then still needed its judging time.
         working_slots = limits.LATENESS_FACTOR * instalment_slots(terms) + purchase.chain.config.waits.notice
         late_s = (working_slots + min(CLAIMS_AWAITED_MAX, claims) * terms.judging_slots) * purchase.chain.slot_s
         now_s = trio.current_time()

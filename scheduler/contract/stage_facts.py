@@ -46,7 +46,8 @@ def stage_detail(stage: str, facts: StageFacts, unit_name: str = "units", *, sho
         return f"to {worker}" if stage == "awarded" else f"worker {worker} started its contract"
     if facts.done_units is None:
         return facts.reason
-    count = f"{facts.done_units} of {'at most ' * facts.is_total_a_limit}{facts.total_units} {unit_name}"
+    total = f"at most {facts.total_units}" if facts.is_total_a_limit else facts.total_units
+    count = f"{facts.done_units} of {total} {unit_name}"
     match stage:
         case "claimed" | "checkpoint":
             return count

@@ -56,7 +56,8 @@ class ResponseOutput:
     @property
     def max_tokens(self) -> int:
         """The most output tokens that a buyer pays for: one per byte, plus allowances for tokens without text."""
-        return self.size + SILENT_TOKENS_MAX + MARKUP_TOKENS_MAX * (len(self.calls) + bool(self.reasoning))
+        markup_blocks = len(self.calls) + (1 if self.reasoning else 0)
+        return self.size + SILENT_TOKENS_MAX + MARKUP_TOKENS_MAX * markup_blocks
 
 
 def billable_tokens(prompt: Prompt, output: ResponseOutput, input_tokens: int, output_tokens: int) -> tuple[int, int]:
@@ -251,7 +252,8 @@ class MeteredResponse:
     def _add_call(self, delta: CallDelta) -> None:
         if not self._task.tools or (self._task.single_call and delta.index):
             raise RemoteError("received a tool call that was not requested")
-        self._call_count += bool(delta.name)
+        if delta.name:
+            self._call_count += 1
         if delta.index != self._call_count - 1:
             raise RemoteError("received a tool call out of order")
         is_new = delta.index == len(self._calls)

@@ -238,7 +238,8 @@ class Verification:
     def _check_amounts(self, claim: ClaimFile, instalment: instalments.ClaimedOrder, result: Buffer) -> None:
         contract = self.contract
         fault = claim.fault is not UNSET
-        if not 1 <= claim.units <= instalment.units - fault or len(result) != claim.result_bytes:
+        max_units = instalment.units - 1 if fault else instalment.units  # A fault leaves at least the failing unit.
+        if not 1 <= claim.units <= max_units or len(result) != claim.result_bytes:
             raise _Invalid("the claim does not fit the order or its own result")
         if instalments.needs_state(instalment, claim.units, fault=fault) != (claim.state is not UNSET):
             raise _Invalid("a claim comes with its last state exactly if steps are left")

@@ -144,7 +144,8 @@ class Wire:
                     should_retry = False  # The peer may be gone, and another exchange will follow anyway.
                 if not should_retry or trio.current_time() + delay_s >= deadline:
                     raise
-                failures += isinstance(error, PeerUnreachable)
+                if isinstance(error, PeerUnreachable):
+                    failures += 1
                 if failures == 2 and isinstance(error, PeerUnreachable) and protocol != PEERS:
                     with trio.move_on_at(deadline):
                         await self.find(node)

@@ -229,7 +229,9 @@ class ContractRun:
             self._party.counts["claims_paid"] += 1
             self._chain.reached(self.job, "claim paid", f"{new.paid_units} of {new.terms.units} units, {price} CYX")
         if old.claim is not None and new.claim != old.claim and new.result != old.claim.digest:
-            self._party.counts["claims_failed"] += new.claim is None or new.claims > old.claims
+            is_repeated = new.claims > old.claims
+            if is_repeated or new.claim is None:
+                self._party.counts["claims_failed"] += 1
         self.progress.announce_change()
         self.update()
 
@@ -289,7 +291,9 @@ class ContractRun:
         instalment = self.backlog.next_to_compute()
         if instalment is None or self.unpaid.state == "refused" or (unpaid_count and self.claims.is_audit):
             return None
-        if unpaid_count <= (self.contract.claim is not None):
+        claimed_count = 0 if self.contract.claim is None else 1
+        is_all_work_claimed = unpaid_count <= claimed_count
+        if is_all_work_claimed:
             return instalment
         if not self._party.policy.computes_ahead(is_payment_held_up=self.claims.is_held_up):
             return None

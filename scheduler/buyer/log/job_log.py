@@ -289,9 +289,13 @@ class JobLog:
 
     def add(self, at_ms: int, event: JobEvent, position: int | None = None) -> None:
         """Apply an event to the state in memory."""
-        self.place = max(self.place, position if position is not None else self.place + (not isinstance(event, Worked)))
+        if position is not None:
+            self.place = max(self.place, position)
+        elif not isinstance(event, Worked):
+            self.place += 1
         self.last_ms = max(self.last_ms, at_ms)
-        self.notes += isinstance(event, Troubled | Declined)
+        if isinstance(event, Troubled | Declined):
+            self.notes += 1
         match event:
             case Placed():  # A second one changes only the budget, since `change_submission` edits the first.
                 self.placed = structs.replace(self.placed or event, price_limit=event.price_limit, budget=event.budget)

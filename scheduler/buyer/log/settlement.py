@@ -17,7 +17,8 @@ def count_juror_fees(fees: JurorFees | None, contract: Contract) -> JurorFees | 
     """Add a contract's last payment to `fees`, unless others may lie in between: the chain names only its signers."""
     if fees is None or contract.paid_units < fees.units:
         return fees
-    ended_claims = contract.claims - (contract.claim is not None or bool(contract.unpaid_claim))
+    is_last_claim_unpaid = contract.claim is not None or bool(contract.unpaid_claim)
+    ended_claims = contract.claims - 1 if is_last_claim_unpaid else contract.claims
     if contract.paid_units == fees.units or not contract.terms.fee:
         return JurorFees(fees.amount, contract.paid_units, max(fees.claims, ended_claims))
     if ended_claims != fees.claims + 1:

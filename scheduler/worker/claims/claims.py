@@ -214,7 +214,8 @@ class ClaimSender:
             if not is_pending() or trio.current_time() - checked_s > limits.JURY_CHECK_VALID_S:
                 continue
             claim = Claim(self.job, number, units, stored_claim.digest)
-            self._party.counts["claims_sent"] += await self._chain.send(self.job, *stake_instructions, claim)
+            if await self._chain.send(self.job, *stake_instructions, claim):
+                self._party.counts["claims_sent"] += 1
             if (await self._followed.refresh()).claims < number:
                 await trio.sleep(next(delays_s))
                 await self._followed.refresh()
@@ -267,15 +268,19 @@ class ClaimSender:
             return await self._submit(stored_claim.approvals, is_last=is_last)
         delays_s = backoff(limits.CHAIN_BACKOFF_S)
         while (contract := await self._followed.refresh()).result != digest and not contract.closed:
-            number = contract.claims + (contract.claim is None)
-            instructions: list[Instruction] = [Accept(self.job, units, signature), *[Close(self.job)] * is_last]
-            if contract.claim is None:
+            needs_claim = contract.claim is None
+            number = contract.claims + 1 if needs_claim else contract.claims
+            instructions: list[Instruction] = [Accept(self.job, units, signature)]
+            if is_last:
+                instructions.append(Close(self.job))
+            if needs_claim:
                 if (stake_instructions := await self._check(number, charged, needs_jury=False)) is None:
                     continue
                 instructions = [*stake_instructions, Claim(self.job, number, charged, digest), *instructions]
             self._records.hold(self.job, replace(stored_claim, number=number, acceptance=signature))
             is_confirmed = await self._chain.send(self.job, *instructions)
-            self._party.counts["claims_sent"] += is_confirmed and contract.claim is None
+            if is_confirmed and needs_claim:
+                self._party.counts["claims_sent"] += 1
             if (await self._followed.refresh()).result != digest:
                 await trio.sleep(next(delays_s))
 
@@ -340,10 +345,11 @@ class ClaimSender:
                 await self._changes.until(lambda: self._turn.pause_reason or not evidence.is_available())
 
         # Fast jurors need no copies, and making them would take CPU time from a juror on the same machine.
-        for _ in range(0 if evidence.is_saved or self._backlog.next_to_compute() else DRAWN_SAVED_DELAYS_MAX):
-            await serve_for(DRAWN_SAVED_AFTER_S)
-            if self._turn.is_wanted or evidence.needs_copies:
-                break
+        if not evidence.is_saved and self._backlog.next_to_compute() is None:
+            for _ in range(DRAWN_SAVED_DELAYS_MAX):
+                await serve_for(DRAWN_SAVED_AFTER_S)
+                if self._turn.is_wanted or evidence.needs_copies:
+                    break
         while not evidence.is_saved:
             try:
                 await evidence.save()
@@ -450,4 +456,5 @@ class ClaimSender:
             self._chain.warn(self.job, f"closing after this claim: {error}")
             is_last = True
         judge = Judge(self.job, tuple((NodeId(approval.juror), approval.signature) for approval in approvals))
-        await self._followed.commit(judge, *[Close(self.job)] * is_last, done=lambda contract: contract.claim is None)
+        instructions: list[Instruction] = [judge, Close(self.job)] if is_last else [judge]
+        await self._followed.commit(*instructions, done=lambda contract: contract.claim is None)

@@ -56,6 +56,8 @@ async def funding(
     if purse is None or (needed and shortfall > purse.balance):
         if await chain.ask(free_stake, needed, job=job):
             return [], ""
-        fix = "raise --stake" + ", or wait until the network's faucet gives more" * chain.party.policy.has_faucet
+        fix = "raise --stake"
+        if chain.party.policy.has_faucet:
+            fix += ", or wait until the network's faucet gives more"
         return [], f"the deposit needs {format_cyx(shortfall)} CYX more of free stake (fix: {fix})"
     return [Stake(shortfall)] if needed and shortfall > 0 else [], ""

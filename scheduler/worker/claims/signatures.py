@@ -55,7 +55,8 @@ class SignatureCollector:
         self._claim = contract.claim
         self._probes = probes
         self._on_change = on_change
-        self._postponed_until_s = trio.current_time() + POSTPONED_MAX_S * chain.party.policy.waits_for_peers
+        postponed_max_s = POSTPONED_MAX_S if chain.party.policy.waits_for_peers else 0.0
+        self._postponed_until_s = trio.current_time() + postponed_max_s
         self._summons = Summons(contract.job, contract.claim.number, stored_claim.file, stored_claim.history or UNSET)
         # Before the first approval, summoning more jurors would not help: they would only share our uplink.
         slow_s = contract.terms.judging_slots * chain.slot_s

@@ -93,7 +93,8 @@ class PendingResponse:
                 if PROGRESS_INTERVAL_S <= now - self._output_at < next_output_s:
                     self._add_status("writing a tool call")
             elif 0 <= now - self._loaded_at < first_output_s:
-                self._add_status("reading the prompt" + f": {self._input_tokens:,} tokens" * bool(self._input_tokens))
+                length = f": {self._input_tokens:,} tokens" if self._input_tokens else ""
+                self._add_status(f"reading the prompt{length}")
             elif now - started_at >= FIRST_TOKEN_S:
                 raise self._timeout_error(now - started_at)
             elif now - sent_at >= KEEPALIVE_S:
@@ -188,9 +189,11 @@ class PendingResponse:
             self._report_counts(event.cached_tokens, event.cpu_notice)
         if has_text or event.tokens or event.vector or event.logprobs:
             self._output_at = trio.current_time()
-            # A server that returns no token ids usually sends one token per event.
-            self._output_tokens += len(event.tokens) or (has_text and not self._has_token_ids)
-            self._has_token_ids |= bool(event.tokens)
+            if event.tokens:
+                self._output_tokens += len(event.tokens)
+                self._has_token_ids = True
+            elif has_text and not self._has_token_ids:
+                self._output_tokens += 1  # A server that returns no token ids usually sends one token per event.
             self._add_output(event)
         await trio.lowlevel.checkpoint()
 
