@@ -315,7 +315,8 @@ class BlobSource:
     async def _enforce_min_rate(self) -> None:
         while self._behind_s <= SLOW_AFTER_S + 2 * CHUNK_BYTES / self.min_bytes_per_s:
             await trio.sleep(SLOW_TICK_S)
-            self._behind_s += SLOW_TICK_S * self._waiting
+            if self._waiting:
+                self._behind_s += SLOW_TICK_S
         raise _Failed(FetchCause.SLOW, f"below {mbit_text(round(self.min_bytes_per_s, -3))}")
 
     async def _receive_frame(self, stream: Stream) -> bytes:
