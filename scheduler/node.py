@@ -173,7 +173,7 @@ class Node:
     def _start_scripts(self, host: ScriptHost) -> ScriptService:
         worker = self.worker
         scripts = ScriptService(
-            host, self.records, lambda: self.compute.slots, worker.end_for_owner, worker.stop_request
+            host, self.party, self.records, lambda: self.compute.slots, worker.end_for_owner, worker.stop_request
         )
         worker.scripts = scripts
         self.queued.scripts = scripts

@@ -34,6 +34,7 @@ from ..contract.prompt_parts import split_prompt
 from ..contract.usage import CallCallback, LogprobsCallback, MeteredResponse, TextCallback, UsageMeter, overcharged
 from ..contract.watcher import ContractWatcher
 from ..wire.protocols import CONVERSATION
+from ..wire.wire import Wire
 
 CLEANUP_TIMEOUT_S = 2.0
 log = structlog.get_logger()
@@ -76,6 +77,7 @@ class Conversation:
     """An open conversation contract, which handles one prompt at a time. Create it with `open_conversation`."""
 
     chain: ContractWatcher
+    wire: Wire
     contract: Contract
     usage: UsageMeter
     unfinished: Prompt | None = None  # a prompt whose answer was not signed for when `ask` was cancelled
@@ -242,7 +244,7 @@ class Conversation:
 
     async def _ensure_stream(self) -> Stream:
         if self._stream is None:
-            stream = await self.chain.party.wire.transport.open_stream(self.contract.worker, CONVERSATION)
+            stream = await self.wire.transport.open_stream(self.contract.worker, CONVERSATION)
             await self._sign(stream)
             self._stream = stream
         return self._stream
@@ -250,12 +252,12 @@ class Conversation:
     async def _sign(self, stream: Stream) -> None:
         units = self.usage.units
         message = acceptance_message(*self.chain.network, self.contract, units)
-        signature = self.chain.party.wire.key.sign(message)
+        signature = self.wire.key.sign(message)
         await self._send(stream, AcceptAnswer(job=self.contract.job, units=units, signature=signature))
 
     async def _send(self, stream: Stream, message: msgspec.Struct) -> None:
         with trio.move_on_after(ANSWER_SILENT_S):
-            return await stream.send(self.chain.party.wire.seal(message))
+            return await stream.send(self.wire.seal(message))
         raise PeerUnreachable(f"the worker accepted no data for {ANSWER_SILENT_S:.0f} s")
 
     async def _next_message(self, stream: Stream) -> Signed[msgspec.Struct]:
@@ -263,7 +265,7 @@ class Conversation:
             frame = await stream.receive()
             if frame is None:
                 raise ConversationEnded("the worker has ended the conversation")
-            signed = open_any(frame, self.chain.party.wire.genesis, max_bytes=FRAME_MAX_BYTES)
+            signed = open_any(frame, self.wire.genesis, max_bytes=FRAME_MAX_BYTES)
             if signed.sender != self.contract.worker:
                 raise RemoteError("a response chunk is not signed by the worker", peer=self.contract.worker)
             return signed
@@ -285,4 +287,4 @@ def _cleanup_scope() -> trio.CancelScope:
 
 def open_conversation(chain: ContractWatcher, contract: Contract, order: ConversationOrder) -> Conversation:
     """Return a Conversation for an open contract. It connects on first use."""
-    return Conversation(chain, contract, UsageMeter(order, contract.terms.units))
+    return Conversation(chain, chain.party.wire, contract, UsageMeter(order, contract.terms.units))

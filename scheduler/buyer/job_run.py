@@ -83,7 +83,9 @@ class JobRun:
     def __post_init__(self) -> None:
         self.job = Job(self.recorder)
         self._ending = JobEnding(self.job, self.purchases, self.funds, self.save)
-        self.seller = JobSeller(self.job, self.sales, self.purchases, self.funds, self.pricing, self.turns)
+        self.seller = JobSeller(
+            self.job, self.sales.party, self.sales, self.purchases, self.funds, self.pricing, self.turns
+        )
         self._failover = Failover(self.job, self._ending, self.successors, self.sales.ignored)
 
     async def run(self, quote: Quote, results: str = "", *, detach: bool = False) -> JobResult:

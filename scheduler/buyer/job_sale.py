@@ -24,6 +24,7 @@ from ...protocol.units import format_cyx
 from ..contract.events import Bound, Kept, Named, Reached, Sent, clipped
 from ..contract.funding import FaucetEmpty
 from ..contract.stage_facts import problem_facts
+from ..wire.party import Party
 from ..wire.supervision import plain_nursery
 from .auction.auction import Sold, Unsold
 from .auction.declines import QUEUEING_REASONS
@@ -60,6 +61,7 @@ class JobSeller:
     """Runs a job's auctions, one at a time."""
 
     job: Job
+    party: Party
     sales: Sales
     purchases: Purchases
     funds: Funds
@@ -79,7 +81,7 @@ class JobSeller:
         self._unsold_count = 0
         while True:
             is_first = not job.log.jobs and self._can_queue
-            async with self.turns.turn(self.sales.party.programs, job.unless_stopped()) if is_first else nullcontext():
+            async with self.turns.turn(self.party.programs, job.unless_stopped()) if is_first else nullcontext():
                 outcome = await self._attempt()
             if not isinstance(outcome, _Retry):
                 return outcome
@@ -90,7 +92,7 @@ class JobSeller:
 
     async def _attempt(self) -> Contract | Unsold | _Retry:
         job = self.job
-        policy = self.sales.party.policy
+        policy = self.party.policy
         try:
             quote = job.quote
             with job.unless_stopped():
@@ -126,12 +128,12 @@ class JobSeller:
     def _is_patient(self) -> bool:
         """Whether the job waits for providers that are busy or away. One that a worker has left does not."""
         job = self.job
-        return job.is_resumable and not job.plan.cause and is_patient(job.request.terms, self.sales.party.policy)
+        return job.is_resumable and not job.plan.cause and is_patient(job.request.terms, self.party.policy)
 
     @property
     def _waits_for_faucet(self) -> bool:
         terms = self.job.request.terms
-        policy = self.sales.party.policy
+        policy = self.party.policy
         return policy.is_group and is_patient(terms, policy) and not terms.is_script
 
     @property
@@ -141,7 +143,7 @@ class JobSeller:
     @property
     def _can_queue(self) -> bool:
         request = self.job.request
-        policy = self.sales.party.policy
+        policy = self.party.policy
         return policy.queues_jobs and traits(request.kind).is_queued and not ends_as_in_0_4(request.terms, policy)
 
     async def _missing_provider(self) -> Blocker | None:
@@ -150,7 +152,7 @@ class JobSeller:
         except RpcRefused:
             raise
         except TransientError:
-            return chain_blocker(self.sales.party.policy)
+            return chain_blocker(self.party.policy)
         except LocalError as error:  # The job fits no member.
             raise Problem.of(error).as_error(CannotResume) from None
 
@@ -277,7 +279,7 @@ class JobSeller:
 
     async def _sell(self, quote: Quote) -> Sold | Unsold:
         """Announce the job under a new contract number, and return the auction's outcome."""
-        party = self.sales.party
+        party = self.party
         recorder = self.job.recorder
         providers = self.pricing.providers
         request = quote.request
@@ -385,7 +387,7 @@ class JobSeller:
         """Record that a worker has started the job's contract."""
         recorder = self.job.recorder
         slots = LATENESS_FACTOR * contract.terms.work_slots + self.purchases.chain.config.waits.notice
-        deadline_ms = recorder.clock.unix_ms() + slots * self.sales.party.ledger.slot_ms
+        deadline_ms = recorder.clock.unix_ms() + slots * self.party.ledger.slot_ms
         self.funds.release(recorder.job_log.number)
         self.funds.bookkeeper.see(contract)
         if self.job.is_resumable:

@@ -221,7 +221,7 @@ async def open_requester(
         read_registry = partial(registered_nodes, party.ledger)
         presence = PresenceService(party.wire, party.randomness, bootstrap, None, read_registry, known_peers)
         await nursery.start(presence.run)
-        purchases = Purchases(chain, records)
+        purchases = Purchases(chain, records, party.journal)
         sales = Sales(party, MarketTopics(party), chain.send, release_mismatch=presence.exchange.release_mismatch)
         records.data.on_sent = sales.record_upload
         presence.connections.is_waiting_for_nodes = sales.is_unanswered

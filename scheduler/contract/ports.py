@@ -52,9 +52,9 @@ class Ports:
         )
         wire.read_chain_time = self.ledger.unix_ms
         party = Party(wire, self.ledger, self.journal, self.randomness, nursery, programs=self.programs)
-        return ContractStore(
-            await open_watcher(party, on_event), DataService(wire, self.store, HubFetcher(self.hubs)), start_pruning
-        )
+        chain = await open_watcher(party, on_event)
+        data = DataService(wire, self.store, HubFetcher(self.hubs))
+        return ContractStore(chain, self.journal, data, start_pruning)
 
 
 async def registered_nodes(ledger: Ledger, pool: bytes) -> tuple[frozenset[NodeId], int]:

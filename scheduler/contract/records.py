@@ -39,7 +39,7 @@ from ...protocol.messages.deal import (
 )
 from ...protocol.order import TrainOrder, decode_order
 from ...protocol.ports.compute import ComputeMode
-from ...protocol.ports.machine import Blobs
+from ...protocol.ports.machine import Blobs, Journal
 from ...protocol.tree import PartHashes
 from ...protocol.units import Buffer, JobId, NodeId, base58
 from ..data.service import DataService
@@ -197,6 +197,7 @@ class ContractStore:
     """The records of all contracts in which this key is the buyer, the worker or a juror."""
 
     chain: ContractWatcher
+    journal: Journal
     data: DataService
     start_pruning: Callable[[ContractStore], None] = lambda records: None  # see `retention.py`
     expected_jurors: dict[JobId, set[NodeId]] = field(default_factory=dict)
@@ -215,9 +216,10 @@ class ContractStore:
         self.prune()
         self.data.by_contract = self._blobs_to_serve
         self.data.is_unpaid_output = self._is_unpaid_output
-        self.chain.party.wire.serve(JUDGED_ORDER, OrderRequest, self._serve_order)
-        self.chain.party.wire.serve(CLAIM_FILE, ClaimRequest, self._serve_claim)
-        self.chain.party.wire.serve(COMPUTED, ComputedRequest, self._serve_computed)
+        wire = self.chain.party.wire
+        wire.serve(JUDGED_ORDER, OrderRequest, self._serve_order)
+        wire.serve(CLAIM_FILE, ClaimRequest, self._serve_claim)
+        wire.serve(COMPUTED, ComputedRequest, self._serve_computed)
 
     def _reserve_weights(self) -> None:
         """Protect the hub files of open contracts after a restart. The most complete models get their space first."""
@@ -243,7 +245,7 @@ class ContractStore:
     # reading and writing --------------------------------------------------------------------------------------------
 
     def get(self, job: JobId) -> StoredContract | None:
-        value = self.chain.party.journal.get(PREFIX + job)
+        value = self.journal.get(PREFIX + job)
         if not value:
             return None
         record = self.decode(job, value)
@@ -254,20 +256,19 @@ class ContractStore:
         return stored.decode(value, StoredContract, f"the journal's record of contract {base58(job)}")
 
     def items(self) -> Iterator[tuple[JobId, StoredContract]]:
-        for key, value in self.chain.party.journal.items(PREFIX):
+        for key, value in self.journal.items(PREFIX):
             job = JobId(key.removeprefix(PREFIX))
             yield job, self.decode(job, value)
 
     def set_damaged_aside(self) -> None:
         """Move unreadable records to other keys, so that their contracts count as having no record."""
-        journal = self.chain.party.journal
-        for key, value in list(journal.items(PREFIX)):
+        for key, value in list(self.journal.items(PREFIX)):
             try:
                 self.decode(JobId(key.removeprefix(PREFIX)), value)
             except DamagedRecord as error:
                 log.warning("a damaged record is set aside", cause=error.message)
-                journal.put(_DAMAGED + key, value)
-                journal.put(key, b"")
+                self.journal.put(_DAMAGED + key, value)
+                self.journal.put(key, b"")
 
     def of(self, job: JobId) -> StoredContract:
         """Return the record of an active contract, which must exist, and mark it as in use."""
@@ -280,14 +281,14 @@ class ContractStore:
         """Create or update a record with these fields, and keep it and its blobs for a week."""
         record = self.get(job) or StoredContract(requester=requester, worker=worker, until_ms=0, inherited_blobs=())
         if worker == self.chain.party.me and "order" in fields:
-            self.chain.party.journal.note(HOLDS_INPUTS + job, b"1")
+            self.journal.note(HOLDS_INPUTS + job, b"1")
             self.data.weights.reserve(job, replace(record, **fields).hub_files)
         self._save(job, replace(record, **fields))
         self.prune()
 
     def update(self, job: JobId, **fields: Any) -> None:
         """Change fields of a record durably. Raise LocalError if the disk is full."""
-        self.chain.party.journal.put(PREFIX + job, stored.encode(replace(self.of(job), **fields)))
+        self.journal.put(PREFIX + job, stored.encode(replace(self.of(job), **fields)))
 
     def hold(self, job: JobId, stored_claim: StoredClaim) -> None:
         """Add a claim, or replace the one with the same file, and keep everything for another week."""
@@ -328,7 +329,7 @@ class ContractStore:
     def _save(self, job: JobId, record: StoredContract) -> None:
         until_ms = max(record.until_ms, self.kept_until_ms())
         data = self.data_for(record)
-        self.chain.party.journal.put(PREFIX + job, stored.encode(replace(record, until_ms=until_ms)))
+        self.journal.put(PREFIX + job, stored.encode(replace(record, until_ms=until_ms)))
         self._needed_blobs[job] = record.needed_blobs
         if self.holds_inputs(job):
             data.blobs.pin(job, self._needed_blobs[job])
@@ -398,11 +399,11 @@ class ContractStore:
 
     def open_jobs(self) -> list[JobId]:
         """Return the contracts that this node works on, including those that it has not resumed since its start."""
-        return [JobId(key.removeprefix(HOLDS_INPUTS)) for key, _ in self.chain.party.journal.items(HOLDS_INPUTS)]
+        return [JobId(key.removeprefix(HOLDS_INPUTS)) for key, _ in self.journal.items(HOLDS_INPUTS)]
 
     def holds_inputs(self, job: JobId) -> bool:
         """Return whether this node works on a contract, so that neither its record nor its blobs may expire."""
-        return bool(self.chain.party.journal.get(HOLDS_INPUTS + job))
+        return bool(self.journal.get(HOLDS_INPUTS + job))
 
     def hold_inputs(self, job: JobId) -> None:
         """Protect an open contract of this worker from expiry, which releases before 0.5.0 did not do."""
@@ -416,7 +417,6 @@ class ContractStore:
 
         They stay for FETCHED_KEPT_S, since the job may continue in another contract.
         """
-        journal = self.chain.party.journal
         jobs = self.open_jobs()
         records = {job: record for job in jobs if (record := self.get(job)) is not None}
         needed = {
@@ -430,7 +430,7 @@ class ContractStore:
                         self.data_for(record).blobs.expire(cid, expiry_ms)
             self.data.weights.release(job)
             self.data.store.pin(job, ())
-            journal.note(HOLDS_INPUTS + job, b"")
+            self.journal.note(HOLDS_INPUTS + job, b"")
 
     # serving --------------------------------------------------------------------------------------------------------
 

@@ -14,6 +14,7 @@ from ....protocol.messages.deal import Cancel, ClaimRequest
 from ....protocol.units import JobId, NodeId
 from ...contract.watcher import ContractWatcher
 from ...wire.protocols import CANCEL, CLAIM_FILE
+from ...wire.wire import Wire
 from .awake import AwakeClock
 
 CONNECTIVITY_PEERS = 4  # How many other peers are tried to check whether the buyer itself is offline.
@@ -24,15 +25,15 @@ class WorkerLink:
     """The buyer's direct requests to the worker of one contract."""
 
     chain: ContractWatcher
+    wire: Wire
     job: JobId
     worker: NodeId
     awake: AwakeClock
 
     async def ask_to_stop(self) -> bool:
         """Ask the worker directly to stop, and return whether it has confirmed that."""
-        wire = self.chain.party.wire
         with suppress(CyxError):
-            await wire.deliver(self.worker, CANCEL, wire.seal(Cancel(job=self.job)), within_s=limits.REPORT_S)
+            await self.wire.deliver(self.worker, CANCEL, self.wire.seal(Cancel(job=self.job)), within_s=limits.REPORT_S)
             return True
         return False
 
@@ -47,12 +48,12 @@ class WorkerLink:
         """Return whether a node responds, looking up its current address if necessary."""
         if await self._ping(node):
             return True
-        await self.chain.party.wire.find(node)
+        await self.wire.find(node)
         return await self._ping(node)
 
     async def is_online(self) -> bool:
         """Return whether the chain and another peer respond. If they do not, restart the awake clock."""
-        peers = sorted(self.chain.party.wire.transport.connected() - {self.worker})
+        peers = sorted(self.wire.transport.connected() - {self.worker})
         offset = self.chain.party.randomness.bytes(1)[0] % max(1, len(peers))
         for node in (peers[offset:] + peers[:offset])[:CONNECTIVITY_PEERS]:
             if await self._ping(node):
@@ -65,10 +66,9 @@ class WorkerLink:
 
     async def _ping(self, node: NodeId) -> bool:
         """Return whether a node responds to a dummy request. A refusal counts as a response."""
-        wire = self.chain.party.wire
         try:
-            request = wire.seal(ClaimRequest(job=self.job, digest=NO_DIGEST))
-            await wire.transport.request(node, CLAIM_FILE, request, timeout_s=limits.REPORT_S)
+            request = self.wire.seal(ClaimRequest(job=self.job, digest=NO_DIGEST))
+            await self.wire.transport.request(node, CLAIM_FILE, request, timeout_s=limits.REPORT_S)
         except CyxError as error:
             return isinstance(error, Refusal)
         return True

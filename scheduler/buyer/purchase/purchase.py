@@ -62,7 +62,8 @@ class Purchase:
         self._options = options
         self._may_end_early = traits(decode_order(records.of(contract.job).order).kind).may_end_early
         self.followed = FollowedContract(self.chain, contract, self._on_change, freezes_if_undone=True)
-        self.link = WorkerLink(self.chain, contract.job, contract.worker, AwakeClock(self.chain.party.wire.clock))
+        wire = self.chain.party.wire
+        self.link = WorkerLink(self.chain, wire, contract.job, contract.worker, AwakeClock(wire.clock))
         self.status = WorkerStatus(self.link, self.followed, options.on_status, options.delay, options.payment_blocker)
         self.work: PaidWork | None = None  # The latest paid work that was downloaded.
         self.notice_cause = ""

@@ -15,6 +15,7 @@ from ....protocol.limits.deal import CONTRACT_READ_S
 from ....protocol.limits.trade import VOID_SLOTS
 from ....protocol.messages.deal import Progress, Update
 from ....protocol.messages.fields import Message
+from ....protocol.ports.machine import Journal
 from ....protocol.units import JobId
 from ...contract.records import ContractStore
 from ...contract.watcher import ContractWatcher
@@ -33,6 +34,7 @@ class Purchases:
 
     chain: ContractWatcher
     records: ContractStore
+    journal: Journal
     running: dict[JobId, Purchase] = field(default_factory=dict)
 
     def start(self) -> None:
@@ -44,12 +46,12 @@ class Purchases:
 
         An empty `order` removes it.
         """
-        self.chain.party.journal.note(FOR_SALE + job, order)
+        self.journal.note(FOR_SALE + job, order)
 
     def keep(self, contract: Contract) -> None:
         """Store the record of a contract that has started from one of our orders."""
         job = contract.job
-        order = self.chain.party.journal.get(FOR_SALE + contract.job)
+        order = self.journal.get(FOR_SALE + contract.job)
         fields = {"order": order} if order else {}
         self.records.open(job, contract.requester, contract.worker, contract=contract, closed=False, **fields)
         self.offer(job, b"")
@@ -71,7 +73,7 @@ class Purchases:
         record = self.records.get(job)
         if record is not None and record.contract is not None:
             return record.contract
-        order = self.chain.party.journal.get(FOR_SALE + job) or (record and record.order) or order
+        order = self.journal.get(FOR_SALE + job) or (record and record.order) or order
         contract = await self._wait_for_start(job, award) if order else None
         self.offer(job, order if contract is not None else b"")
         return contract
@@ -106,7 +108,7 @@ class Purchases:
 
     def _purchase_for(self, signed: Signed[Message], job: bytes) -> Purchase:
         purchase = self.running.get(JobId(job))
-        if purchase is None and self.chain.party.journal.get(FOR_SALE + job):
+        if purchase is None and self.journal.get(FOR_SALE + job):
             raise NotReady("this node has not seen the contract start", peer=signed.sender)
         if purchase is None or purchase.contract.worker != signed.sender:
             raise Refusal("the sender is not the worker of this contract", peer=signed.sender)

@@ -70,6 +70,8 @@ class ServedConversation:
     """
 
     chain: ContractWatcher
+    wire: Wire
+    journal: Journal
     models: Models
     contract: Contract
     usage: UsageMeter
@@ -129,12 +131,11 @@ class ServedConversation:
 
     async def serve_stream(self, stream: Stream) -> None:
         """Serve one stream from the buyer, until the buyer closes it or the conversation ends."""
-        wire = self.chain.party.wire
         delivery_slot = trio.Semaphore(1)
         async with plain_nursery() as nursery:
             nursery.start_soon(self._close_when_ended, stream, nursery.cancel_scope)
             while not self.ended.is_set() and (frame := await stream.receive()) is not None:
-                signed = open_any(frame, wire.genesis, max_bytes=FRAME_MAX_BYTES)
+                signed = open_any(frame, self.wire.genesis, max_bytes=FRAME_MAX_BYTES)
                 if signed.sender != stream.peer:
                     raise Refusal("the envelope is not signed by the peer that sent it", peer=stream.peer)
                 match signed.message:
@@ -183,7 +184,7 @@ class ServedConversation:
     async def _deliver(
         self, response: PendingResponse | Answered, stream: Stream, delivery_slot: trio.Semaphore
     ) -> None:
-        seal = self.chain.party.wire.seal
+        seal = self.wire.seal
         await (stream.send(seal(response)) if isinstance(response, Answered) else response.deliver(stream, seal))
         delivery_slot.release()
 
@@ -237,7 +238,7 @@ class ServedConversation:
 
     def _salted(self, prompt: Prompt) -> Prompt:
         """Return the prompt with a secret prefix-cache salt, since the buyer's own salt is known to all its workers."""
-        secret = self.chain.party.wire.key.sign(b"cyx/salt" + self.contract.requester + prompt.task.salt.encode())
+        secret = self.wire.key.sign(b"cyx/salt" + self.contract.requester + prompt.task.salt.encode())
         return replace(prompt, task=replace(prompt.task, salt=sha256(secret).hexdigest()))
 
     def _rejection_reason(self, prompt: Prompt) -> str:
@@ -265,7 +266,7 @@ class ServedConversation:
     def save(self) -> None:
         """Write the signed total to the journal durably."""
         record = _Record(encode_order(self.usage.order), self.usage.units, self.usage.number, self.signature)
-        self.chain.party.journal.put(_RECORD_PREFIX + self.contract.job, stored.encode(record))
+        self.journal.put(_RECORD_PREFIX + self.contract.job, stored.encode(record))
 
     async def end_at_notice(self, followed: FollowedContract) -> None:
         """End the conversation when the buyer gives notice, to be paid before it can close ten minutes later."""
@@ -281,7 +282,7 @@ class ServedConversation:
         units = self.usage.units
         accept: list[Instruction] = [Accept(job, units, self.signature)] if units > followed.contract.paid_units else []
         await followed.close(*accept)
-        self.chain.party.journal.put(_RECORD_PREFIX + job, b"")
+        self.journal.put(_RECORD_PREFIX + job, b"")
         self.paid.set()
         log.info("conversation settled", job=base58(job), units=self.usage.units, answers=self.usage.number)
 
@@ -296,6 +297,8 @@ class ConversationWorker:
     """Serves all conversations of one node. Create it with `open_worker`."""
 
     chain: ContractWatcher
+    wire: Wire
+    journal: Journal
     models: Models
     _conversations: dict[JobId, ServedConversation] = field(default_factory=dict)
 
@@ -308,14 +311,22 @@ class ConversationWorker:
         active.
         """
         if order is not None:
-            self.chain.party.journal.put(_RECORD_PREFIX + contract.job, stored.encode(_Record(encode_order(order))))
+            self.journal.put(_RECORD_PREFIX + contract.job, stored.encode(_Record(encode_order(order))))
         description = f"the journal's record of conversation {base58(contract.job)}"
-        record = stored.decode(self.chain.party.journal.get(_RECORD_PREFIX + contract.job) or b"", _Record, description)
+        record = stored.decode(self.journal.get(_RECORD_PREFIX + contract.job) or b"", _Record, description)
         stored_order = decode_order(record.order)
         assert isinstance(stored_order, ConversationOrder)
         usage = UsageMeter(stored_order, contract.terms.units, record.units, record.number)
         conversation = self._conversations[contract.job] = ServedConversation(
-            self.chain, self.models, contract, usage, bidder, record.signature, node_held_bytes=self._held_bytes
+            self.chain,
+            self.wire,
+            self.journal,
+            self.models,
+            contract,
+            usage,
+            bidder,
+            record.signature,
+            node_held_bytes=self._held_bytes,
         )
         self.models.prepare(stored_order.model)
         followed = FollowedContract(self.chain, contract)
@@ -338,10 +349,10 @@ class ConversationWorker:
 
     async def resume(self) -> None:
         """Resume the previous process's open conversations in the background."""
-        for job in stored_conversations(self.chain.party.journal):
+        for job in stored_conversations(self.journal):
             contract = await self.chain.read(job)
             if contract is None or contract.closed:
-                self.chain.party.journal.put(_RECORD_PREFIX + job, b"")
+                self.journal.put(_RECORD_PREFIX + job, b"")
             else:
                 self.chain.party.nursery.start_soon(supervised, job, self.serve, contract)
 
@@ -378,7 +389,7 @@ class ConversationWorker:
 
     async def answer(self, stream: Stream) -> None:
         """Handle a stream from a buyer, whose first message is the buyer's latest signature."""
-        opening = await self.chain.party.wire.receive(stream, AcceptAnswer, within_s=limits.STREAM_ATTACH_TIMEOUT_S)
+        opening = await self.wire.receive(stream, AcceptAnswer, within_s=limits.STREAM_ATTACH_TIMEOUT_S)
         conversation = self._conversations.get(JobId(opening.message.job))
         if conversation is None or opening.sender != conversation.contract.requester:
             raise Refusal("this node has no such conversation", peer=stream.peer)
@@ -410,8 +421,8 @@ def _unanswered(request: Prompt | PromptPart | Replay, outcome: Outcome, units: 
 
 async def open_worker(chain: ContractWatcher, models: Models) -> ConversationWorker:
     """Start serving conversations, and resume those that a crash interrupted."""
-    worker = ConversationWorker(chain, models)
     wire = chain.party.wire
+    worker = ConversationWorker(chain, wire, chain.party.journal, models)
     wire.transport.serve_stream(CONVERSATION, worker.answer)
     wire.transport.serve_stream(OUTDATED_CONVERSATION, partial(_refuse_outdated_buyer, wire))
     await worker.resume()

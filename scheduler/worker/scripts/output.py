@@ -18,6 +18,7 @@ from ....protocol.ports.scripts import ScriptSandbox
 from ....protocol.scripts import Manifest, read_script_result
 from ....protocol.units import JobId, NodeId
 from ...contract.records import ContractStore, StoredContract
+from ...wire.party import Party
 from ...wire.protocols import SCRIPT_OUTPUT, SCRIPT_SNAPSHOT
 from ...wire.supervision import supervised
 
@@ -36,13 +37,14 @@ class _Collection:
 class OutputServer:
     """Reads from the sandbox while a job is open, and from its result afterwards."""
 
+    party: Party
     records: ContractStore
     sandbox: ScriptSandbox
     _collections: BoundedDict[JobId, _Collection] = field(default_factory=lambda: BoundedDict(limits.SNAPSHOTS_MAX))
     _waiters: dict[trio.CancelScope, JobId] = field(default_factory=dict)
 
     def start(self) -> None:
-        wire = self.records.chain.party.wire
+        wire = self.party.wire
         wire.serve(SCRIPT_OUTPUT, OutputRequest, self._serve_output)
         wire.serve(SCRIPT_SNAPSHOT, SnapshotRequest, self._serve_snapshot)
 
@@ -54,7 +56,7 @@ class OutputServer:
 
     def _record_for(self, signed: Signed[JobMessage]) -> StoredContract:
         record = self.records.get(JobId(signed.message.job))
-        policy = self.records.chain.party.policy
+        policy = self.party.policy
         if record is None or record.script is None or not policy.is_same_party(signed.sender, NodeId(record.requester)):
             raise Refusal("this node has no such script job of yours", peer=signed.sender)
         return record
@@ -95,7 +97,7 @@ class OutputServer:
             if record.script is None or not record.script.starts:
                 raise Refusal("the script has not started, so it has no files; see `cyxnode queue`", peer=signed.sender)
             collection = self._collections[job] = _Collection(signed.message.number)
-            self.records.chain.party.nursery.start_soon(supervised, job, self._collect, job, record, collection)
+            self.party.nursery.start_soon(supervised, job, self._collect, job, record, collection)
         if collection.is_running:
             raise NotReady("the files are being collected", peer=signed.sender)
         if not collection.manifest:
@@ -104,7 +106,7 @@ class OutputServer:
 
     async def _collect(self, job: JobId, record: StoredContract, collection: _Collection) -> None:
         blobs = self.records.data_for(record).blobs
-        until_ms = self.records.chain.party.wire.clock.unix_ms() + round(1_000 * FETCHED_KEPT_S)
+        until_ms = self.party.wire.clock.unix_ms() + round(1_000 * FETCHED_KEPT_S)
         try:
             files = await self.sandbox.collect(job, blobs, until_ms=until_ms)
             collection.manifest = await blobs.put(codec.encode(Manifest(files=files)), until_ms=until_ms)

@@ -22,6 +22,7 @@ from ....protocol.units import JobId, NodeId
 from ...contract.records import ContractStore
 from ...contract.stored_script import StoredScript
 from ...contract.watcher import NO_JOB
+from ...wire.party import Party
 from ...wire.supervision import supervised
 from .host import ScriptHost
 from .output import OutputServer
@@ -44,6 +45,7 @@ class ScriptService:
     """A node's script jobs. `evict` ends one with a reason, and `stop_request` says why one is being stopped."""
 
     host: ScriptHost
+    party: Party
     records: ContractStore
     slots: Callable[[], Sequence[DeviceSlot]]
     evict: Callable[[JobId, str], None]
@@ -55,7 +57,7 @@ class ScriptService:
     _sessions: dict[JobId, ScriptSession] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        self._output = OutputServer(self.records, self.host.sandbox)
+        self._output = OutputServer(self.party, self.records, self.host.sandbox)
 
     def start(self) -> None:
         """Begin to serve, and delete what the jobs that ended before a restart have left."""
@@ -71,7 +73,7 @@ class ScriptService:
         A job with the default time limit accepts a lower one, since its buyer has not said how long it needs.
         """
         consent = self.host.consent
-        if not self.records.chain.party.policy.runs_scripts:
+        if not self.party.policy.runs_scripts:
             return "scripts run only on a network with a closed member list"
         if announce.min_jury:
             return "no juror can verify a script"
@@ -85,7 +87,7 @@ class ScriptService:
     def watch(self, job: JobId, buyer: NodeId, script: StoredScript) -> None:
         """Keep an open job under the owner's consent until it ends."""
         if not self._open_jobs:
-            self.records.chain.party.nursery.start_soon(supervised, NO_JOB, self._watch_open_jobs)
+            self.party.nursery.start_soon(supervised, NO_JOB, self._watch_open_jobs)
         self._open_jobs[job] = buyer, script
 
     async def _watch_open_jobs(self) -> None:
@@ -96,7 +98,7 @@ class ScriptService:
             for job, (buyer, script) in list(self._open_jobs.items()):
                 if not self.records.holds_inputs(job):
                     del self._open_jobs[job]
-                    self.records.chain.party.nursery.start_soon(supervised, job, self._clear_away, job)
+                    self.party.nursery.start_soon(supervised, job, self._clear_away, job)
                 elif consent.why_refused(buyer) or not consent.is_vouched(buyer, script.voucher):
                     self.evict(job, WITHDRAWN)
 

@@ -226,7 +226,7 @@ class DealWorld:
                 node = machine.node = Node(records, machine.compute, NodeSettings(stake=STAKE), None)
                 node.worker.policy.is_live = lambda key, disk_mb: self[self.names((key,))[0]].scope is not None
                 self.configure(node)
-                machine.purchases = Purchases(records.chain, records)
+                machine.purchases = Purchases(records.chain, records, machine.journal)
                 machine.purchases.start()
                 if name.startswith("juror"):
                     node.registrar.join(POOL)

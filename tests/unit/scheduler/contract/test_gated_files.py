@@ -26,12 +26,13 @@ FILE = HubFile(
 async def test_only_the_worker_serves_a_gated_file_and_only_to_jurors(me, changes, served) -> None:
     order = replace(decode_order(ORDER), **changes)
     record = StoredContract(requester=BUYER, worker=WORKER, until_ms=0, order=encode_order(order), blobs=(FILE.cid,))
-    party = SimpleNamespace(me=me, policy=NetworkPolicy(), journal={PREFIX + JOB: stored.encode(record)})
+    party = SimpleNamespace(me=me, policy=NetworkPolicy())
+    journal = {PREFIX + JOB: stored.encode(record)}
 
     async def recent(job):
         return SimpleNamespace(claim=SimpleNamespace(jury=(JUROR,)))
 
-    records = ContractStore(SimpleNamespace(party=party, recent=recent), None)
+    records = ContractStore(SimpleNamespace(party=party, recent=recent), journal, None)
     assert await records._may_fetch_blob(order.train, JOB, BUYER)
     assert await records._may_fetch_blob(FILE.cid, JOB, JUROR) == served
     assert not await records._may_fetch_blob(FILE.cid, JOB, BUYER)

@@ -42,7 +42,7 @@ class Cheat(Conversation):
         units = self.signs(self.first, self.usage.units) if self.usage.number > 1 else self.usage.units
         if units is not None:
             message = acceptance_message(*self.chain.network, self.contract, units)
-            signature = self.chain.party.wire.key.sign(message)
+            signature = self.wire.key.sign(message)
             await self._send(stream, AcceptAnswer(job=self.contract.job, units=units, signature=signature))
 
 
@@ -57,7 +57,7 @@ async def test_a_buyer_that_does_not_sign_gets_only_one_unpaid_response(
     async with conversations() as world:
         contract = world.start()
         honest = open_conversation(world.offices["buyer"], contract, ORDER)
-        cheat = Cheat(honest.chain, contract, honest.usage)
+        cheat = Cheat(honest.chain, honest.wire, contract, honest.usage)
         cheat.signs = signs
         first = await cheat.ask(TASK)
         assert (await cheat.ask(TASK)).units > 0
