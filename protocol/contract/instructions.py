@@ -1,6 +1,37 @@
-"""The instructions of the Solana program, as plain values. Those in one transaction take effect atomically.
+"""The life of a contract on the chain, and the Solana program's instructions as plain values.
 
-An instruction about a contract that is sent twice, or late, is refused and changes nothing.
+A buyer cannot pay in advance, or the worker could leave with the money. It cannot pay afterwards either, or it could
+leave with the result. So the program holds the price, and pays it out in instalments. For each one, the worker commits
+to its result and locks a deposit. Only then does the chain draw the jurors and the units that they check, so the worker
+cannot know which units it could fake.
+
+    Start -> working --Claim--> claimed --Seat--> seated --Judge--> working
+                                   ^                |
+                                   '-----Claim------'  a repeat, which costs the deposit
+
+    working, claimed or seated --Close--> closed --Release--> the account is deleted
+
+`Contract` has no field for these states. It is claimed while it has a `claim`, and seated once that has a `jury`.
+
+For example, a contract has 300 units for 90 CYX, instalments of 100 units, and a juror's fee of 0.5 CYX. A claim then
+has a price of 30 CYX and a deposit of 12: a third of that price, and four fees (see `money.py`). The first claim is
+approved, and the second is rejected. The table shows each balance's change in CYX, and the worker's includes its stake.
+
+                            buyer  contract  worker  jurors  treasury
+    Start                     -90       +90
+    Claim, Seat                                                        12 CYX of the worker's stake are locked.
+    Judge, by 4 of 7 jurors             -30     +27      +2        +1  The deposit is free again.
+    Claim, Seat                                                        The deposit is locked again.
+    Close                     +60       -60     -12               +12
+
+A rejection never reaches the chain. A claim fails by staying unpaid until the contract closes, whatever the cause.
+
+The worker may close at any time. The buyer must first send `Notice`, and wait for a last claim and its judging time, so
+that it cannot cancel to get work for free. With `Accept`, the buyer's signature pays in place of a jury's, which is how
+a conversation is paid. If the terms ask for no jury, `Claim` pays immediately and locks no deposit.
+
+The instructions of one transaction take effect atomically. One about a contract that is sent twice, or late, is refused
+and changes nothing. `ledger/program/contracts.c` enforces these rules, and docs/internals/contracts.md lists them all.
 """
 
 from __future__ import annotations

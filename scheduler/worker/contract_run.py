@@ -1,8 +1,37 @@
-"""Carries out one contract. One loop owns the device, and never waits for the chain, the jurors or the buyer.
+"""The worker's side of one contract: a loop that owns the device, and a task that gets the work paid.
 
-Between instalments the loop serves a claim if one is due, and otherwise computes the next instalment. Beside it,
-`ClaimSender` has the computed instalments paid. A pause or a fault only ends the current step, and the loop then
-chooses again. Each choice follows from the chain and the stored record, so a restarted worker resumes on its own.
+Two activities need the device: computing an instalment, and rebuilding states for a claim's jury. Doing everything in
+sequence would leave it idle while jurors verify, which can take longer than the instalment did. So `ClaimSender`
+(`claims/claims.py`) does the waiting for the chain, the jurors and the buyer, and the loop only decides what the device
+does next. It takes the first of these that applies:
+
+    serve    A claim has posted a `DeviceRequest`. It goes first, because a deposit and a payment depend on it.
+    compute  An instalment is left, and all computed work is paid or in the open claim.
+    rest     Neither applies. The loop frees the device's memory, and waits for a change.
+
+For example, a contract on a market has three instalments of 100 s each, and its jurors need 150 s for a claim. The
+times are simulated, and rounded to seconds.
+
+    time   the loop              the claims
+      0 s  computes 1
+    101 s  serves claim 1        Claim 1 is sent, and its jury begins.
+    102 s  computes 2
+    203 s  rests
+    252 s  serves claim 2        Claim 1 is paid. Claim 2 is sent.
+    254 s  computes 3
+    354 s  rests
+    403 s  serves claim 3        Claim 2 is paid. Claim 3 is sent.
+    435 s  rests
+    554 s                        Claim 3 is paid, and the contract is closed.
+
+The loop rests at 203 s because instalment 2 is not claimed yet, and would be worthless if claim 1 failed. In a group it
+would go on with instalment 3, as far as the disk allows (`NetworkPolicy.computes_ahead`). Serving the last claim takes
+longer, since nothing else needs the device: the jurors are served from memory for 30 s before the states are saved.
+
+The loop keeps no plan. An owner's pause, a jury that needs states, or a fault only ends the current step, and the loop
+then chooses again. An interrupted instalment resumes from its last checkpoint, and `training/faults.py` decides when
+and how a failed step is retried. Each choice follows from the chain and the stored record (`training/backlog.py`), so
+a restarted worker resumes in the same way.
 """
 
 from __future__ import annotations

@@ -1,23 +1,39 @@
-"""The buyer's auction, as a pure state machine.
+"""The buyer's auction, which turns a job into at most one contract.
 
-The caller feeds in bids, time and chain state, and carries out the effects that `advance` returns.
+The buyer announces the job, nodes bid, and the best bid gets an award: the contract's terms with the buyer's signature.
+An award locks no money. The winner first tries the job, and only then starts the contract on the chain. It may just as
+well decline or vanish, so the buyer must be able to award the next bid while the first award is still valid. That is
+safe because all awards of an auction share one contract number, which the chain accepts only once.
 
-- The job is announced every second while there is no viable bid, for at most UNSOLD_AFTER_S. The auction gives up
-  within seconds if nodes decline for reasons that waiting cannot change (see `declines.py`).
-- Bidding closes BIDS_WINDOW_S after the first bid, or once all nodes invited by the first announce have responded. The
-  award goes to the best bid whose track record and stake the chain confirms. Unconfirmed bids are checked again later,
-  but do not delay the award.
-- In a pool with more nodes than were invited, bidding instead stays open for their counterbids
-  (`worker/bidding/open_auctions.py`), and a little longer after each new best bid, up to COUNTERBIDS_MAX_S.
-- The next bid is awarded if a winner declines, does not request the order within SILENT_WINNER_S, or does not start
-  within its trial time, counted from our last upload to it. All awards share one contract number, so only the first
-  start succeeds. A winner that was busy may bid again.
-- A member's bid for a place in its queue may start at any time. Its winner starts the contract as soon as it has our
-  data, and is passed over only if the upload stalls.
-- If no other bid is left, a winner also gets more time while its download from a hub makes progress.
-- The number of concurrent awards grows with the number of winners that timed out, up to OPEN_AWARDS_MAX.
-- The auction ends with a contract, or when no award can lead to one, so a job is never bought twice. Awards that are
-  still valid are cancelled on the chain. If that fails, the auction waits until they expire.
+    announcing -> gathering bids -> awarding -> sold
+       |  ^                            |
+       |  '------ no bid is left ------'
+       '-> voiding the awards, if any -> unsold
+
+Without a viable bid, the announce is repeated every second. That usually lasts a minute, but only seconds if nodes
+decline for reasons that waiting cannot change (see `declines.py`). Bidding closes 0.3 s after the first bid, or once
+all invited nodes have responded. A large pool gets up to 3 s for the counterbids that `worker/bidding/open_auctions.py`
+explains. A bid wins only if the chain confirms its node's track record and stake.
+
+For example, three nodes bid for a small job, and its buyer puts no value on time. Bids rank by `ranking.cost`, which
+doubles a newcomer's price, and adds half for a node that has been paid 1,000 CYX without a failure.
+
+    0.00 s  The job is announced.
+    0.04 s  A, a newcomer, bids 10 CYX, which counts as 20.
+    0.09 s  B, with that track record, bids 12 CYX, which counts as 18.
+    0.15 s  C, with the same record, bids 15 CYX, which counts as 22.5.
+    0.34 s  Bidding closes, and B gets an award for 12 CYX.
+    2.34 s  B has not requested the order within 2 s, so A gets an award for 10 CYX.
+    2.40 s  A requests the order. It has until 38.4 s to fetch the data, try the job and start the contract.
+
+If B wakes up and starts first, the job is B's for 12 CYX, and the chain refuses A. If nobody starts, the buyer uses up
+the number on the chain, or waits until the awards have expired. Only then is the job unsold, and safe to offer again.
+
+The buyer's uploads extend a winner's deadline. The winner's downloads from a hub extend it only if no other bid is
+left. A member that bids for a place in its queue starts the contract as soon as it has the data. After n timeouts,
+n awards may be open concurrently, up to OPEN_AWARDS_MAX, so that many silent bidders cannot stall the auction.
+
+`Auction` is a pure state machine. `sale.py` feeds it bids, time and chain state, and carries out its effects.
 """
 
 from __future__ import annotations

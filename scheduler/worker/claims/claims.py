@@ -1,4 +1,39 @@
-"""Gets a contract's computed instalments paid, the oldest first. This side waits for the chain and the jurors."""
+"""Gets a contract's computed instalments paid, one claim at a time and the oldest first.
+
+A claim locks a deposit, which is lost unless the claim is paid (see `protocol/contract/instructions.py`). The worker
+therefore claims only when it can see the claim through: it has the funds, enough jurors are online, and the device is
+its own. The device matters because the units to check are drawn after the claim, and the worker must then rebuild their
+training states for the jury. Once those are on disk, the device is free for the next instalment.
+
+    IDLE -> CHECKING -> DUE -> SENDING -> DRAWN -> WAITING (for the verdicts) -> IDLE
+               '-> WAITING (for jurors or funds) -> DUE
+
+`ClaimSender` does all the waiting, and never takes the device itself. In DUE and DRAWN it posts a `DeviceRequest`,
+which the loop in `contract_run.py` carries out.
+
+For example, an instalment is worth 30 CYX, a juror's fee is 0.5 CYX, and a juror needs 30 s. The times are simulated.
+
+     0.0 s  CHECKING  The instalment is computed. The jurors are online, and the stake covers the deposit of 12 CYX.
+     0.0 s  DUE       The loop has the device, and the instalment's states are at hand.
+     0.0 s  SENDING   The worker sends `Claim`, and `Seat` in a later slot.
+     0.9 s  DRAWN     The chain has drawn seven jurors and four units. Four jurors are a majority, so only the first
+                      four are summoned (see `quorum.py`).
+     1.9 s  WAITING   The drawn states are on disk, and the loop begins the next instalment.
+     5.9 s            The second juror goes offline, so the fifth is summoned.
+    30.9 s            Three jurors approve.
+    35.9 s            The fifth approves, and the worker sends `Judge` with the four signatures.
+    36.1 s  IDLE      The worker has 27 CYX more, each signer 0.5 CYX, and the deposit is free.
+
+A claim can also end in these ways:
+
+- Too many jurors stay absent beyond the judging time. The worker repeats the claim for a new jury, which costs the
+  deposit. After `NetworkPolicy.claim_repeats_max` repeats, it gives up and the contract is closed.
+- So many jurors reject it that no majority is left. A new jury would check the same units, so there is no repeat. The
+  contract is closed, among members only after a day in which the buyer may accept the claim.
+- The buyer accepts the instalment, at any stage. Its signature pays without jurors or the device.
+
+A contract without a jury needs no stage after CHECKING, since its `Claim` pays immediately.
+"""
 
 from __future__ import annotations
 
@@ -36,11 +71,7 @@ from .unpaid import ClaimRefusal, UnpaidWork
 
 
 class ClaimStage(Enum):
-    """How far the oldest unpaid instalment is. The device is needed only in DUE and DRAWN.
-
-    IDLE -> CHECKING -> DUE -> SENDING -> DRAWN -> WAITING (for the verdicts) -> IDLE
-               '-> WAITING (for jurors or funds) -> DUE
-    """
+    """How far the oldest unpaid instalment is. The device is needed only in DUE and DRAWN."""
 
     IDLE = auto()
     CHECKING = auto()  # The chain is asked for the jurors and the funds.
