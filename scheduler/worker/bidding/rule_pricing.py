@@ -19,8 +19,7 @@ from ....protocol.envelope.envelope import Signed
 from ....protocol.errors import RemoteError
 from ....protocol.limits import trade as limits
 from ....protocol.limits.shared import AMOUNT_MAX, MICRO
-from ....protocol.messages.trade import Announce, Award, Bid, DeclineCause, Reason
-from ....protocol.phrases.hints import PHRASES
+from ....protocol.messages.trade import Announce, Award, Bid, Reason
 from ....protocol.ports.price_rule import PricedJob, PriceRule, PriceRuleFailed, PricingNode, SeenMarket, SeenSale
 from ....protocol.units import JobId, NodeId, base58
 from ...wire.wire import Wire
@@ -28,8 +27,6 @@ from .quoting import Offer, fixed_price, lease_ms
 
 HISTORY_MS = 600_000
 SALES_KEPT = 64
-DECLINED_HINT = PHRASES[DeclineCause.RULE_DECLINED][1]
-FAILED_HINT = PHRASES[DeclineCause.RULE_FAILED][1]
 _Question = tuple[JobId, Announce, str, int]  # With the device, and the time for which the job would hold it.
 log = structlog.get_logger()
 
@@ -45,9 +42,9 @@ class _HeardAward:
 
 @dataclass(slots=True)
 class _RuleAnswer:
-    price: int  # 0 with a `hint`.
-    hint: str
     expires_at_ms: float
+    price: int = 0
+    decline: tuple[Reason, str] | None = None
 
 
 @dataclass(slots=True)
@@ -112,9 +109,7 @@ class RulePricer:
             answer = self._answers[key] = self._valid_answer(key) or new_answer
         if is_awarded:
             answer.expires_at_ms = math.inf
-        return replace(
-            offer, rule_price=answer.price, rule_decline=None if answer.price else (Reason.PRICE, answer.hint)
-        )
+        return replace(offer, rule_price=answer.price, rule_decline=answer.decline)
 
     def _valid_answer(self, key: _Question) -> _RuleAnswer | None:
         answer = self._answers.get(key)
@@ -136,10 +131,10 @@ class RulePricer:
         except PriceRuleFailed as error:
             fix = "correct the file; the node loads it again when it changes"
             log.warning("the price rule failed, so the job is declined", job=base58(job), cause=str(error), fix=fix)
-            return _RuleAnswer(0, FAILED_HINT, expires_at_ms)
+            return _RuleAnswer(expires_at_ms, decline=(Reason.PRICE, "its price rule has failed"))
         if price is None:
-            return _RuleAnswer(0, DECLINED_HINT, expires_at_ms)
-        return _RuleAnswer(max(1, round(min(price * MICRO, AMOUNT_MAX))), "", expires_at_ms)
+            return _RuleAnswer(expires_at_ms, decline=(Reason.PRICE, "its price rule declines this job"))
+        return _RuleAnswer(expires_at_ms, max(1, round(min(price * MICRO, AMOUNT_MAX))))
 
     def _node(self, offer: Offer) -> PricingNode:
         now_ms = self._now_ms()

@@ -130,7 +130,7 @@ def test_documents_and_sections_that_the_code_names_exist() -> None:
 def _command_lines() -> list[str]:
     lines = []
     for path in DOCUMENTS:
-        for block in re.findall(r"```sh\n(.*?)```", path.read_text(), re.DOTALL):
+        for block in re.findall(r"```sh\n(.*?)```", path.read_text().replace("\\\n", ""), re.DOTALL):
             lines += [line.strip() for line in block.splitlines() if line.strip().startswith("cyxnode ")]
     return lines
 

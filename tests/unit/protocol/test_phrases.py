@@ -58,6 +58,7 @@ class Source:
 def test_every_cause_and_wait_is_read_from_a_decline_that_workers_send():
     modules = (
         "awards/market_jobs",
+        "bidding/rule_pricing",
         "awards/order_fetch",
         "awards/unpaid_downloads",
         "bidding/bidding",
