@@ -108,7 +108,7 @@ $(WEB_READY): web/package.json web/deno.lock | $(READY)
 	@touch $@
 
 page: $(RUNTIME_READY)
-	$(BIN)/python -P -m cyxnode.status.page.bundle
+	$(BIN)/python -P -m cyxnode.node.status.page.bundle
 
 studio: $(STUDIO_READY)
 	@$(BIN)/cyxnode studio --local $(ARGS)
@@ -220,7 +220,7 @@ mutate-program: $(READY)
 	$(BIN)/python scripts/mutate_program.py --out benchmarks/results/program_mutants.txt $(ARGS)
 
 clean:
-	rm -rf build dist status/page/static .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis $(RUNTIME_READY)
+	rm -rf build dist node/status/page/static .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis $(RUNTIME_READY)
 	find . -path ./$(VENV) -prune -o -name __pycache__ -type d -exec rm -rf {} +
 
 distclean: clean

@@ -512,7 +512,7 @@ def prepare_page() -> None:
     """Build the web page of a checkout, or check that a wheel brought it. All else works without it, so this warns."""
     if (HERE / "web").is_dir() and util.find_spec("deno") is None:
         pip_install("--only-binary", ":all:", f"deno=={pinned_versions()['deno']}", quiet=True)
-    command = [sys.executable, "-P", "-m", "cyxnode.status.page.bundle"]
+    command = [sys.executable, "-P", "-m", "cyxnode.node.status.page.bundle"]
     process = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
     if process.returncode:
         print(f"warning: {process.stderr.strip()}. Only the studio and the dashboard need it.", file=sys.stderr)

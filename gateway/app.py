@@ -18,10 +18,10 @@ from starlette.types import ASGIApp
 
 from ..client.requester.offline import OfflineSession
 from ..client.requester.session import JobSession
+from ..node.status.home import HomeReader
+from ..node.status.network import NetworkWatcher
 from ..protocol.errors import CyxError
 from ..protocol.units import MicroCyx
-from ..status.home import HomeReader
-from ..status.network import NetworkWatcher
 from .auth.budgets import Budgets
 from .auth.gate import AuthMiddleware
 from .auth.keys import Key, Keys

@@ -10,12 +10,12 @@ import trio
 from ..client.network.display import Display
 from ..common.text import plain
 from ..protocol.units import format_cyx
-from ..status.diagnosis import OtherJurors, missing_jurors
-from ..status.node import NodeObserver, registered_jurors
+from .status.diagnosis import OtherJurors, missing_jurors
+from .status.node import NodeObserver, registered_jurors
 
 if TYPE_CHECKING:
     from ..scheduler.node import Node
-    from ..status.status import Earnings
+    from .status.status import Earnings
 
 JURORS_POLL_S = 10.0
 IDLE_REPORT_S = 120.0

@@ -27,8 +27,8 @@ from .metric_table import RENAMED
 
 if TYPE_CHECKING:
     from ..bootstrap.discovery import Discovery
-    from ..status.node import NodeObserver
-    from ..status.status import Earnings, SlotRow
+    from .status.node import NodeObserver
+    from .status.status import Earnings, SlotRow
 
 METRICS_TIMEOUT_S = 5.0
 CHAIN_FIGURES_AGE_S = 15.0  # age at which the chain is read again for a scrape

@@ -17,8 +17,8 @@ from ..common.http_server import open_listeners, serve_asgi, url_of
 from ..protocol.errors import LocalError
 from ..protocol.hosts import is_loopback
 from ..scheduler.wire.supervision import plain_nursery
-from ..status.page.web import LIMITS, loopback_app
 from .metrics import Gauges
+from .status.page.web import LIMITS, loopback_app
 
 _PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 

@@ -16,17 +16,17 @@ from ..ledger.client.http import open_http_rpc
 from ..scheduler.contract.watcher import NO_JOB
 from ..scheduler.node import Node
 from ..scheduler.wire.supervision import plain_nursery, supervised
-from ..status.earnings import EarningsSync
-from ..status.home import HomeReader
-from ..status.network import NetworkWatcher
-from ..status.node import NodeObserver
-from ..status.page.web import dashboard_routes, json_response
-from ..status.record import EarningsRecord
-from ..status.running import NODE_PATH, publish_url
 from .earnings_log import report_earnings, report_enough_jurors
 from .machine import read_machine
 from .metrics import Gauges
 from .metrics_server import open_metrics
+from .status.earnings import EarningsSync
+from .status.home import HomeReader
+from .status.network import NetworkWatcher
+from .status.node import NodeObserver
+from .status.page.web import dashboard_routes, json_response
+from .status.record import EarningsRecord
+from .status.running import NODE_PATH, publish_url
 
 ANY_PORT = ("127.0.0.1", 0)
 

@@ -35,7 +35,6 @@ from ..protocol.ports.price_rule import PriceRule
 from ..scheduler.node import Node, NodeSettings, Ports, open_node
 from ..scheduler.wire.supervision import plain_nursery
 from ..scheduler.worker.scripts.host import ScriptHost
-from ..status.node import NodeObserver
 from .config import ProviderConfig
 from .decoys import DecoyCompute, is_marked
 from .desktop import Desktop, Devices
@@ -56,6 +55,7 @@ from .qualification import measure_cpu, qualify_gpus
 from .ray_slots import open_configured_slots
 from .reachability import forward_port, report_reachability
 from .scripts.host import open_script_host
+from .status.node import NodeObserver
 from .uplink import uplink_bytes_per_s
 
 log = structlog.get_logger()

@@ -35,7 +35,7 @@ class PageHook(BuildHookInterface):
         except (module["BundleError"], ImportError) as error:  # without build isolation, filelock may be missing
             self.app.display_warning(f"warning: the web page is left out: {error}")
         else:
-            build_data["artifacts"].append("/status/page/static/")
+            build_data["artifacts"].append("/node/status/page/static/")
 
     def _bundle_module(self) -> dict[str, Any]:
-        return runpy.run_path(str(Path(self.root, "status", "page", "bundle.py")))
+        return runpy.run_path(str(Path(self.root, "node", "status", "page", "bundle.py")))

@@ -14,7 +14,7 @@ from ...protocol.errors import CyxError
 from ...protocol.units import NodeId, format_cyx, format_sol
 
 if TYPE_CHECKING:
-    from ...status.status import Earnings
+    from ...node.status.status import Earnings
     from .session import WalletSession
 
 
@@ -23,9 +23,9 @@ async def read_earnings(folder: Path, wallet: WalletSession, purse: Purse | None
 
     Returns None if the key has never run a node. A failure prints a warning and also returns None.
     """
-    from ...status.earnings import EarningsSync, now_ms, run_in_thread
-    from ...status.limits import CHAIN_TIMEOUT_S
-    from ...status.record import EarningsRecord
+    from ...node.status.earnings import EarningsSync, now_ms, run_in_thread
+    from ...node.status.limits import CHAIN_TIMEOUT_S
+    from ...node.status.record import EarningsRecord
 
     record = EarningsRecord(folder)
     sync = EarningsSync(record, wallet.ledger, wallet.rpc, NodeId(wallet.address))

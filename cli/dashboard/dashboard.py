@@ -14,8 +14,8 @@ import trio
 
 from ...client.seeds import SeedSources
 from ...common.options import option
+from ...node.status.limits import JOBS_SHOWN_MAX
 from ...protocol.errors import LocalError
-from ...status.limits import JOBS_SHOWN_MAX
 from ..browser import has_browser, open_in_browser
 from ..options.seeding import IN_HOME, seed_options
 from ..options.serving import print_ready, ready_options, run_with_graceful_stop
@@ -61,7 +61,7 @@ def dashboard(
     """Serve a web page with the slots, jobs, loss curves, earnings and balances of all identities in the home, and
     the members of its network. It works with or without a running node or chain, and only this machine can open it."""
     if grafana:
-        click.echo(files("cyxnode.status").joinpath("grafana.json").read_text("utf-8"), nl=False)
+        click.echo(files("cyxnode.node.status").joinpath("grafana.json").read_text("utf-8"), nl=False)
         return
     _check_endpoint(rpc, program)
     _prepare_page()
@@ -69,9 +69,9 @@ def dashboard(
 
     async def serve(stop: trio.Event) -> None:
         from ...common.http_server import listen_or_fall_back, serve_asgi, url_of
-        from ...status.home import HomeReader
-        from ...status.network import NetworkWatcher
-        from ...status.page.web import LIMITS, dashboard_routes, loopback_app
+        from ...node.status.home import HomeReader
+        from ...node.status.network import NetworkWatcher
+        from ...node.status.page.web import LIMITS, dashboard_routes, loopback_app
 
         listeners = await listen_or_fall_back("127.0.0.1", port, PORT)
         url = url_of(listeners)
@@ -90,7 +90,7 @@ def dashboard(
 
 def _prepare_page() -> None:
     """Build the page if necessary. A failure is only a warning, because programs can still read the status."""
-    from ...status.page.web import require_page
+    from ...node.status.page.web import require_page
 
     try:
         require_page()
@@ -125,8 +125,8 @@ def status(home: Path, rpc: str | None, program: str | None, limit: int, as_json
 
 
 async def _show_once(home: Path, rpc: str | None, program: str | None, limit: int, as_json: bool) -> None:
-    from ...status.home import HomeReader
-    from ...status.limits import CHAIN_TIMEOUT_S
+    from ...node.status.home import HomeReader
+    from ...node.status.limits import CHAIN_TIMEOUT_S
     from .text import status_lines
 
     reader = HomeReader(home, None, rpc, program)
@@ -140,7 +140,7 @@ async def _watch(home: Path, rpc: str | None, program: str | None, limit: int, a
     from rich.console import Console
     from rich.text import Text
 
-    from ...status.home import HomeReader
+    from ...node.status.home import HomeReader
     from .text import status_lines
 
     console = Console()

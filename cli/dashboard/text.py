@@ -12,12 +12,12 @@ from operator import add
 
 from ...client.record.states import JobState
 from ...common.text import aligned, duration_text, plain
+from ...node.status.script_grants import scripts_text
+from ...node.status.status import Amounts, Earnings, IdentityStatus, JobRow, SlotRow, Status
 from ...protocol.evidence.verification import NOT_VERIFIED
 from ...protocol.job_kinds import traits
 from ...protocol.loss_curve import metric_text
 from ...protocol.units import format_cyx, format_sol
-from ...status.script_grants import scripts_text
-from ...status.status import Amounts, Earnings, IdentityStatus, JobRow, SlotRow, Status
 
 BARS = "▁▂▃▄▅▆▇█"
 CURVE_WIDTH = 10

@@ -10,7 +10,7 @@ from ...node.network.home_names import SHORT_ID_CHARS
 from ...node.network.homes import MembershipStatus
 
 if TYPE_CHECKING:
-    from ...status.status import MemberRow
+    from ...node.status.status import MemberRow
 
 
 def membership_lines(status: MembershipStatus, providers: Sequence[MemberRow]) -> Iterator[str]:

@@ -24,7 +24,7 @@ from ..options.settings import home_option, program_option
 
 if TYPE_CHECKING:
     from ...client.network.roster import DeviceRow
-    from ...status.status import MemberRow, NetworkStatus
+    from ...node.status.status import MemberRow, NetworkStatus
 
 
 @click.command()
@@ -71,8 +71,8 @@ def _follow_network(home: Path, rpc: str | None, bootstrap: SeedSources) -> Seed
 
 
 async def _survey(home: Path, rpc: str | None, program: str | None, bootstrap: SeedSources) -> NetworkStatus:
-    from ...status.home import HomeReader
-    from ...status.network import NetworkWatcher
+    from ...node.status.home import HomeReader
+    from ...node.status.network import NetworkWatcher
 
     watcher = NetworkWatcher(home, rpc, program, bootstrap)
     reader = HomeReader(home, None, rpc, program, network=watcher)

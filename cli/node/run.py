@@ -21,11 +21,11 @@ from ...node.expected_gpu import start_with_gpu
 from ...node.owner.chosen_hours import describe_override, forget_chosen_hours
 from ...node.process import NodeProcess
 from ...node.reachability import reachability_line
+from ...node.status.script_grants import script_consent, scripts_text
 from ...p2p.limits.transport import STOP_TIMEOUT_S
 from ...protocol.contract.footprint import mbit_text
 from ...protocol.limits.deal import LEAVING_S
 from ...protocol.units import base58, format_cyx
-from ...status.script_grants import script_consent, scripts_text
 from ..options.display import request_prices
 from ..options.paying import send_policy
 from ..options.serving import print_ready, run_with_graceful_stop
@@ -135,8 +135,8 @@ async def _why_no_sales(node: Node) -> str:
 
     All registered jurors count as online, since the node has not discovered its peers yet.
     """
-    from ...status.diagnosis import OtherJurors, missing_jurors
-    from ...status.node import registered_jurors
+    from ...node.status.diagnosis import OtherJurors, missing_jurors
+    from ...node.status.node import registered_jurors
 
     min_jurors = node.settings.judges_least if node.settings.provider else 0
     if not min_jurors or (jurors := await registered_jurors(node)) is None:

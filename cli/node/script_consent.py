@@ -16,10 +16,10 @@ from ...client.profile import identity_folder
 from ...common.text import plain
 from ...node.network import local
 from ...node.scripts.consent import NO_MEMBER_LIST
+from ...node.status.script_grants import ScriptGrants
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.members.fingerprint import parse_fingerprint
 from ...protocol.units import parse_id
-from ...status.script_grants import ScriptGrants
 from ..chain.session import on_terminal
 
 if TYPE_CHECKING:

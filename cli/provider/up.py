@@ -21,8 +21,8 @@ from ...node.network.starting import wait_until_ready
 from ...node.owner.chosen_hours import describe_override
 from ...node.process import NodeIsRunning, NodeProcess
 from ...node.saved_choices import SavedChoices
+from ...node.status.script_grants import withdraw_all
 from ...protocol.errors import LocalError
-from ...status.script_grants import withdraw_all
 from ..node.script_consent import apply_script_consent
 from ..node.wsl import check_when_idle
 from ..options.configured import DISPLAY_NAME, JOIN_RESULT, select_settings

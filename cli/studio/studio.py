@@ -57,7 +57,7 @@ def studio(options: StudioOptions) -> None:
         home = options.profile.home.absolute() / LOCAL_HOME
         options = replace(options, profile=replace(options.profile, home=home, key=None))
     from ...gateway.studio.setup.home_setup import graceful_stop_s
-    from ...status.page.web import require_page
+    from ...node.status.page.web import require_page
     from .server import serve
 
     require_page()

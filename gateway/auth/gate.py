@@ -11,8 +11,8 @@ from starlette.datastructures import Headers
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ...client.cache import Cache
+from ...node.status.page.web import is_page_file
 from ...protocol.callers import refusal_reason
-from ...status.page.web import is_page_file
 from ..limits import GATEWAY_REQUESTS_MAX, KEY_CACHE_TTL_S, KEYS_MAX
 from ..refusals import Refused
 from .keys import Key, Keys, digest_of

@@ -13,10 +13,10 @@ from msgspec import Struct
 from ...client.cache import Cache
 from ...client.profile import load_key
 from ...client.requester.session import JobSession
+from ...node.status.earnings import run_in_thread
+from ...node.status.record import EarningsRecord, net_of_shares
 from ...protocol.errors import LocalError
 from ...protocol.units import NodeId, base58
-from ...status.earnings import run_in_thread
-from ...status.record import EarningsRecord, net_of_shares
 from ..limits import OWN_NODES_MAX, OWN_NODES_TTL_S
 
 

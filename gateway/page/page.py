@@ -10,13 +10,12 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 
 from ...common.records import known_damage
-from ...protocol.problems import Problem, fixes_by_text
-from ...status.bought import bought_row
-from ...status.diagnosis import outages
-from ...status.earnings import now_ms
-from ...status.home import HomeReader
-from ...status.limits import JOBS_SHOWN, JOBS_SHOWN_MAX
-from ...status.page.web import (
+from ...node.status.bought import bought_row
+from ...node.status.diagnosis import outages
+from ...node.status.earnings import now_ms
+from ...node.status.home import HomeReader
+from ...node.status.limits import JOBS_SHOWN, JOBS_SHOWN_MAX
+from ...node.status.page.web import (
     ASSETS_PREFIX,
     HEADERS,
     LICENSES_PATH,
@@ -25,7 +24,8 @@ from ...status.page.web import (
     index,
     licenses,
 )
-from ...status.status import Status
+from ...node.status.status import Status
+from ...protocol.problems import Problem, fixes_by_text
 from ..jobs.looking import VisibleJobs
 from ..routes.declaration import route
 from ..studio.setup.home_setup import HomeSetup

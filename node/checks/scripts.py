@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from ...status.script_grants import script_consent, scripts_text
 from ..scripts.config import SCRIPTS_FOLDER
+from ..status.script_grants import script_consent, scripts_text
 from .checkup import CheckResult, success, warning
 
 

@@ -18,7 +18,7 @@ from ...protocol.members.member_list import Home
 from ...protocol.units import base58, parse_id
 
 if TYPE_CHECKING:
-    from ...status.status import MemberRow
+    from ..status.status import MemberRow
 
 
 class HomeRow(Struct, frozen=True, kw_only=True):

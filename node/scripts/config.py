@@ -27,7 +27,7 @@ def _parse_time_limit(text: str) -> int:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScriptConfig:
-    """The limits on scripts. Whose scripts may run is not a setting: `status.script_grants` stores that."""
+    """The limits on scripts. Whose scripts may run is not a setting: `node.status.script_grants` stores that."""
 
     script_host: tuple[str, ...] = setting(
         (),

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ...protocol.members.greeting import is_valid_voucher
 from ...protocol.messages.members import Voucher
 from ...protocol.units import NodeId
-from ...status.script_grants import ScriptGrants
+from ..status.script_grants import ScriptGrants
 
 NO_MEMBER_LIST = "scripts need a network with a member list, as `cyxnode network create` and `cyxnode up --local` make"
 REFUSAL_MAX_CHARS = 256

@@ -12,7 +12,7 @@ from ...protocol.ports.members import Members
 from ...scheduler.contract.watcher import NO_JOB
 from ...scheduler.wire.supervision import plain_nursery, supervised
 from ...scheduler.worker.scripts.host import ScriptHost
-from ...status.script_grants import ScriptGrants
+from ..status.script_grants import ScriptGrants
 from .config import SCRIPTS_FOLDER, ScriptConfig
 from .consent import OwnerConsent
 from .removals import erase_removed_homes

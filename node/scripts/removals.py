@@ -8,7 +8,7 @@ import structlog
 import trio
 
 from ...protocol.members.member_list import SignedList
-from ...status.script_grants import ScriptGrants
+from ..status.script_grants import ScriptGrants
 
 log = structlog.get_logger()
 

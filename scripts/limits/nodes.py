@@ -7,6 +7,7 @@ from cyxnode.gateway.studio.chat import chats
 from cyxnode.ledger.private.quotas import DAY_LAMPORTS_MAX
 from cyxnode.node.desktop import CHECKPOINT_TIMEOUT_S
 from cyxnode.node.owner.config import NODE_MEMORY_MB
+from cyxnode.node.status.limits import JOBS_KEPT
 from cyxnode.p2p.limits.reach import RELAY_BYTES_PER_S
 from cyxnode.p2p.limits.transport import DISK_SPARE_BYTES
 from cyxnode.prepare.editor.trying import EXAMPLES_MAX
@@ -14,7 +15,6 @@ from cyxnode.prepare.finetuning.data_report import PROBLEMS_LISTED_MAX
 from cyxnode.protocol.evidence.replies import TASK_MAX_BYTES
 from cyxnode.protocol.limits import compute, conversation, data, hosting, members, shared, trade
 from cyxnode.protocol.slots import SLOT_MEMORY_MIN_MB
-from cyxnode.status.limits import JOBS_KEPT
 
 from .units import duration, size
 

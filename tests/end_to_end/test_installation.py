@@ -66,7 +66,7 @@ class BareMachine:
         self.run(sys.executable, installer, source, "--venv", self.venv, "--torch-index", no_index)
         assert not (self.packages / "fastecdsa").exists()
         assert (self.packages / "cyxnode" / "ledger" / "program" / "contracts.so").is_file()
-        assert (self.packages / "cyxnode" / "status" / "page" / "static" / "index.html").is_file()
+        assert (self.packages / "cyxnode" / "node" / "status" / "page" / "static" / "index.html").is_file()
 
     def demo(self):
         return json.loads(self.run(self.venv / "bin" / "cyxnode", "demo", "--nodes", "2", "--json").stdout)

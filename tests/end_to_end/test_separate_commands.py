@@ -20,7 +20,7 @@ import pytest
 
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.ledger.identity_journal import open_buyer_journal
-from cyxnode.status.running import node_url
+from cyxnode.node.status.running import node_url
 from support.gateway.browsers import CONTRAST, FITS_WIDTH, open_browser
 from support.harness.patience import HANG_S
 from support.processes.commands import (

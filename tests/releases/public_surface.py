@@ -20,9 +20,9 @@ import cyxnode
 from cyxnode.cli.main import cli
 from cyxnode.gateway.app import gateway
 from cyxnode.node.metric_table import METRICS
+from cyxnode.node.status.page.web import dashboard_routes
+from cyxnode.node.status.status import Status
 from cyxnode.prepare.jobs.aliases import SYNONYMS
-from cyxnode.status.page.web import dashboard_routes
-from cyxnode.status.status import Status
 
 Parameter = inspect.Parameter
 PUBLIC_DUNDERS = {f"__{name}__" for name in ("enter", "exit", "aenter", "aexit", "iter", "aiter", "call", "getitem")}

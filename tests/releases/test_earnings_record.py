@@ -14,10 +14,10 @@ from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.node.network.deployment import deployment_plan
 from cyxnode.node.network.state import NetworkFolder
+from cyxnode.node.status.earnings import EarningsSync
+from cyxnode.node.status.record import EarningsRecord
+from cyxnode.node.status.status import OPEN_STATUSES
 from cyxnode.protocol.envelope.identity import KeyPair
-from cyxnode.status.earnings import EarningsSync
-from cyxnode.status.record import EarningsRecord
-from cyxnode.status.status import OPEN_STATUSES
 from releases.stored_home import unpack
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cyxnode.status.page.web import require_page
+from cyxnode.node.status.page.web import require_page
 from support.gateway.api_contract import check_httpx_response
 from support.gateway.browsers import open_browser, strict_page
 from support.gateway.studio_world import local_studio

@@ -9,7 +9,7 @@ from datetime import datetime
 import httpx
 import pytest
 
-from cyxnode.status.running import node_url
+from cyxnode.node.status.running import node_url
 from support.harness.patience import HANG_S
 from support.processes.commands import cyxnode, until
 

@@ -8,7 +8,7 @@ import pytest
 from cyxnode.client.network.roster import DeviceRow
 from cyxnode.client.record.activity import JobActivity
 from cyxnode.client.requester.queue import ProviderQueue, QueuedJob
-from cyxnode.status.status import (
+from cyxnode.node.status.status import (
     Amounts,
     Balances,
     Diagnosis,

@@ -6,7 +6,7 @@ import time
 import trio
 from trio.testing import MockClock
 
-from cyxnode.status import earnings
+from cyxnode.node.status import earnings
 from support.harness.clocks import IdleClock
 
 

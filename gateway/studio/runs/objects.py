@@ -9,10 +9,10 @@ from msgspec import UNSET, Struct, UnsetType
 from ....client.evaluation.evaluator import Evaluation
 from ....client.record.activity import JobActivity
 from ....client.record.states import JobState
+from ....node.status.status import JobRow
 from ....protocol.evidence.verification import Basis, Verification
 from ....scheduler.buyer.log.account import Money
 from ....scheduler.buyer.log.phases import Outcome
-from ....status.status import JobRow
 from ...runs.objects import CurvePoints
 
 RunAction = Literal["cancel", "remove", "delete", "follow", "duplicate", "continue", "export"]

@@ -17,6 +17,7 @@ from ....client.record.entries import RunEvent
 from ....client.requester.progress import MONEY_STAGES, stage_text
 from ....client.requester.status_words import studio_state
 from ....client.requester.summary import JobSummary
+from ....node.status.bought import bought_row, with_history
 from ....prepare.readers.sources import split_sheet
 from ....prepare.spec import FinetuneSpec
 from ....protocol.errors import LocalError
@@ -25,7 +26,6 @@ from ....protocol.limits.shared import MICRO
 from ....scheduler.buyer.log.blocker import BlockerCause
 from ....scheduler.buyer.log.phases import Outcome
 from ....scheduler.contract.start_comparison import StartComparison
-from ....status.bought import bought_row, with_history
 from ...refusals import Refused
 from ...runs.serving import KINDS
 from ...runs.verdicts import with_verdict

@@ -8,10 +8,10 @@ from unittest.mock import patch
 import trio
 
 from cyxnode.ledger.server.direct import DirectRpc
+from cyxnode.node.status.earnings import EarningsSync
+from cyxnode.node.status.node import NodeObserver
+from cyxnode.node.status.record import EarningsRecord
 from cyxnode.scheduler.wire.supervision import plain_nursery
-from cyxnode.status.earnings import EarningsSync
-from cyxnode.status.node import NodeObserver
-from cyxnode.status.record import EarningsRecord
 
 
 async def inline(call, *arguments, **_):

@@ -15,13 +15,13 @@ from cyxnode.client.profile import identity
 from cyxnode.node.network.registry import MemberRegistry
 from cyxnode.node.network.state import CURRENT_INVITE, NetworkFolder, NetworkState
 from cyxnode.node.scripts.consent import OwnerConsent
+from cyxnode.node.status.script_grants import ScriptGrants
 from cyxnode.p2p.peer_id import peer_id_text
 from cyxnode.protocol.members.enrolment import ListChange
 from cyxnode.protocol.members.greeting import vouch
 from cyxnode.protocol.members.member_list import Home
 from cyxnode.protocol.messages.members import Voucher
 from cyxnode.protocol.units import NodeId, base58, parse_id
-from cyxnode.status.script_grants import ScriptGrants
 from support.network.invite_world import SAMPLE, write_invite
 
 PROGRAM = parse_id(SAMPLE.program, field="program")

@@ -17,9 +17,9 @@ VIEW_TIMEOUTS = {
     "client.requester.accounts": ["ACCOUNTS_READ_TIMEOUT_S", "PRIVATE_CHAIN_CONTACT_S"],
     "client.requester.queue": ["CHAIN_SURVEY_TIMEOUT_S", "QUEUE_TIMEOUT_S"],
     "client.requester.session": ["ACCOUNTS_READ_TIMEOUT_S", "QUEUE_TIMEOUT_S"],
-    "status.limits": ["CHAIN_TIMEOUT_S"],
-    "status.network": ["CHAIN_TIMEOUT_S"],
-    "status.running": ["NODE_TIMEOUT_S"],
+    "node.status.limits": ["CHAIN_TIMEOUT_S"],
+    "node.status.network": ["CHAIN_TIMEOUT_S"],
+    "node.status.running": ["NODE_TIMEOUT_S"],
 }
 
 

@@ -97,7 +97,7 @@ class StandInInstallation:
         files["installation/services.py"] += "START_WATCH_S = 0\nSYSTEM_UNITS = Path.home() / 'system'\n"
         files["__init__.py"] = f"__version__ = '{version}'\n"
         files["constraints.txt"] = f"alpha=={version}\nbeta=={version}\ntorch==2.13.0\n"
-        files["status/page/bundle.py"] = ""
+        files["node/status/page/bundle.py"] = ""
         files["cli/main.py"] = "import sys; print('ran', *sys.argv[1:], flush=True); sys.stdin.read()"
         return {f"cyxnode/{name}": text for name, text in files.items()}
 

@@ -9,10 +9,10 @@ import pytest
 import trio
 
 from cyxnode.node.earnings_log import report_earnings, report_enough_jurors
+from cyxnode.node.status.record import EarningsRecord
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import format_cyx
 from cyxnode.simulation.world.world import BALANCE, open_world
-from cyxnode.status.record import EarningsRecord
 from support.market.node_world import PLAN, add_nodes, sample_request
 from support.market.observed_nodes import observed
 
@@ -20,7 +20,7 @@ from support.market.observed_nodes import observed
 @pytest.mark.slow
 async def test_missed_earnings_and_the_reason_for_idling_are_logged_once(autojump_clock, tmp_path, monkeypatch):
     monkeypatch.setattr("cyxnode.node.earnings_log.IDLE_REPORT_S", 8.0)
-    monkeypatch.setattr("cyxnode.status.node.SYNC_INTERVAL_S", 1.0)
+    monkeypatch.setattr("cyxnode.node.status.node.SYNC_INTERVAL_S", 1.0)
     async with open_world(PLAN) as world:
         nodes = await add_nodes(world, 6)
         buyer = world.new_peer("buyer", micro_cyx=BALANCE)

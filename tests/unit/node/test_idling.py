@@ -8,8 +8,8 @@ import trio
 
 from cyxnode.client.network.roster import ROSTER_FILE, load_roster
 from cyxnode.ledger.client import ledger as ledger_client
+from cyxnode.node.status.network import NetworkWatcher
 from cyxnode.simulation.world.world import open_world
-from cyxnode.status.network import NetworkWatcher
 from support.market.node_world import PLAN, add_nodes
 from support.market.observed_nodes import observed
 

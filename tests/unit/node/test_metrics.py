@@ -16,6 +16,7 @@ from prometheus_client.samples import Sample
 from cyxnode.node.metric_table import RENAMED
 from cyxnode.node.metrics import METRICS, Gauges, slot_samples
 from cyxnode.node.metrics_server import open_metrics
+from cyxnode.node.status.status import SlotRow
 from cyxnode.p2p.figures import TransportFigures, counted
 from cyxnode.protocol.errors import ChainUnreachable, LocalError
 from cyxnode.protocol.ports.transport import GossipMessage, GossipVerdict, Transport
@@ -23,7 +24,6 @@ from cyxnode.protocol.units import NodeId
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.peers.service import PresenceService
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
-from cyxnode.status.status import SlotRow
 from support.market.node_world import PLAN, add_nodes, sample_request
 from support.market.observed_nodes import observed
 from support.processes.commands import in_process

@@ -20,6 +20,7 @@ from cyxnode.client.requester.progress import JobProgress, stage_text
 from cyxnode.client.requester.worker_reports import ask_workers
 from cyxnode.executor.scripts.storage import Storage
 from cyxnode.node.scripts.config import SCRIPTS_FOLDER
+from cyxnode.node.status.worked import WorkedJobs
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import PeerUnreachable, RemoteError
@@ -28,7 +29,6 @@ from cyxnode.protocol.scripts import FileEntry, ScriptExit, ScriptResult
 from cyxnode.scheduler.buyer.request import Stage
 from cyxnode.scheduler.buyer.scripts.output import ask_output, fetch_snapshot
 from cyxnode.scheduler.contract.stage_facts import StageFacts
-from cyxnode.status.worked import WorkedJobs
 from support.market.script_world import open_script_group, sleeping_script
 
 

@@ -113,7 +113,7 @@ def test_status_asks_the_members_that_it_has_listed_and_dials_the_new_bootstrap_
     command, network, outdated, monkeypatch
 ):
     monkeypatch.setattr("cyxnode.client.network.survey.SURVEY_TIMEOUT_S", HANG_S)
-    monkeypatch.setattr("cyxnode.status.network.CHAIN_TIMEOUT_S", HANG_S)
+    monkeypatch.setattr("cyxnode.node.status.network.CHAIN_TIMEOUT_S", HANG_S)
     now_ms = SystemClock().unix_ms()
     known_member = KnownMember(node=MEMBER.node_id, last_seen_ms=now_ms, addresses=network.member)
     remember(outdated, network.genesis, [known_member], now_ms)

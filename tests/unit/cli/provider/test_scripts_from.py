@@ -10,7 +10,7 @@ from cyxnode.cli.provider import up as up_command
 from cyxnode.executor.scripts.sandbox import BubblewrapScripts
 from cyxnode.node.checks.scripts import check_scripts
 from cyxnode.node.process import ProcessRecord
-from cyxnode.status.script_grants import CONSENT_FOLDER, script_consent
+from cyxnode.node.status.script_grants import CONSENT_FOLDER, script_consent
 from support.harness.command_line import refused
 from support.network.script_group import ScriptGroup
 

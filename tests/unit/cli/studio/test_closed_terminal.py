@@ -24,7 +24,7 @@ def test_hangups_start_a_graceful_stop_and_never_cut_it_short(command, monkeypat
             stop_states.append(stop.is_set())
         os.write(2, b"a log line")
 
-    monkeypatch.setattr("cyxnode.status.page.web.require_page", lambda: None)
+    monkeypatch.setattr("cyxnode.node.status.page.web.require_page", lambda: None)
     monkeypatch.setattr("cyxnode.cli.studio.server.serve", serve)
     stderr = os.dup(2)
     try:

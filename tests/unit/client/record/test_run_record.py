@@ -12,9 +12,9 @@ from cyxnode.client.record.entries import RunLink, RunSettings
 from cyxnode.client.record.reader import DATABASE_FILE
 from cyxnode.client.record.store import RunRecord
 from cyxnode.client.record.writer import JobWriter
+from cyxnode.node.status.curves import recorded_curve
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.request import Measured, Stage
-from cyxnode.status.curves import recorded_curve
 
 
 def report(step, loss, **validation):

@@ -14,11 +14,11 @@ from cyxnode.client.record.run_view import stored_contract
 from cyxnode.client.requester.result import read_result
 from cyxnode.client.requester.session import JobSession
 from cyxnode.gateway.jobs.looking import VisibleJobs, show_queue
+from cyxnode.node.status.members import with_activity
+from cyxnode.node.status.status import JobRow
 from cyxnode.p2p.memory.network import constant_latency
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from cyxnode.simulation.world.world import BALANCE
-from cyxnode.status.members import with_activity
-from cyxnode.status.status import JobRow
 from support.market.laptop_world import open_laptop
 from support.market.node_world import sample_request
 

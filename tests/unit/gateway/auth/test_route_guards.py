@@ -11,8 +11,8 @@ from cyxnode.gateway.batches.internal_request import post_internally
 from cyxnode.gateway.routes.declaration import declared_in
 from cyxnode.gateway.studio import group, hub
 from cyxnode.gateway.studio.setup import routes as setup
-from cyxnode.status.home import HomeReader
-from cyxnode.status.page.web import dashboard_routes, loopback_app
+from cyxnode.node.status.home import HomeReader
+from cyxnode.node.status.page.web import dashboard_routes, loopback_app
 from support.gateway.gateway_world import opened_with_stopped_clock
 
 PUBLIC_PATHS = {"/", "/api/version", "/openapi.json", "/assets/x", "/licenses.txt", "/v1/studio/access"}

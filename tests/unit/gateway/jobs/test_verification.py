@@ -13,7 +13,7 @@ from cyxnode import AsyncClient
 from cyxnode.executor.inprocess.hash_chain import Misbehavior
 from cyxnode.gateway.auth.budgets import Budgets
 from cyxnode.ledger.identity_journal import open_buyer_journal
-from cyxnode.status.bought import BoughtJobs
+from cyxnode.node.status.bought import BoughtJobs
 from support.gateway.gateway_world import opened
 from support.gateway.runs_world import run_with, runs_world, start_run
 from support.processes.commands import in_process

@@ -6,10 +6,10 @@ import trio
 from cyxnode.client.requester.progress import JobProgress
 from cyxnode.executor.inprocess.hash_chain import broken_data
 from cyxnode.executor.inprocess.simulated import simulated_order
+from cyxnode.node.status.page.web import STATUS_PATH
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.scheduler.buyer.log import checks
 from cyxnode.scheduler.buyer.request import JobRequest, Stage
-from cyxnode.status.page.web import STATUS_PATH
 from support.gateway.runs_world import run_with, runs_world, simulated_request, start_run, upload
 
 pytestmark = pytest.mark.slow

@@ -11,6 +11,7 @@ import cyxnode.scheduler.worker
 from cyxnode.cli.job.text import explanation_json, explanation_lines
 from cyxnode.client.requester.explanation import explain
 from cyxnode.client.requester.summary import summarise
+from cyxnode.node.status.diagnosis import NodeFacts, diagnose
 from cyxnode.protocol.errors import with_fix
 from cyxnode.protocol.limits.shared import TEXT_MAX_CHARS
 from cyxnode.protocol.limits.trade import HINT_MAX_CHARS
@@ -22,7 +23,6 @@ from cyxnode.scheduler.contract.events import Declined, Reached
 from cyxnode.scheduler.peers.versions import too_old_text
 from cyxnode.scheduler.worker.bidding.bid_log import BidOutcome
 from cyxnode.scheduler.worker.bidding.quoting import Unfit
-from cyxnode.status.diagnosis import NodeFacts, diagnose
 from support.market.chronicles import AT_MS, NAMED, PLACED, job_log_of
 
 CODE = re.compile(rf"\b({'|'.join([*Reason.__members__, PASSED_OVER, 'UNSOLD'])})\b")

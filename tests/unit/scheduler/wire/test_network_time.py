@@ -9,6 +9,7 @@ import trio
 from structlog.testing import capture_logs
 
 from cyxnode.cli.network.status import network_lines
+from cyxnode.node.status.network import NetworkWatcher
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.peers.service import PresenceService
@@ -17,7 +18,6 @@ from cyxnode.scheduler.wire.wire import Wire
 from cyxnode.simulation.plan import Plan
 from cyxnode.simulation.world.clock import VirtualClock
 from cyxnode.simulation.world.world import BALANCE, open_world, stake_of
-from cyxnode.status.network import NetworkWatcher
 from support.market.node_world import MACHINE, sample_request
 from support.market.observed_nodes import inline
 

@@ -3,11 +3,11 @@
 import pytest
 import trio
 
+from cyxnode.node.status.worked import WorkedJobs
 from cyxnode.protocol.errors import DeviceBusy, DiskFull
 from cyxnode.protocol.messages.queue import QueueList, QueueRequest
 from cyxnode.scheduler.data.weights import DownloadProgress, JobWeights
 from cyxnode.scheduler.wire.protocols import QUEUE
-from cyxnode.status.worked import WorkedJobs
 from support.market.laptop_world import open_laptop
 from support.market.node_world import sample_request
 from support.market.queue_world import shared_machine

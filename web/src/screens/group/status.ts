@@ -1,4 +1,4 @@
-/** The parts of `/dashboard/status` that this screen shows. `status/status.py` declares and explains them. */
+/** The parts of `/dashboard/status` that this screen shows. `node/status/status.py` declares and explains them. */
 
 import type { Schemas } from "../../api";
 

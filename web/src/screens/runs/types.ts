@@ -1,4 +1,4 @@
-// The responses that this screen reads. See gateway/studio/runs/objects.py and status/status.py.
+// The responses that this screen reads. See gateway/studio/runs/objects.py and node/status/status.py.
 
 import type { Schemas } from "../../api";
 

@@ -12,18 +12,18 @@ import structlog
 import trio
 from msgspec.structs import replace
 
-from ..client.config import load_config
-from ..client.network.display import Display
-from ..client.network.membership import current_rpc
-from ..client.profile import DEFAULT_RPC, load_key, program_id
-from ..ledger.client.http import open_http_rpc
-from ..ledger.client.ledger import LedgerClient
-from ..protocol.envelope.identity import KeyPair
-from ..protocol.errors import CyxError
-from ..protocol.evidence.verification import NOT_VERIFIED, Verification
-from ..protocol.job_kinds import traits
-from ..protocol.units import NodeId, base58
-from ..scheduler.wire.supervision import plain_nursery
+from ...client.config import load_config
+from ...client.network.display import Display
+from ...client.network.membership import current_rpc
+from ...client.profile import DEFAULT_RPC, load_key, program_id
+from ...ledger.client.http import open_http_rpc
+from ...ledger.client.ledger import LedgerClient
+from ...protocol.envelope.identity import KeyPair
+from ...protocol.errors import CyxError
+from ...protocol.evidence.verification import NOT_VERIFIED, Verification
+from ...protocol.job_kinds import traits
+from ...protocol.units import NodeId, base58
+from ...scheduler.wire.supervision import plain_nursery
 from .bought import BoughtJobs
 from .diagnosis import outages
 from .earnings import EarningsSync, now_ms, run_in_thread

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from cyxnode.node.status.diagnosis import NodeFacts, OtherJurors, diagnose
+from cyxnode.node.status.status import Balances
 from cyxnode.protocol.messages.trade import Reason
 from cyxnode.scheduler.worker.bidding.bid_log import BidOutcome
-from cyxnode.status.diagnosis import NodeFacts, OtherJurors, diagnose
-from cyxnode.status.status import Balances
 
 NOW = 10**12
 BUYER = bytes(32)

@@ -19,17 +19,17 @@ import structlog
 import trio
 from solders.pubkey import Pubkey
 
-from ..ledger.client.past_transaction import PastTransaction, read_transaction, signatures_and_slots
-from ..ledger.client.rpc import HistoryRpc
-from ..ledger.contracts.layout import purse_address
-from ..ledger.limits import SIGNATURES_PAGE_MAX
-from ..ledger.wallet.movements import ContractHistory, Movement, movements
-from ..protocol.contract.accounts import NO_DIGEST, Contract, Purse
-from ..protocol.contract.pools import PROGRAM_POOLS
-from ..protocol.errors import RemoteError
-from ..protocol.pool_ids import SCRIPT_POOL
-from ..protocol.ports.ledger import Ledger
-from ..protocol.units import NodeId, base58
+from ...ledger.client.past_transaction import PastTransaction, read_transaction, signatures_and_slots
+from ...ledger.client.rpc import HistoryRpc
+from ...ledger.contracts.layout import purse_address
+from ...ledger.limits import SIGNATURES_PAGE_MAX
+from ...ledger.wallet.movements import ContractHistory, Movement, movements
+from ...protocol.contract.accounts import NO_DIGEST, Contract, Purse
+from ...protocol.contract.pools import PROGRAM_POOLS
+from ...protocol.errors import RemoteError
+from ...protocol.pool_ids import SCRIPT_POOL
+from ...protocol.ports.ledger import Ledger
+from ...protocol.units import NodeId, base58
 from .limits import FULL_SYNC_INTERVAL_S, HISTORY_LAG_S, SIGNATURE_PAGES_MAX, SYNC_BATCH
 from .record import Booking, EarningsRecord, ListedTransaction
 from .status import Balances, Earnings, JobRow

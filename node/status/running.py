@@ -11,10 +11,10 @@ import httpx2
 import msgspec
 import trio
 
-from ..client.programs import RUN_FOLDER
-from ..ledger.locks import LOCK_TRIES, FileLock, acquire_past_probes
-from ..protocol.errors import TransientError
-from ..protocol.hosts import is_loopback
+from ...client.programs import RUN_FOLDER
+from ...ledger.locks import LOCK_TRIES, FileLock, acquire_past_probes
+from ...protocol.errors import TransientError
+from ...protocol.hosts import is_loopback
 from .limits import NODE_REPORT_MAX_BYTES, NODE_TIMEOUT_S
 from .status import NodeReport
 

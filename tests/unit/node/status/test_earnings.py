@@ -12,14 +12,14 @@ import trio
 
 from cyxnode.ledger.local.history import TransactionHistory
 from cyxnode.ledger.server.direct import DirectRpc
+from cyxnode.node.status.earnings import EarningsSync
+from cyxnode.node.status.record import Booking, EarningsRecord
+from cyxnode.node.status.status import JobRow
 from cyxnode.protocol.contract import instructions as ix
 from cyxnode.protocol.contract.statements import FLOAT32
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.protocol.units import base58
-from cyxnode.status.earnings import EarningsSync
-from cyxnode.status.record import Booking, EarningsRecord
-from cyxnode.status.status import JobRow
 from support.chain.ledger_town import BUYER, KEYS, TERMS, WORKER, Town
 from support.chain.ledger_world import CYX, founded
 
@@ -76,7 +76,7 @@ class Market:
 
 @pytest.fixture(autouse=True)
 def _no_lag(monkeypatch):
-    monkeypatch.setattr("cyxnode.status.earnings.HISTORY_LAG_S", -(10**9))  # the chain's clock is not this one's
+    monkeypatch.setattr("cyxnode.node.status.earnings.HISTORY_LAG_S", -(10**9))  # the chain's clock is not this one's
 
 
 async def test_earnings_less_losses_equal_the_change_on_the_chain(tmp_path):
@@ -146,7 +146,7 @@ def test_a_restarted_node_keeps_what_the_chain_has_said_of_its_job(tmp_path):
 
 
 def test_charts_continue_after_a_restart_and_go_when_their_job_cannot_be_listed(tmp_path, monkeypatch):
-    monkeypatch.setattr("cyxnode.status.record.JOBS_SHOWN_MAX", 2)
+    monkeypatch.setattr("cyxnode.node.status.record.JOBS_SHOWN_MAX", 2)
     record = EarningsRecord(tmp_path)
     account = record.account((b"genesis", b"program"), b"owner")
     for job, step in ((1, 1), (2, 1), (2, 5), (3, 1)):
@@ -197,7 +197,7 @@ async def test_an_idle_node_reads_only_its_escrow_account(tmp_path, monkeypatch)
 
 
 def test_old_jobs_and_transactions_are_pruned_and_their_sums_stay(tmp_path, monkeypatch):
-    monkeypatch.setattr("cyxnode.status.record.JOBS_KEPT", 100)
+    monkeypatch.setattr("cyxnode.node.status.record.JOBS_KEPT", 100)
     record = EarningsRecord(tmp_path)
     day_s = 1_800_000_000
     account = record.account((b"genesis", b"program"), b"owner")

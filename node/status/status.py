@@ -12,13 +12,13 @@ from typing import Literal
 from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import astuple
 
-from ..client.network.roster import DeviceRow
-from ..client.record.activity import JobActivity
-from ..client.record.states import JobState
-from ..client.requester.queue import ProviderQueue
-from ..protocol.evidence.verification import Verification
-from ..protocol.loss_curve import LossCurve
-from ..scheduler.buyer.log.phases import Outcome
+from ...client.network.roster import DeviceRow
+from ...client.record.activity import JobActivity
+from ...client.record.states import JobState
+from ...client.requester.queue import ProviderQueue
+from ...protocol.evidence.verification import Verification
+from ...protocol.loss_curve import LossCurve
+from ...scheduler.buyer.log.phases import Outcome
 
 OPEN_STATUSES = ("running", "verifying", "waiting")  # of a worked job whose contract is not known to be closed
 MemberState = Literal["online", "busy", "paused", "missing", "incompatible", "unknown"]

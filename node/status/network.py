@@ -15,30 +15,30 @@ from pathlib import Path
 import structlog
 import trio
 
-from ..client.config import load_config
-from ..client.network.admission import NotAMember
-from ..client.network.membership import joined_invite
-from ..client.network.observer import open_observer
-from ..client.network.outage import peers_met
-from ..client.network.roster import KnownMember, load_roster, remember
-from ..client.network.survey import PeerSurvey, heard_members, read_contracts, read_jurors, survey_peers
-from ..client.profile import DEFAULT_RPC, program_id
-from ..client.requester.queue import ProviderQueue, ask_providers
-from ..client.seeds import SeedSources, seeds
-from ..client.world import SystemClock
-from ..ledger.client.http import open_http_rpc
-from ..ledger.client.ledger import LedgerClient
-from ..protocol.contract.accounts import Contract
-from ..protocol.envelope.identity import KeyPair
-from ..protocol.errors import CyxError, LocalError
-from ..protocol.limits.shared import DEAD_AFTER_MS
-from ..protocol.messages.queue import QueueList
-from ..protocol.ports.ledger import Ledger
-from ..protocol.ports.machine import Clock
-from ..protocol.units import JobId, NodeId, base58, parse_id
-from ..scheduler.peers.service import PresenceService
-from ..scheduler.wire.network_time import CLOCK_FIX
-from ..scheduler.wire.wire import Wire
+from ...client.config import load_config
+from ...client.network.admission import NotAMember
+from ...client.network.membership import joined_invite
+from ...client.network.observer import open_observer
+from ...client.network.outage import peers_met
+from ...client.network.roster import KnownMember, load_roster, remember
+from ...client.network.survey import PeerSurvey, heard_members, read_contracts, read_jurors, survey_peers
+from ...client.profile import DEFAULT_RPC, program_id
+from ...client.requester.queue import ProviderQueue, ask_providers
+from ...client.seeds import SeedSources, seeds
+from ...client.world import SystemClock
+from ...ledger.client.http import open_http_rpc
+from ...ledger.client.ledger import LedgerClient
+from ...protocol.contract.accounts import Contract
+from ...protocol.envelope.identity import KeyPair
+from ...protocol.errors import CyxError, LocalError
+from ...protocol.limits.shared import DEAD_AFTER_MS
+from ...protocol.messages.queue import QueueList
+from ...protocol.ports.ledger import Ledger
+from ...protocol.ports.machine import Clock
+from ...protocol.units import JobId, NodeId, base58, parse_id
+from ...scheduler.peers.service import PresenceService
+from ...scheduler.wire.network_time import CLOCK_FIX
+from ...scheduler.wire.wire import Wire
 from .earnings import run_in_thread
 from .limits import (
     CHAIN_TIMEOUT_S,

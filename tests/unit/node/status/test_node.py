@@ -7,11 +7,11 @@ import trio
 
 from cyxnode.cli.dashboard.text import status_lines
 from cyxnode.cli.node.run import _why_no_sales
+from cyxnode.node.status import node as observing
+from cyxnode.node.status.home import HomeReader
 from cyxnode.protocol.contract.instructions import CheckIn
 from cyxnode.protocol.contract.money import largest_deposit
 from cyxnode.simulation.world.world import BALANCE, open_world
-from cyxnode.status import node as observing
-from cyxnode.status.home import HomeReader
 from support.market.laptop_world import open_laptop
 from support.market.node_world import PLAN, POOL, add_nodes, sample_request
 from support.market.observed_nodes import observed

@@ -6,11 +6,11 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
-from ..protocol.contract.draw import JURORS_MIN, majority
-from ..protocol.messages.trade import Reason
-from ..protocol.units import format_cyx, format_sol
-from ..scheduler.contract.decline_text import MORE_STAKE, decline_text
-from ..scheduler.worker.bidding.bid_log import BidOutcome
+from ...protocol.contract.draw import JURORS_MIN, majority
+from ...protocol.messages.trade import Reason
+from ...protocol.units import format_cyx, format_sol
+from ...scheduler.contract.decline_text import MORE_STAKE, decline_text
+from ...scheduler.worker.bidding.bid_log import BidOutcome
 from .limits import RECENT_MS
 from .status import Balances, Diagnosis, IdentityStatus
 

@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Literal
 import structlog
 import trio
 
-from .. import __version__
-from ..ledger.client.endpoint import is_own_validator
-from ..protocol.contract.draw import capable_jurors
-from ..protocol.errors import CyxError, LocalError
-from ..protocol.messages.deal import Progress
-from ..protocol.units import JobId, NodeId, base58
-from ..scheduler.contract.events import JobEvent, Paid, Reached
-from ..scheduler.contract.watcher import NO_JOB
-from ..scheduler.node import Node
-from ..scheduler.wire.supervision import contained, plain_nursery, supervised
+from ... import __version__
+from ...ledger.client.endpoint import is_own_validator
+from ...protocol.contract.draw import capable_jurors
+from ...protocol.errors import CyxError, LocalError
+from ...protocol.messages.deal import Progress
+from ...protocol.units import JobId, NodeId, base58
+from ...scheduler.contract.events import JobEvent, Paid, Reached
+from ...scheduler.contract.watcher import NO_JOB
+from ...scheduler.node import Node
+from ...scheduler.wire.supervision import contained, plain_nursery, supervised
 from .diagnosis import NodeFacts, OtherJurors, diagnose
 from .earnings import EarningsSync, now_ms, run_in_thread
 from .limits import (

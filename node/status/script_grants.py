@@ -19,18 +19,18 @@ from pathlib import Path
 
 import msgspec
 
-from ..client.network.admission import stored_members
-from ..client.network.enrolment import HOME_KEY_FILE, home_key
-from ..client.network.membership import joined_invite
-from ..common.files import move_durably, write_atomically
-from ..common.records import read_json, reporting_damage
-from ..protocol.errors import DamagedRecord, LocalError, file_errors
-from ..protocol.hosts import is_on_loopback
-from ..protocol.members.fingerprint import home_fingerprint
-from ..protocol.members.member_list import Home
-from ..protocol.members.roster import Roster
-from ..protocol.ports.members import Members
-from ..protocol.units import base58, parse_id
+from ...client.network.admission import stored_members
+from ...client.network.enrolment import HOME_KEY_FILE, home_key
+from ...client.network.membership import joined_invite
+from ...common.files import move_durably, write_atomically
+from ...common.records import read_json, reporting_damage
+from ...protocol.errors import DamagedRecord, LocalError, file_errors
+from ...protocol.hosts import is_on_loopback
+from ...protocol.members.fingerprint import home_fingerprint
+from ...protocol.members.member_list import Home
+from ...protocol.members.roster import Roster
+from ...protocol.ports.members import Members
+from ...protocol.units import base58, parse_id
 
 CONSENT_FOLDER = "script-consent"
 _ALLOWED = ".allowed"

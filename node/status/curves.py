@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from bisect import bisect_left
 
-from ..client.record.curve_reader import CurveReader
-from ..client.record.entries import Curve
-from ..client.record.store import RunRecord
-from ..client.record.views import outline
-from ..protocol.errors import LocalError
-from ..protocol.limits.shared import MICRO
-from ..protocol.loss_curve import LOSS_MAX, LOSS_POINTS_MAX, LossCurve
+from ...client.record.curve_reader import CurveReader
+from ...client.record.entries import Curve
+from ...client.record.store import RunRecord
+from ...client.record.views import outline
+from ...protocol.errors import LocalError
+from ...protocol.limits.shared import MICRO
+from ...protocol.loss_curve import LOSS_MAX, LOSS_POINTS_MAX, LossCurve
 
 
 def recorded_curve(record: RunRecord) -> LossCurve:

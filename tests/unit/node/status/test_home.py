@@ -11,16 +11,16 @@ from cyxnode.client.profile import identity
 from cyxnode.client.requester.summary import summarise
 from cyxnode.executor.device.gpus import GpuReading
 from cyxnode.ledger.identity_journal import open_buyer_journal
+from cyxnode.node.status.bought import BoughtJobs, bought_row
+from cyxnode.node.status.home import HomeReader
+from cyxnode.node.status.page.web import dashboard_routes, loopback_app
+from cyxnode.node.status.record import Booking, EarningsRecord
+from cyxnode.node.status.running import node_url, publish_url
+from cyxnode.node.status.slots import gpus_by_id, slot_rows
+from cyxnode.node.status.status import Balances, JobRow
 from cyxnode.protocol.slots import SlotStatus
 from cyxnode.scheduler.buyer.log.job_log import _submission_key, begin_job_log
 from cyxnode.scheduler.contract.events import Bound, Kept, Named, Placed, Reached
-from cyxnode.status.bought import BoughtJobs, bought_row
-from cyxnode.status.home import HomeReader
-from cyxnode.status.page.web import dashboard_routes, loopback_app
-from cyxnode.status.record import Booking, EarningsRecord
-from cyxnode.status.running import node_url, publish_url
-from cyxnode.status.slots import gpus_by_id, slot_rows
-from cyxnode.status.status import Balances, JobRow
 from support.processes.commands import in_process
 
 HOSTILE = "\x1b[2J\x9b<img src=x>[red]"
@@ -93,8 +93,8 @@ def test_a_url_counts_only_while_its_node_lives(tmp_path):
 
 def test_a_gpu_slot_gets_the_sensors_of_its_own_gpu(monkeypatch):
     gpus = (GpuReading("A", 8 * 10**9, 10**9, 0.1, 40, 20), GpuReading("B", 24 * 10**9, 9 * 10**9, 0.9, 71, 310))
-    monkeypatch.setattr("cyxnode.status.slots.read_gpus", lambda: gpus)
-    monkeypatch.setattr("cyxnode.status.slots.gpu_minors", lambda: {"GPU-a": 0, "GPU-b": 1})
+    monkeypatch.setattr("cyxnode.node.status.slots.read_gpus", lambda: gpus)
+    monkeypatch.setattr("cyxnode.node.status.slots.gpu_minors", lambda: {"GPU-a": 0, "GPU-b": 1})
     own, remote = slot_rows(
         [SlotStatus("gpu1", "cuda", "B", "GPU-b", (), host, 0, 0, 3, 1, 10**7, (), None, "") for host in ("", "far")]
     )

@@ -23,9 +23,9 @@ from typing import Literal
 import msgspec
 from msgspec.structs import replace
 
-from ..protocol import stored
-from ..protocol.errors import LocalError
-from ..protocol.loss_curve import Point, extended
+from ...protocol import stored
+from ...protocol.errors import LocalError
+from ...protocol.loss_curve import Point, extended
 from .limits import DAYS_SHOWN, JOBS_KEPT, JOBS_SHOWN, JOBS_SHOWN_MAX, LOCK_TIMEOUT_S
 from .status import OPEN_STATUSES, Amounts, Balances, Earnings, EarningsDay, JobRow
 

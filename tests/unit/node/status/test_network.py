@@ -14,17 +14,17 @@ from cyxnode.cli.network.status import network_lines
 from cyxnode.client.limits import MEMBERS_MAX, UNSTAKED_KEPT_MS
 from cyxnode.client.network.roster import ROSTER_FILE, KnownMember, load_roster, remember
 from cyxnode.common.text import plain_name
+from cyxnode.node.status.bought import waits_for
+from cyxnode.node.status.home import HomeReader
+from cyxnode.node.status.limits import SURVEY_FRESH_S
+from cyxnode.node.status.members import member_rows
+from cyxnode.node.status.network import NetworkWatcher
+from cyxnode.node.status.status import IdentityStatus, JobRow, Status
 from cyxnode.protocol.errors import ChainUnreachable
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.peers.service import PresenceService
 from cyxnode.scheduler.wire.wire import Wire
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
-from cyxnode.status.bought import waits_for
-from cyxnode.status.home import HomeReader
-from cyxnode.status.limits import SURVEY_FRESH_S
-from cyxnode.status.members import member_rows
-from cyxnode.status.network import NetworkWatcher
-from cyxnode.status.status import IdentityStatus, JobRow, Status
 from support.market.chronicles import QUEUED, STATES, job_log_of
 from support.market.node_world import MACHINE, PLAN, sample_request
 from support.market.observed_nodes import inline

@@ -7,15 +7,15 @@ from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from ..client.network.roster import KnownMember
-from ..client.record.activity import JobActivity
-from ..client.record.run_view import contract_activity, with_next_command
-from ..client.record.states import DELAYS, JobState
-from ..client.requester.queue import ProviderQueue
-from ..common.text import SILENCE_CAUSES
-from ..protocol.contract.accounts import Contract
-from ..protocol.job_kinds import traits
-from ..protocol.units import base58
+from ...client.network.roster import KnownMember
+from ...client.record.activity import JobActivity
+from ...client.record.run_view import contract_activity, with_next_command
+from ...client.record.states import DELAYS, JobState
+from ...client.requester.queue import ProviderQueue
+from ...common.text import SILENCE_CAUSES
+from ...protocol.contract.accounts import Contract
+from ...protocol.job_kinds import traits
+from ...protocol.units import base58
 from .status import JobRow, MemberRow, MemberState, WaitingJob
 
 ID_CHARS = 8

@@ -9,21 +9,21 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from ..client.programs import ProgramFiles
-from ..client.record.states import JobState
-from ..client.requester.explanation import explain
-from ..client.requester.job_index import JobIndex
-from ..client.requester.status_words import dashboard_status, phase_word
-from ..client.requester.summary import JobSummary, summarise
-from ..ledger.identity_journal import read_journal
-from ..protocol.job_kinds import traits
-from ..protocol.limits.shared import MICRO
-from ..protocol.loss_curve import LossCurve
-from ..protocol.ports.machine import Journal
-from ..scheduler.buyer.log.costs import last_endpoint
-from ..scheduler.buyer.log.job_log import JobLog, numbers_kept, read_job_log
-from ..scheduler.buyer.log.phases import JobPhase
-from ..scheduler.worker.bidding.throughput import THROUGHPUT_KEY
+from ...client.programs import ProgramFiles
+from ...client.record.states import JobState
+from ...client.requester.explanation import explain
+from ...client.requester.job_index import JobIndex
+from ...client.requester.status_words import dashboard_status, phase_word
+from ...client.requester.summary import JobSummary, summarise
+from ...ledger.identity_journal import read_journal
+from ...protocol.job_kinds import traits
+from ...protocol.limits.shared import MICRO
+from ...protocol.loss_curve import LossCurve
+from ...protocol.ports.machine import Journal
+from ...scheduler.buyer.log.costs import last_endpoint
+from ...scheduler.buyer.log.job_log import JobLog, numbers_kept, read_job_log
+from ...scheduler.buyer.log.phases import JobPhase
+from ...scheduler.worker.bidding.throughput import THROUGHPUT_KEY
 from .curves import recorded_curve
 from .status import JobRow, Spending
 

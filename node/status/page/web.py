@@ -22,9 +22,9 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from ...common.http_server import HttpLimits
-from ...protocol.callers import refusal_reason
-from ...protocol.errors import CyxError, LocalError
+from ....common.http_server import HttpLimits
+from ....protocol.callers import refusal_reason
+from ....protocol.errors import CyxError, LocalError
 from ..home import HomeReader
 from ..limits import JOBS_SHOWN, JOBS_SHOWN_MAX
 from .bundle import Bundle, BundleError
@@ -36,7 +36,7 @@ LICENSES_PATH = "/licenses.txt"
 ASSET_NAME = re.compile(r"[\w-][\w.-]{0,200}\.(css|js)", re.ASCII)
 MEDIA_TYPES = {".css": "text/css", ".html": "text/html", ".js": "text/javascript", ".txt": "text/plain"}
 # Anyone may ask for the page, so this names no path and quotes no output of the build.
-NOT_BUILT = "The web page is not built. To build it or see why, run: python -m cyxnode.status.page.bundle\n"
+NOT_BUILT = "The web page is not built. To build it or see why, run: python -m cyxnode.node.status.page.bundle\n"
 REBUILD_PAUSE_S = 30
 LIMITS = HttpLimits(connections=64, header_bytes=16 * 1024, idle_s=5.0, request_s=60.0, keep_alive=False)
 POLICY = "; ".join(

@@ -16,15 +16,15 @@ from hatchling.builders.sdist import SdistBuilder
 from hatchling.builders.wheel import WheelBuilder
 
 from cyxnode.install import package_name
+from cyxnode.node.status.home import HomeReader
+from cyxnode.node.status.page import web
+from cyxnode.node.status.page.bundle import BUILD_INPUTS, Bundle, BundleError
 from cyxnode.protocol.errors import LocalError
-from cyxnode.status.home import HomeReader
-from cyxnode.status.page import web
-from cyxnode.status.page.bundle import BUILD_INPUTS, Bundle, BundleError
 
 pytestmark = pytest.mark.slow
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[4]
 PACKAGE_FILES = ("__init__.py", "README.md", "constraints.txt", "pyproject.toml")
-BUILD_SCRIPTS = ("status/page/bundle.py", "packaging/hatch_build.py")
+BUILD_SCRIPTS = ("node/status/page/bundle.py", "packaging/hatch_build.py")
 
 
 @pytest.fixture
@@ -108,7 +108,7 @@ async def test_requests_do_not_repeat_a_failed_build_and_the_status_still_works(
     write_app(bundle, "alert(")
     for _ in range(3):
         page = await client.get("/")
-        assert page.status_code == 503 and "python -m cyxnode.status.page.bundle" in page.text
+        assert page.status_code == 503 and "python -m cyxnode.node.status.page.bundle" in page.text
     assert len(builds) == 1
     assert (await client.get("/dashboard/status")).status_code == 200
     with pytest.raises(LocalError, match=r"src/main\.ts"):
@@ -134,7 +134,7 @@ def test_an_sdist_needs_no_deno_and_a_wheel_never_holds_an_outdated_page(bundle,
             path.write_bytes(archive.extractfile(member).read())
     monkeypatch.setitem(sys.modules, "deno", None)
     assert build_requirements(tmp_path / "unpacked") == []
-    assert "cyxnode/status/page/static/index.html" in wheel_names(tmp_path / "unpacked")
+    assert "cyxnode/node/status/page/static/index.html" in wheel_names(tmp_path / "unpacked")
 
     write_app(bundle, "alert('second')")
     assert not [name for name in wheel_names(bundle.root) if "/static/" in name]
@@ -153,7 +153,7 @@ def test_deno_is_required_only_where_it_has_a_wheel(bundle, monkeypatch, platfor
 def test_an_installation_without_the_page_says_what_to_do(bundle):
     shutil.rmtree(bundle.root / "web")
     with pytest.raises(SystemExit, match=r"installed without its web page \(fix: install it again"):
-        runpy.run_path(str(bundle.root / "status" / "page" / "bundle.py"), run_name="__main__")
+        runpy.run_path(str(bundle.root / "node" / "status" / "page" / "bundle.py"), run_name="__main__")
 
 
 def test_the_lock_file_names_no_registry():

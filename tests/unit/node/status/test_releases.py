@@ -9,6 +9,7 @@ import trio
 
 from cyxnode import __version__
 from cyxnode.cli.network.status import network_lines
+from cyxnode.node.status.network import NetworkWatcher
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION, Envelope, envelope_message
 from cyxnode.protocol.errors import LocalError, Refusal, VersionMismatch
@@ -16,7 +17,6 @@ from cyxnode.scheduler.peers.service import PresenceService
 from cyxnode.scheduler.wire.wire import PEERS, Wire
 from cyxnode.scheduler.worker.bidding import offers
 from cyxnode.simulation.world.world import BALANCE, open_world
-from cyxnode.status.network import NetworkWatcher
 from support.market.node_world import PLAN, add_nodes, sample_request
 from support.market.observed_nodes import inline
 

@@ -7,21 +7,21 @@ from dataclasses import dataclass, field
 import trio
 from msgspec.structs import replace
 
-from ..protocol.bounded_dict import BoundedDict
-from ..protocol.causes import shortened
-from ..protocol.contract.accounts import Contract
-from ..protocol.contract.money import claim_price, deposit
-from ..protocol.job_kinds import traits
-from ..protocol.limits.shared import MICRO
-from ..protocol.messages.deal import Progress
-from ..protocol.messages.queue import QueueEntry, QueueState
-from ..protocol.order import AnswerOrder, PredictOrder, ScriptOrder, TrainOrder, decode_order
-from ..protocol.pool_ids import SCRIPT_POOL
-from ..protocol.units import JobId, base58
-from ..scheduler.contract.events import PAID, JobEvent, Paid, Reached, Troubled
-from ..scheduler.contract.training_metrics import TrainingMetrics
-from ..scheduler.node import Node
-from ..scheduler.worker.contract_run import ContractRun
+from ...protocol.bounded_dict import BoundedDict
+from ...protocol.causes import shortened
+from ...protocol.contract.accounts import Contract
+from ...protocol.contract.money import claim_price, deposit
+from ...protocol.job_kinds import traits
+from ...protocol.limits.shared import MICRO
+from ...protocol.messages.deal import Progress
+from ...protocol.messages.queue import QueueEntry, QueueState
+from ...protocol.order import AnswerOrder, PredictOrder, ScriptOrder, TrainOrder, decode_order
+from ...protocol.pool_ids import SCRIPT_POOL
+from ...protocol.units import JobId, base58
+from ...scheduler.contract.events import PAID, JobEvent, Paid, Reached, Troubled
+from ...scheduler.contract.training_metrics import TrainingMetrics
+from ...scheduler.node import Node
+from ...scheduler.worker.contract_run import ContractRun
 from .earnings import now_ms, run_in_thread
 from .record import EarningsRecord
 from .status import ClaimRow, JobRow, OpenContract

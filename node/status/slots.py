@@ -7,10 +7,10 @@ from typing import Any
 
 import psutil
 
-from ..executor.device.gpus import GpuReading, gpu_minors, read_gpus
-from ..executor.device.sensors import CPU_SENSORS
-from ..protocol.limits.shared import MICRO
-from ..protocol.slots import SlotStatus
+from ...executor.device.gpus import GpuReading, gpu_minors, read_gpus
+from ...executor.device.sensors import CPU_SENSORS
+from ...protocol.limits.shared import MICRO
+from ...protocol.slots import SlotStatus
 from .status import SlotRow
 
 

@@ -6,9 +6,9 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from .. import __version__
-from ..protocol.envelope.envelope import PROTOCOL_VERSION
-from ..scheduler.peers.versions import is_outdated, mismatch_text, release_of, too_old_text
+from ... import __version__
+from ...protocol.envelope.envelope import PROTOCOL_VERSION
+from ...scheduler.peers.versions import is_outdated, mismatch_text, release_of, too_old_text
 from .status import Diagnosis, MemberRow
 
 

@@ -1,6 +1,6 @@
-"""Builds the web app from `web/` into `status/page/static/`, with Vite on Deno. Neither needs Node.
+"""Builds the web app from `web/` into `node/status/page/static/`, with Vite on Deno. Neither needs Node.
 
-    python -m cyxnode.status.page.bundle
+    python -m cyxnode.node.status.page.bundle
 
 Only a checkout has the sources; a wheel holds the finished page. This module imports nothing of cyxnode, because the
 wheel's build hook runs it before cyxnode is installed.
@@ -39,11 +39,11 @@ class BundleError(Exception):
 class Bundle:
     """The built page of the checkout or installed package at `root`."""
 
-    root: Path = Path(__file__).resolve().parents[2]
+    root: Path = Path(__file__).resolve().parents[3]
 
     @property
     def folder(self) -> Path:
-        return self.root / "status" / "page" / "static"
+        return self.root / "node" / "status" / "page" / "static"
 
     @property
     def has_sources(self) -> bool:
@@ -76,7 +76,7 @@ class Bundle:
                 if not self.is_current():
                     self._build_in(Path(copy), deno)
         except OSError as error:
-            fix = "run `python -m cyxnode.status.page.bundle` as a user who can write to the checkout"
+            fix = "run `python -m cyxnode.node.status.page.bundle` as a user who can write to the checkout"
             raise BundleError(f"the web page could not be built: {error}", fix) from error
 
     def _read_sources(self) -> dict[str, bytes]:
