@@ -12,7 +12,7 @@ import sys
 from importlib import metadata, util
 from pathlib import Path
 
-from ..install import package_name, pinned_versions, requirements, shell_line, system_install_command
+from .installer import package_name, pinned_versions, requirements, shell_line, system_install_command
 
 
 def pip_command(*packages: str) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 import sys
 
-from ..install import InstallError, parse_arguments
+from ..common.installer import InstallError, parse_arguments
 from ..protocol.errors import LocalError
 from .uninstall import uninstall
 from .update import update

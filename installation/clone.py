@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ..common.hints import installer_command
-from ..install import InstallError
+from ..common.installer import InstallError
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,14 @@ import sysconfig
 from importlib import metadata
 from pathlib import Path
 
-from ..install import ENVIRONMENT_MARKER, installed_versions, package_name, release_numbers, requirements, satisfies
+from ..common.installer import (
+    ENVIRONMENT_MARKER,
+    installed_versions,
+    package_name,
+    release_numbers,
+    requirements,
+    satisfies,
+)
 from .origin import read_origin
 
 FIRST_MARKING_RELEASE = (0, 6)

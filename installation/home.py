@@ -7,7 +7,7 @@ import shutil
 import sys
 from pathlib import Path
 
-from ..install import InstallError, shell_line
+from ..common.installer import InstallError, shell_line
 from ..ledger.locks import FileLock
 
 # What any release puts into a home, besides the folders of identities.

@@ -19,8 +19,8 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from .. import install
-from ..install import InstallError
+from ..common import installer
+from ..common.installer import InstallError
 from . import clone
 from .environment import installed_extras, is_made_by_installer, is_uv_tool
 from .origin import Origin, read_origin, write_origin
@@ -29,7 +29,7 @@ from .services import Service, commands_outside, find_services, require_permissi
 
 
 def update(options: argparse.Namespace) -> None:
-    old_version = install.installed_versions().get("cyxnode")
+    old_version = installer.installed_versions().get("cyxnode")
     if old_version is None:
         raise InstallError(f"--update: cyxnode is not installed in {sys.prefix}", fix="run this without --update")
     services = [service for service in find_services() if service.is_running()]
@@ -39,9 +39,9 @@ def update(options: argparse.Namespace) -> None:
         raise InstallError(f"--update: you cannot write to {sys.prefix}", fix="run this command as its owner")
     require_permission(services)
     origin = _choose_origin(options.source)
-    install.ensure_pip()
+    installer.ensure_pip()
     if is_ours := is_made_by_installer():
-        install.mark_environment(Path(sys.prefix))
+        installer.mark_environment(Path(sys.prefix))
     exact = is_ours or options.exact
 
     with tempfile.TemporaryDirectory(prefix="cyxnode-update-") as temporary, ExitStack() as pause:
@@ -51,7 +51,7 @@ def update(options: argparse.Namespace) -> None:
         _check_release(release, old_version, options.extras)
         if exact:
             release.download_changed_packages()
-            if options.torch == "auto" and (build := install.installed_torch_build()):
+            if options.torch == "auto" and (build := installer.installed_torch_build()):
                 release.download_torch(build, options.torch_index.rstrip("/"))
         if not stops_first:
             pause.enter_context(stopped(services))
@@ -73,10 +73,10 @@ def installer_arguments(options: argparse.Namespace, valid_extras: Sequence[str]
     extras = sorted({*options.extras, *installed_extras()}.intersection(valid_extras))
     torch = options.torch
     if torch == "auto":  # `auto` keeps a GPU build, but it would replace a CPU build on a machine with a GPU.
-        torch = {None: "none", "cpu": "cpu"}.get(install.installed_torch_build(), "auto")
+        torch = {None: "none", "cpu": "cpu"}.get(installer.installed_torch_build(), "auto")
     llama = options.llama
     if llama == "auto":
-        llama = install.installed_llama_build() or ("auto" if "llama" in extras else "none")
+        llama = installer.installed_llama_build() or ("auto" if "llama" in extras else "none")
     arguments = ["--extras", ",".join(extras), "--torch", torch, "--llama", llama]
     arguments += ["--torch-index", options.torch_index, "--llama-index", options.llama_index]
     return [*arguments, "--exact"] if exact else arguments
@@ -85,7 +85,7 @@ def installer_arguments(options: argparse.Namespace, valid_extras: Sequence[str]
 def _choose_origin(source: str | None) -> Origin:
     recorded = read_origin()
     if source is not None:
-        chosen_origin = Origin(install.pip_source(source))
+        chosen_origin = Origin(installer.pip_source(source))
         return Origin(
             chosen_origin.source, is_editable=bool(recorded and recorded.is_editable and chosen_origin.folder)
         )
@@ -119,18 +119,18 @@ def _prepare(origin: Origin, folder: Path, *, fetch: bool) -> tuple[StagedReleas
 
 
 def _check_release(release: StagedRelease, old_version: str, extras: Sequence[str]) -> None:
-    if install.release_numbers(release.version) < install.release_numbers(old_version):
+    if installer.release_numbers(release.version) < installer.release_numbers(old_version):
         message = f"--update: {release.version} is older than the installed {old_version}, and may not open its home"
         raise InstallError(message, fix="give a newer SOURCE")
     if not (release.files / "cyxnode" / "installation").is_dir():
         raise InstallError(f"--update: the source still has release {release.version}", fix="give a newer SOURCE")
-    install.check_extras(extras, release.extras)
+    installer.check_extras(extras, release.extras)
 
 
 def _replace_package(origin: Origin, release: StagedRelease) -> None:
     print("Installing cyxnode.", flush=True)
     source = ["--editable", origin.source] if origin.is_editable else [str(release.wheel)]
-    if not install.pip_install("--no-deps", "--force-reinstall", "--no-warn-script-location", *source):
+    if not installer.pip_install("--no-deps", "--force-reinstall", "--no-warn-script-location", *source):
         raise InstallError("--update: pip could not install cyxnode", fix="see its message above, then update again")
     if not origin.is_editable:
         write_origin(origin, release.commit)
@@ -139,7 +139,7 @@ def _replace_package(origin: Origin, release: StagedRelease) -> None:
 def _uv_fix(services: Sequence[Service]) -> str:
     extras = ",".join(installed_extras())
     files = ("--overrides", "packaging/uv-overrides.txt", "--constraints", "constraints.txt")
-    reinstall = install.shell_line("uv", "tool", "install", "--reinstall", *files, f".[{extras}]" if extras else ".")
+    reinstall = installer.shell_line("uv", "tool", "install", "--reinstall", *files, f".[{extras}]" if extras else ".")
     stops = [f"systemctl {service.scope} stop {service.unit}" for service in services]
     starts = [f"systemctl {service.scope} start {service.unit}" for service in reversed(services)]
     commands = "; ".join([" && ".join(["git pull --ff-only", *stops, reinstall]), *starts])

@@ -18,7 +18,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 
 from ..common.disk_space import is_disk_full, lacks_room
-from ..install import shell_line
+from ..common.installer import shell_line
 from ..protocol.errors import DiskFull, LocalError
 from .leveldb_files import DamagedLevelDb, read_records
 from .store_format import FORMAT_KEY, Records, StoreFormat, records_unchanged

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from ..install import shell_line
+from ..common.installer import shell_line
 from ..protocol.errors import LocalError, with_fix
 
 _TRAINS_BY_ITSELF = re.compile(rb"\.(train|fit)\(|\bbackward\(|Trainer\b|\bimport unsloth|\bfrom (unsloth|diffusers)\b")

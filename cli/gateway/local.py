@@ -15,7 +15,7 @@ from ...client.local.models import register_model
 from ...client.local.network import open_network
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
-from ...install import shell_line
+from ...common.installer import shell_line
 from ..demo.demo import timed_printer
 
 NODES = 2  # Both serve every model: one responds, and the other verifies or takes over.

@@ -17,9 +17,9 @@ from ...client.requester.saved_checkpoints import checkpoints_json
 from ...client.requester.status_words import status_text
 from ...client.requester.summary import cost_rows
 from ...client.runs.events import Estimated, Note, RunEvent
+from ...common.installer import shell_line
 from ...common.screen import Show, elapsed_s, print_notes, terminal_bar
 from ...common.text import elapsed_text, plain, unmarked
-from ...install import shell_line
 from ...scheduler.buyer.log.blocker import RUNNING, BlockerCause, stage_of_cause
 from ...scheduler.buyer.log.phases import FINAL, JobPhase
 from ...scheduler.buyer.request import JobUpdate, Stage

@@ -156,8 +156,8 @@ def submit_script(options: ScriptOptions, **settings: Any) -> int:
 
 
 def _print_dry_run(checked: CheckedScript, *, as_json: bool) -> int:
+    from ...common.installer import shell_line
     from ...common.text import plain, size_text
-    from ...install import shell_line
 
     order = checked.order
     selection = checked.selection

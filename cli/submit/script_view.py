@@ -18,8 +18,8 @@ from ...client.scripts.download import adapter_folders
 from ...client.scripts.job import shortened_list
 from ...client.scripts.stored import SCRIPT_FILES, read_stored_result
 from ...client.scripts.terminal import OutputFilter
+from ...common.installer import shell_line
 from ...common.text import plain, size_text
-from ...install import shell_line
 from ...scheduler.buyer.log.phases import Outcome
 from .placing import WITHOUT_RESULT
 from .render import JobView

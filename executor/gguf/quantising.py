@@ -15,7 +15,7 @@ from gguf import GGML_QUANT_SIZES, GGMLQuantizationType, quant_shape_to_byte_sha
 from numpy.typing import NDArray
 
 from ...common.hints import extra_command
-from ...install import load_cuda_libraries
+from ...common.installer import load_cuda_libraries
 from ...protocol.errors import LocalError
 from .architecture import Array
 from .encoder import POSITIONS, TYPES

@@ -20,8 +20,8 @@ import trio
 from ...common.disk_space import ignoring_full_disk, is_disk_full
 from ...common.files import write_atomically
 from ...common.hints import bubblewrap_fix
+from ...common.installer import system_install_command
 from ...common.text import duration_text, size_text
-from ...install import system_install_command
 from ...protocol.causes import shortened
 from ...protocol.errors import DiskFull, ExecutionFailed, RemoteError, first_error, with_fix
 from ...protocol.ports.machine import Blobs

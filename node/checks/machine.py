@@ -24,10 +24,10 @@ from ...client.profile import load_key
 from ...common import wsl
 from ...common.commands import cyxnode_command
 from ...common.hints import bubblewrap_fix, extra_command, installer_command, pip_command
+from ...common.installer import DEVELOPER_EXTRAS, HERE, PYTHON_MIN, package_name, pinned_versions
 from ...common.records import read_json
 from ...executor.sandbox import landlock
 from ...executor.sandbox.sandbox import NO_SANDBOX, choose_sandbox
-from ...install import DEVELOPER_EXTRAS, HERE, PYTHON_MIN, package_name, pinned_versions
 from ...ledger.identity_journal import open_node_journal
 from ...ledger.journal import JournalInUse
 from ...protocol.errors import DamagedRecord, LocalError

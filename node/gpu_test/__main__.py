@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from ...common.installer import HERE, find_nvidia_gpus
 from ...common.text import plain
 from ...executor.device.availability import find_gpu
 from ...executor.device.determinism import DeviceChoice, choose_device, configure_environment, pin_torch
-from ...install import HERE, find_nvidia_gpus
 from ...protocol.errors import CyxError, LocalError
 from .archive import unpack_steps
 from .run import GpuTest, not_covered

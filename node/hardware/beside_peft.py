@@ -15,10 +15,10 @@ from typing import Any
 import torch
 from peft import get_peft_model
 
+from ...common.installer import HERE
 from ...executor.program.nf4 import quantize
 from ...executor.steps.computation import Computation
 from ...executor.steps.order import CheckedOrder, check_order
-from ...install import HERE
 from ...prepare.capture.capture import SHAPES_ONLY_WARNING
 from ...prepare.finetuning.base_model import BaseModel
 from ...prepare.finetuning.lora import lora_job

@@ -10,12 +10,12 @@ from tempfile import TemporaryDirectory
 import trio
 
 from ...common.hints import installer_command
+from ...common.installer import LLAMA_GPU_LIBRARIES, installed_llama_build
 from ...executor.gguf.location import gguf_file
 from ...executor.local_slots import SlotPlan
 from ...executor.serving.backends.llama import LlamaModel
 from ...executor.serving.models.kinds.llama import LlamaSource, draft_gguf
 from ...executor.serving.models.record import RegisteredModel
-from ...install import LLAMA_GPU_LIBRARIES, installed_llama_build
 from ...protocol.inference import Generated, InferTask, TokensGenerated
 from ...protocol.limits.shared import MICRO
 from ...protocol.problems import Problem

@@ -10,19 +10,19 @@ import trio
 
 from ...common.commands import cyxnode_command
 from ...common.hints import extra_command, installer_command
-from ...executor.device.cores import default_threads
-from ...executor.limits import MODEL_VRAM_HEADROOM_BYTES
-from ...executor.local_slots import SlotPlan
-from ...executor.serving.backends.llama import LlamaInference
-from ...executor.serving.backends.llama_cpp.options import ANY_GPU, GpuDevice
-from ...executor.serving.backends.placement import ModelPlacement
-from ...install import (
+from ...common.installer import (
     choose_llama_build,
     find_nvidia_gpus,
     installed_llama_build,
     installed_torch_build,
     llama_library_fix,
 )
+from ...executor.device.cores import default_threads
+from ...executor.limits import MODEL_VRAM_HEADROOM_BYTES
+from ...executor.local_slots import SlotPlan
+from ...executor.serving.backends.llama import LlamaInference
+from ...executor.serving.backends.llama_cpp.options import ANY_GPU, GpuDevice
+from ...executor.serving.backends.placement import ModelPlacement
 from ...protocol.errors import ExecutionFailed, LocalError
 
 DRM_FOLDER = Path("/sys/class/drm")

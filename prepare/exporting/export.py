@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Literal
 
 from ...common.files import move_durably
 from ...common.hints import extra_command
+from ...common.installer import shell_line
 from ...common.phases import begin_phase
 from ...executor.gguf.location import QUANTISATIONS, gguf_file
-from ...install import shell_line
 from ...protocol.errors import LocalError
 from .ollama.go_text import is_plain
 from .termination import deleted_on_termination

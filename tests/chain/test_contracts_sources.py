@@ -175,7 +175,7 @@ def test_check_notices_a_changed_source(tmp_path: Path) -> None:
     for name in ("__init__.py", "common/__init__.py", "ledger/__init__.py"):
         (tmp_path / "cyxnode" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "cyxnode" / name).touch()
-    for name in ("common/hints.py", "install.py"):
+    for name in ("common/hints.py", "common/installer.py", "install.py"):
         shutil.copy(FOLDER.parents[1] / name, tmp_path / "cyxnode" / name)
     copy = tmp_path / "cyxnode" / "ledger" / "program"
     shutil.copytree(FOLDER, copy, ignore=shutil.ignore_patterns("__pycache__"))

@@ -21,7 +21,7 @@ import structlog
 import trio
 
 from ....common.hints import extra_command
-from ....install import installed_llama_build
+from ....common.installer import installed_llama_build
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated

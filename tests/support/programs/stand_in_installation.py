@@ -17,8 +17,8 @@ from cyxnode.node.network.service import NetworkService
 from support.harness.patience import HANG_S
 
 REAL_FILES = (
-    "install.py installation/*.py common/desktop_entry.py common/files.py common/hints.py common/systemd.py "
-    "common/wsl.py ledger/locks.py protocol/causes.py protocol/errors.py protocol/limits/*.py"
+    "install.py installation/*.py common/desktop_entry.py common/files.py common/hints.py common/installer.py "
+    "common/systemd.py common/wsl.py ledger/locks.py protocol/causes.py protocol/errors.py protocol/limits/*.py"
 )
 # A unit is running while its file is in ~/running. Each stop and start is logged with the version on disk.
 SYSTEMCTL = """#!/bin/sh

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from cyxnode import install
+from cyxnode.common import installer
 from cyxnode.installation import update
 from cyxnode.installation.origin import Origin, origin_record
 from support.programs.stand_in_installation import git, write_wheel
@@ -132,8 +133,8 @@ def test_a_uv_tool_gets_the_commands_for_its_extras_and_services(installation):
     ],
 )
 def test_the_installed_builds_stay_unless_others_are_chosen(monkeypatch, torch, llama, arguments, expected):
-    monkeypatch.setattr(install, "installed_torch_build", lambda: torch)
-    monkeypatch.setattr(install, "installed_llama_build", lambda: llama)
+    monkeypatch.setattr(installer, "installed_torch_build", lambda: torch)
+    monkeypatch.setattr(installer, "installed_llama_build", lambda: llama)
     monkeypatch.setattr(update, "installed_extras", list)
     options = install.parse_arguments(
         update.installer_arguments(install.parse_arguments(arguments), ["llama"], exact=True)

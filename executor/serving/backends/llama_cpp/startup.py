@@ -8,7 +8,7 @@ import re
 import secrets
 from typing import Any
 
-from .....install import llama_library_fix, load_cuda_libraries
+from .....common.installer import llama_library_fix, load_cuda_libraries
 from .....protocol.causes import shortened
 from .....protocol.errors import ExecutionFailed
 from ....limits import WORKER_FILE_BYTES_MAX
