@@ -58,12 +58,12 @@ INDEX_TIMEOUT_S = 10
 PROBE_TIMEOUT_S = 30
 FAILURE_LINES = 30
 ENVIRONMENT_MARKER = "cyxnode-environment.txt"
-# Runs `cyxnode.installation` from the files beside this one, whichever release the interpreter has installed.
+# Runs `cyxnode.cli.installation` from the files beside this one, whichever release the interpreter has installed.
 HANDOVER_PROGRAM = """
 import importlib.util, runpy, sys
 spec = importlib.util.spec_from_file_location("cyxnode", sys.argv.pop(1))
 sys.modules["cyxnode"] = importlib.util.module_from_spec(spec)
-runpy.run_module("cyxnode.installation", run_name="__main__")
+runpy.run_module("cyxnode.cli.installation", run_name="__main__")
 """
 
 
@@ -625,11 +625,11 @@ def install_source(options: argparse.Namespace) -> None:
 
 
 def hand_over(options: argparse.Namespace) -> None:
-    """Continue an update or a removal in `cyxnode.installation`, under the interpreter of the installation."""
+    """Continue an update or a removal in `cyxnode.cli.installation`, under the interpreter of the installation."""
     python = sys.executable if __package__ and not options.venv else _interpreter_of(options.venv or Path(".venv"))
     if not os.path.exists(python):
         raise InstallError(f"--venv: {python} does not exist", fix="give the environment that cyxnode is installed in")
-    if not (HERE / "installation").is_dir():
+    if not (HERE / "cli" / "installation").is_dir():
         fix = f"run install.py of a clone, or {shell_line(python, '-m', 'cyxnode.install', *sys.argv[1:])}"
         raise InstallError("this file alone can only install", fix=fix)
     command = [python, "-P", "-c", HANDOVER_PROGRAM, str(HERE / "__init__.py"), *sys.argv[1:]]

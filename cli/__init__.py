@@ -1,1 +1,4 @@
-"""The `cyxnode` command line."""
+"""The `cyxnode` command line.
+
+This file imports nothing, because `installation` must run without cyxnode's dependencies.
+"""

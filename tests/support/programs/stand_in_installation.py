@@ -17,8 +17,9 @@ from cyxnode.node.network.service import NetworkService
 from support.harness.patience import HANG_S
 
 REAL_FILES = (
-    "install.py installation/*.py common/desktop_entry.py common/files.py common/hints.py common/installer.py "
-    "common/systemd.py common/wsl.py ledger/locks.py protocol/causes.py protocol/errors.py protocol/limits/*.py"
+    "install.py cli/__init__.py cli/installation/*.py common/desktop_entry.py common/files.py common/hints.py "
+    "common/installer.py common/systemd.py common/wsl.py ledger/locks.py protocol/causes.py protocol/errors.py "
+    "protocol/limits/*.py"
 )
 # A unit is running while its file is in ~/running. Each stop and start is logged with the version on disk.
 SYSTEMCTL = """#!/bin/sh
@@ -94,7 +95,7 @@ class StandInInstallation:
     def files(self, version):
         paths = [path for pattern in REAL_FILES.split() for path in install.HERE.glob(pattern)]
         files = {str(path.relative_to(install.HERE)): path.read_text() for path in paths}
-        files["installation/services.py"] += "START_WATCH_S = 0\nSYSTEM_UNITS = Path.home() / 'system'\n"
+        files["cli/installation/services.py"] += "START_WATCH_S = 0\nSYSTEM_UNITS = Path.home() / 'system'\n"
         files["__init__.py"] = f"__version__ = '{version}'\n"
         files["constraints.txt"] = f"alpha=={version}\nbeta=={version}\ntorch==2.13.0\n"
         files["node/status/page/bundle.py"] = ""

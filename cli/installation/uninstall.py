@@ -12,10 +12,10 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
-from ..common.desktop_entry import entry_path, entry_program
-from ..common.files import default_home
-from ..common.installer import ENVIRONMENT_MARKER, InstallError, ensure_pip
-from ..common.systemd import POLKIT_RULE_PATH
+from ...common.desktop_entry import entry_path, entry_program
+from ...common.files import default_home
+from ...common.installer import ENVIRONMENT_MARKER, InstallError, ensure_pip
+from ...common.systemd import POLKIT_RULE_PATH
 from .environment import holds_program, is_made_by_installer, is_uv_tool
 from .home import confirm_purge, delete_home, require_home
 from .origin import Origin, read_origin

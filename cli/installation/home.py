@@ -7,8 +7,8 @@ import shutil
 import sys
 from pathlib import Path
 
-from ..common.installer import InstallError, shell_line
-from ..ledger.locks import FileLock
+from ...common.installer import InstallError, shell_line
+from ...ledger.locks import FileLock
 
 # What any release puts into a home, besides the folders of identities.
 HOME_ENTRIES = re.compile(

@@ -5,8 +5,8 @@ from __future__ import annotations
 import signal
 import sys
 
-from ..common.installer import InstallError, parse_arguments
-from ..protocol.errors import LocalError
+from ...common.installer import InstallError, parse_arguments
+from ...protocol.errors import LocalError
 from .uninstall import uninstall
 from .update import update
 

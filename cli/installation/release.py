@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
 
-from ..common.installer import FAILURE_LINES, InstallError, installed_versions, pinned_versions, torch_sources
+from ...common.installer import FAILURE_LINES, InstallError, installed_versions, pinned_versions, torch_sources
 
 
 @dataclass(frozen=True, slots=True)

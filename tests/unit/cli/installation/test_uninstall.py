@@ -8,11 +8,11 @@ import sys
 
 import pytest
 
+from cyxnode.cli.installation.home import delete_home, require_home
 from cyxnode.client.profile import save_key
 from cyxnode.common.desktop_entry import entry_path
 from cyxnode.gateway.studio.setup.menu import set_menu_entry
 from cyxnode.install import ENVIRONMENT_MARKER, HERE, InstallError
-from cyxnode.installation.home import delete_home, require_home
 from cyxnode.node.process import NodeProcess
 from cyxnode.protocol.envelope.identity import KeyPair
 from support.programs.stand_in_installation import write_wheel

@@ -7,7 +7,7 @@ import sysconfig
 from importlib import metadata
 from pathlib import Path
 
-from ..common.installer import (
+from ...common.installer import (
     ENVIRONMENT_MARKER,
     installed_versions,
     package_name,

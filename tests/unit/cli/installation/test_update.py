@@ -5,9 +5,9 @@ import json
 import pytest
 
 from cyxnode import install
+from cyxnode.cli.installation import update
+from cyxnode.cli.installation.origin import Origin, origin_record
 from cyxnode.common import installer
-from cyxnode.installation import update
-from cyxnode.installation.origin import Origin, origin_record
 from support.programs.stand_in_installation import git, write_wheel
 
 UNITS = ("cyxnode.service", "cyxnode-network.service", "cyxnode-bootstrap.service")

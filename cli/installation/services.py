@@ -14,9 +14,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..common.installer import InstallError
-from ..common.systemd import READY_POLL_S, systemctl, unit_command, unit_path
-from ..protocol.errors import LocalError
+from ...common.installer import InstallError
+from ...common.systemd import READY_POLL_S, systemctl, unit_command, unit_path
+from ...protocol.errors import LocalError
 from .environment import holds_program
 from .processes import cyxnode_arguments, running_commands
 

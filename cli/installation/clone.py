@@ -7,8 +7,8 @@ import zipfile
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..common.hints import installer_command
-from ..common.installer import InstallError
+from ...common.hints import installer_command
+from ...common.installer import InstallError
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,13 +19,15 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from ..common import installer
-from ..common.installer import InstallError
+from ...common import installer
+from ...common.installer import InstallError
 from . import clone
 from .environment import installed_extras, is_made_by_installer, is_uv_tool
 from .origin import Origin, read_origin, write_origin
 from .release import StagedRelease, stage_release
 from .services import Service, commands_outside, find_services, require_permission, stopped
+
+UPDATER_FOLDERS = ("cli/installation", "installation")  # Release 0.6.0 has the second, and earlier ones have neither.
 
 
 def update(options: argparse.Namespace) -> None:
@@ -122,7 +124,7 @@ def _check_release(release: StagedRelease, old_version: str, extras: Sequence[st
     if installer.release_numbers(release.version) < installer.release_numbers(old_version):
         message = f"--update: {release.version} is older than the installed {old_version}, and may not open its home"
         raise InstallError(message, fix="give a newer SOURCE")
-    if not (release.files / "cyxnode" / "installation").is_dir():
+    if not any((release.files / "cyxnode" / folder).is_dir() for folder in UPDATER_FOLDERS):
         raise InstallError(f"--update: the source still has release {release.version}", fix="give a newer SOURCE")
     installer.check_extras(extras, release.extras)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 from urllib.request import url2pathname
 
-from ..common.files import write_output
+from ...common.files import write_output
 
 
 @dataclass(frozen=True, slots=True)
