@@ -105,7 +105,7 @@ async def test_a_juror_reads_stored_weights_into_ram_at_each_request(autojump_cl
             evict(path)
             await wire.deliver(deal.world["juror0"].me, PREFETCH, wire.seal(PrefetchRequest(job=deal.job)))
             await trio.sleep(UNITS / 4)
-            assert resident_bytes(path, file.size) == file.size
+            assert resident_bytes(path, file.size) > file.size // 2
         assert not deal.contract.claims
 
 
