@@ -7,6 +7,7 @@ so the process has no sandbox. Parent and child exchange one line of JSON per ca
 from __future__ import annotations
 
 import faulthandler
+import inspect
 import math
 import numbers
 import os
@@ -35,6 +36,7 @@ from ..protocol.ports.price_rule import PricedJob, PriceRule, PriceRuleFailed, P
 
 PROBLEM_MAX_CHARS = 300
 FAILURES_KEPT = 32
+IMPLAUSIBLE_FACTOR = 10_000  # A price that far above both the fixed price and the limit is in another unit.
 _HANG_LINE = b"Timeout ("  # How `faulthandler` begins its traceback.
 
 
@@ -51,8 +53,9 @@ class _Answer(msgspec.Struct):
 class RuleFile:
     """The process of one rule file. Its methods block, and only one thread may call them at a time.
 
-    The file is loaded again when it changes. After a hang or a crash, calls fail for RULE_RESTART_S on the clock
-    `now_s`. `seed` seeds the `random` module. `failures` counts the failed calls by their message.
+    The file is loaded again when it changes. After a hang or a crash, calls fail until it changes, or for
+    RULE_RESTART_S on the clock `now_s`. `seed` seeds the `random` module. `failures` counts the failed calls by their
+    message.
     """
 
     def __init__(self, path: Path | str, now_s: Callable[[], float] = time.monotonic, seed: int | None = None) -> None:
@@ -65,13 +68,15 @@ class RuleFile:
         self._child: subprocess.Popen[bytes] | None = None
         self._restart_at_s = -math.inf
         self._last_exit = ""
+        self._failed_version = 0
+        self._is_closed = False
         self.failures = Counter[str]()
 
     def __enter__(self) -> RuleFile:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._restart_at_s = math.inf
+        self._is_closed = True
         self._stop()
 
     def check(self) -> str:
@@ -96,8 +101,9 @@ class RuleFile:
         return rule
 
     def _ask(self, question: _Question) -> _Answer:
-        if self._child is None and self._now_s() < self._restart_at_s:
-            return _Answer(problem=self._last_exit)
+        version = _version_of(self._path)
+        if self._is_closed or (version == self._failed_version and self._now_s() < self._restart_at_s):
+            return _Answer(problem=self._last_exit or "the node is stopping")
         line = b""
         try:
             child = self._child = self._child or self._start()
@@ -111,7 +117,8 @@ class RuleFile:
         except (OSError, ValueError, msgspec.DecodeError):
             self._stop()
             self._last_exit = self._why_ended(line.decode(errors="replace"))
-            self._restart_at_s = max(self._restart_at_s, self._now_s() + RULE_RESTART_S)
+            self._restart_at_s = self._now_s() + RULE_RESTART_S
+            self._failed_version = version
             return _Answer(problem=self._last_exit)
 
     def _start(self) -> subprocess.Popen[bytes]:
@@ -137,12 +144,32 @@ class RuleFile:
                 pass
 
 
-def _checked_price(value: object) -> _Answer:
+def _version_of(path: Path) -> int:
+    """Return a file's modification time, or 0 if it is missing."""
+    try:
+        return path.stat().st_mtime_ns
+    except OSError:
+        return 0
+
+
+def _checked_price(value: object, job: PricedJob) -> _Answer:
     if value is None:
         return _Answer()
-    if isinstance(value, numbers.Real | Decimal) and not isinstance(value, bool) and 0 <= float(value) < math.inf:
-        return _Answer(float(value))
-    return _Answer(problem=f"price() returned {reprlib.repr(value)}; return a price in CYX, or None to decline")
+    if not isinstance(value, numbers.Real | Decimal) or isinstance(value, bool) or not 0 <= float(value) < math.inf:
+        return _Answer(problem=f"price() returned {reprlib.repr(value)}; return a price in CYX, or None to decline")
+    if float(value) > IMPLAUSIBLE_FACTOR * max(job.fixed_price, job.max_price):
+        return _Answer(
+            problem=f"price() returned over {IMPLAUSIBLE_FACTOR:,} times the buyer's limit; prices are in CYX"
+        )
+    return _Answer(float(value))
+
+
+def _is_rule(rule: Any) -> bool:
+    try:
+        inspect.signature(rule).bind("job", "node", "market")
+    except TypeError:
+        return False
+    return not inspect.iscoroutinefunction(rule)
 
 
 def _describe(error: BaseException, path: Path) -> str:
@@ -160,10 +187,12 @@ def _answer(question: _Question, path: Path, modules: dict[str, tuple[int, Any]]
         if modules.get(question.node_name, (None,))[0] != changed_at_ns:
             modules[question.node_name] = changed_at_ns, runpy.run_path(str(path), run_name="price_rule").get("price")
         rule = modules[question.node_name][1]
-        if not callable(rule):
-            return _Answer(problem=f"{path.name} has no function price(job, node, market)")
+        if not _is_rule(rule):
+            return _Answer(problem=f"{path.name} has no plain function `def price(job, node, market)`")
+        if question.arguments is None:
+            return _Answer()
         faulthandler.dump_traceback_later(RULE_CALL_S, file=pipe, exit=True)
-        return _Answer() if question.arguments is None else _checked_price(rule(*question.arguments))
+        return _checked_price(rule(*question.arguments), question.arguments[0])
     except BaseException as error:  # The rule may raise anything, including SystemExit.
         return _Answer(problem=_describe(error, path))
     finally:

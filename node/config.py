@@ -109,9 +109,10 @@ class ProviderConfig(PeerConfig):
     price_rule: Path | None = setting(
         None,
         "Python file whose function `price(job, node, market)` prices each job instead of --rate. It runs with your "
-        "permissions, and is reloaded when it changes.",
+        "permissions, and is reloaded when it changes. `none` returns to --rate.",
         metavar="FILE",
         type=click.Path(path_type=Path, dir_okay=False),
+        parse=lambda path: None if path.name == "none" else path,  # `up` saves it as an absolute path.
         group=Heading.PRICE,
     )
     cost: MicroCyx | None = setting(

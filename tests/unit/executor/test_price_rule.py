@@ -39,7 +39,10 @@ def test_each_error_and_each_nonsense_is_reported_and_a_corrected_file_takes_eff
         "return -1": "returned -1",
         "return float('nan')": "returned nan",
         "return float('inf')": "returned inf",
-        "pass\ndel price": "has no function price",
+        "return 10**6 * job.fixed_price": "prices are in CYX",
+        "pass\ndel price": "has no plain function",
+        "pass\ndef price(job): pass": "has no plain function",
+        "pass\nasync def price(job, node, market): pass": "has no plain function",
     }
     with RuleFile(path) as rule_file:
         for body, problem in problems.items():
@@ -56,15 +59,23 @@ def test_each_error_and_each_nonsense_is_reported_and_a_corrected_file_takes_eff
     ("body", "problem"), [("return 9**9**9", "hung in rule.py, line 4"), ("os._exit(0)", "ended its process")]
 )
 def test_a_rule_that_hangs_or_ends_its_process_is_started_again_after_a_pause(tmp_path, body, problem):
-    path = write_rule(tmp_path / "rule.py", body)
+    path = write_rule(tmp_path / "rule.py", f"if job.seconds > 100: {body}")
     times_s = [0.0]
     with RuleFile(path, now_s=lambda: times_s[-1]) as rule_file:
-        for _ in range(2):
+        for job in (msgspec.structs.replace(JOB, seconds=101), JOB):
             with pytest.raises(PriceRuleFailed, match=problem):
-                rule_file.price(JOB, NODE, MARKET)
-            write_rule(path, "return None")
+                rule_file.price(job, NODE, MARKET)
         times_s.append(RULE_RESTART_S)
         assert rule_file.price(JOB, NODE, MARKET) is None
+
+
+def test_a_corrected_rule_needs_no_pause_after_a_crash(tmp_path):
+    path = write_rule(tmp_path / "rule.py", "os._exit(0)")
+    with RuleFile(path, now_s=lambda: 0.0) as rule_file:
+        with pytest.raises(PriceRuleFailed):
+            rule_file.price(JOB, NODE, MARKET)
+        write_rule(path, "return 1")
+        assert rule_file.price(JOB, NODE, MARKET) == 1
 
 
 def test_a_helper_that_the_rule_has_forked_neither_hides_its_crash_nor_outlives_it(tmp_path):
