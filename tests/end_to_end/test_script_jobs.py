@@ -36,7 +36,9 @@ import pathlib, signal, sys
 signal.signal(signal.SIGTERM, lambda *_: (pathlib.Path("saved.txt").write_text("at the end"), sys.exit(0)))
 pathlib.Path("notes.txt").write_text("so far")
 print("waiting")
-signal.pause()
+import time
+while True:
+    time.sleep(0.1)
 """
 
 

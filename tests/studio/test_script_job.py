@@ -14,7 +14,9 @@ import pathlib, signal, sys
 signal.signal(signal.SIGTERM, lambda *_: sys.exit("saved, and stopping"))
 pathlib.Path({MARKUP!r}).write_bytes(bytes(2_000))
 print("\\033[31m" + {MARKUP!r}, flush=True)
-signal.pause()
+import time
+while True:
+    time.sleep(0.1)
 """
 
 

@@ -22,7 +22,8 @@ from support.processes.script_sandbox import HOME, ScriptNode, needs_bubblewrap
 
 pytestmark = [needs_bubblewrap, pytest.mark.slow]
 MB = 10**6
-WAIT = "\nimport time; print('ready'); time.sleep(3_600)"
+# Python runs the handler of a signal that arrives just before a sleep only after it, so the sleeps are short.
+WAIT = "\nimport time; print('ready')\nwhile True: time.sleep(0.1)"
 
 
 @pytest.fixture(autouse=True)
