@@ -349,7 +349,7 @@ def rule_followers(plan: Plan) -> list[int]:
         return []
     share = 1.0 if plan.rule_share is None else plan.rule_share
     nodes = sorted(range(plan.peers), key=lambda node: Random(f"{plan.seed}/rule/{node}").random())
-    return nodes[: round(plan.peers * share)]
+    return nodes[: max(1, round(plan.peers * share))] if share else []
 
 
 def has_faulty_machine(plan: Plan, node: int) -> bool:

@@ -126,6 +126,7 @@ def test_a_larger_share_only_adds_followers() -> None:
     plan = Plan(3, peers=20, price_rule="rule.py")
     groups = [set(rule_followers(replace(plan, rule_share=share))) for share in (0.0, 0.25, 0.5, None)]
     assert list(map(len, groups)) == [0, 5, 10, 20]
+    assert len(rule_followers(replace(plan, rule_share=0.01))) == 1
     assert groups[1] < groups[2] != set(range(10))
     assert set(rule_followers(replace(plan, rule_share=0.5, gpus=0.5, cheaters=0.5))) == groups[2]
 
