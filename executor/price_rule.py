@@ -134,7 +134,8 @@ class RuleFile:
         return f"{self._path.name} hung{where}: a call may take {RULE_CALL_S:g} s, and loading {RULE_LOAD_S:g} s"
 
     def _stop(self) -> None:
-        child, self._child = self._child, None
+        child = self._child
+        self._child = None
         if child is not None:
             child.kill()
             if hasattr(os, "killpg"):

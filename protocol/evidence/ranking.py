@@ -1,8 +1,8 @@
 """Decides which nodes are asked to bid, which bid wins, and the terms of its contract.
 
-The rules use only gossiped messages and integer arithmetic, so every node gets the same result. The cheapest bid wins,
-where a poor track record can double a price and each second costs the buyer's value of time. An award contains the bids
-that it considered, so the worker can audit it before starting, and anybody can do so later.
+Ranking and terms use only gossiped messages and integer arithmetic, so every node gets the same result. The cheapest
+bid wins, where a poor track record can double a price and each second costs the buyer's value of time. An award
+contains the bids that it considered, so the worker can audit it before starting, and anybody can do so later.
 """
 
 from __future__ import annotations

@@ -32,7 +32,8 @@ def t_critical(degrees: int) -> float:
 
     With t = sqrt(degrees) * tan(angle), the density is proportional to cos(angle) ** (degrees - 1).
     """
-    low, high = 0.0, math.pi / 2
+    low = 0.0
+    high = math.pi / 2
     target = CONFIDENCE * _cosine_integral(degrees - 1, high)
     for _ in range(BISECTION_STEPS):
         middle = (low + high) / 2

@@ -226,7 +226,7 @@ class Auction:
                 self._first_bid_ms = now_ms
                 window_ms = max(WINDOW_MS, self.counterbids_ms) if queue_bid is None else QUEUE_WINDOW_MS
                 self.gather_until_ms = now_ms + window_ms
-            elif self.gather_until_ms is not None and self.bidders.leader == bid.sender:
+            elif self.gather_until_ms is not None and self.bidders.leader is self.bidders.bids[bid.sender]:
                 self._wait_for_counterbids(now_ms)
 
     def _wait_for_counterbids(self, now_ms: int) -> None:

@@ -86,14 +86,14 @@ class BidBook:
         return not entry.due_ms and self.sellers.admit(entry.bid.sender)
 
     @property
-    def leader(self) -> NodeId | None:
-        """The node with the best remaining bid of the ranking."""
-        return next((entry.bid.sender for entry in self.ranking if self._may_win(entry) and not entry.rejection), None)
+    def leader(self) -> BidEntry | None:
+        """The best remaining bid of the ranking."""
+        return next((entry for entry in self.ranking if self._may_win(entry) and not entry.rejection), None)
 
     @property
     def best_must_wait(self) -> bool:
         """Whether the best remaining bid of the ranking is for a place behind other jobs, or at a paused node."""
-        entry = next((entry for entry in self.ranking if self._may_win(entry) and not entry.rejection), None)
+        entry = self.leader
         if entry is None or entry.queue_bid is None:
             return False
         is_late = entry.bid.message.starts_in_ms > 1_000 * limits.STARTS_IN_MAX_S

@@ -86,8 +86,9 @@ class RulePricer:
         if not isinstance(announce.message, Announce) or not isinstance(bid.message, Bid):
             return
         if (announce.sender, bid.sender, bid.message.job) == (signed.sender, award.worker, award.job):
-            heard = _HeardAward(self._now_ms(), announce.message, bid.sender, bid.message.price, len(award.bids))
-            self._awards[JobId(award.job)] = heard
+            self._awards[JobId(award.job)] = _HeardAward(
+                self._now_ms(), announce.message, bid.sender, bid.message.price, len(award.bids)
+            )
 
     def on_start(self, job: JobId, work_ms: int, slot_count: int) -> None:
         """Record that a job has started on this node."""

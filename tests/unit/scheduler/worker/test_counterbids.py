@@ -18,7 +18,7 @@ SELLERS = 30
 POOL_SIZE = 150
 
 
-def heard(prices_by_job):
+def auctions_with_bids(prices_by_job):
     auctions = OpenAuctions()
     for job, prices in prices_by_job.items():
         auctions.on_announce(job, Signed(BUYER, announce(), b""), 0)
@@ -32,7 +32,7 @@ def leading_nodes(auctions, me=b"bystander", free_slots=1):
 
 
 def test_a_node_sees_itself_lead_as_many_auctions_as_it_has_free_slots():
-    auctions = heard({job: {b"A": 2} for job in (JOB_1, JOB_2, b"3" * 32)})
+    auctions = auctions_with_bids({job: {b"A": 2} for job in (JOB_1, JOB_2, b"3" * 32)})
     assert list(leading_nodes(auctions, b"A", 2).values()) == [b"A", b"A", None]
     auctions.on_award(BUYER, JOB_1, b"A", 0)
     assert list(leading_nodes(auctions, b"A", 1).values()) == [b"A", None]
@@ -41,11 +41,15 @@ def test_a_node_sees_itself_lead_as_many_auctions_as_it_has_free_slots():
 def test_a_node_leads_only_one_auction_in_whatever_order_they_were_heard():
     first = {JOB_1: {b"A": 2, b"C": 7}}
     second = {JOB_2: {b"A": 2, b"B": 5}}
-    assert leading_nodes(heard(first | second)) == leading_nodes(heard(second | first)) == {JOB_1: b"A", JOB_2: b"B"}
+    assert (
+        leading_nodes(auctions_with_bids(first | second))
+        == leading_nodes(auctions_with_bids(second | first))
+        == {JOB_1: b"A", JOB_2: b"B"}
+    )
 
 
 def test_only_the_buyers_award_ends_the_bidding_and_only_the_winners_decline_opens_it_again():
-    auctions = heard({JOB_1: {b"A": 2, b"C": 7}, JOB_2: {b"A": 2, b"B": 5}})
+    auctions = auctions_with_bids({JOB_1: {b"A": 2, b"C": 7}, JOB_2: {b"A": 2, b"B": 5}})
     auctions.on_award(b"stranger", JOB_2, b"A", 0)
     assert leading_nodes(auctions) == {JOB_1: b"A", JOB_2: b"B"}
     auctions.on_award(BUYER, JOB_2, b"A", 0)
@@ -56,11 +60,11 @@ def test_only_the_buyers_award_ends_the_bidding_and_only_the_winners_decline_ope
 
 
 def test_a_bid_above_the_buyers_limit_leads_nothing():
-    assert leading_nodes(heard({JOB_1: {b"A": 11}})) == {JOB_1: None}
+    assert leading_nodes(auctions_with_bids({JOB_1: {b"A": 11}})) == {JOB_1: None}
 
 
 def test_a_node_follows_few_auctions_and_forgets_them():
-    auctions = heard({bytes([index]) * 32: {} for index in range(2 * AUCTIONS_HEARD_MAX)})
+    auctions = auctions_with_bids({bytes([index]) * 32: {} for index in range(2 * AUCTIONS_HEARD_MAX)})
     assert len(auctions.by_job) == AUCTIONS_HEARD_MAX
     auctions.forget_ended(1_000 * AUCTION_HEARD_S + 1)
     assert not auctions.by_job
@@ -93,10 +97,10 @@ async def test_the_cheapest_free_node_wins_although_it_was_not_asked_and_most_no
         unasked_winners = 0
         for number in range(1, 4):
             job_sale, _ = sale(buyer, announce(number))
-            sold = await job_sale.run()
-            assert sold.contract.worker == sellers[number - 1].me
-            assert len(audit(sold.award, CONFIG.genesis, buyer.party.ledger.program).ranking) < SELLERS / 2
-            unasked_winners += not asked(job_sale.job, sold.contract.worker, 0, POOL_SIZE)
+            outcome = await job_sale.run()
+            assert outcome.contract.worker == sellers[number - 1].me
+            assert len(audit(outcome.award, CONFIG.genesis, buyer.party.ledger.program).ranking) < SELLERS / 2
+            unasked_winners += not asked(job_sale.job, outcome.contract.worker, 0, POOL_SIZE)
         assert unasked_winners
 
 
@@ -146,7 +150,7 @@ async def test_ever_lower_false_bids_delay_an_award_only_briefly(autojump_clock)
         await trio.sleep(5)
         began_at_s = trio.current_time()
         market.nursery.start_soon(underbid)
-        sold = await job_sale.run()
-        assert sold.contract.worker in [seller.me for seller in sellers]
+        outcome = await job_sale.run()
+        assert outcome.contract.worker in [seller.me for seller in sellers]
         awarded_at_s = next(at_s for at_s, event in events if isinstance(event, Reached) and event.stage == "awarded")
         assert 2 < awarded_at_s - began_at_s < COUNTERBIDS_MAX_S + 1.5
