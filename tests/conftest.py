@@ -8,7 +8,6 @@ import os
 import random
 import signal
 import sys
-from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -26,10 +25,6 @@ os.environ.setdefault("OMP_NUM_THREADS", "1")  # Many nodes share the cores, so 
 os.environ["CYXNODE_UPNP"] = "0"  # no test may search the real LAN for a router, or open its ports
 # No node of a test may keep the real machine awake, or be paused when it sleeps.
 os.environ["DBUS_SYSTEM_BUS_ADDRESS"] = os.environ["DBUS_SESSION_BUS_ADDRESS"] = "unix:path=/nonexistent"
-
-LONGEST_FILES = {"test_finetune_guide.py", "test_open_network.py"}
-LATE_LONG_FILES = {"test_python.py", "test_ray.py", "test_real_ollama.py", "test_slots.py", "test_wheels.py"}
-"""End-to-end files that take minutes, and that the alphabet would put last. They run in the middle instead."""
 
 settings.register_profile("local", deadline=None)
 settings.register_profile("ci", deadline=None, derandomize=True, print_blob=True)
@@ -49,31 +44,6 @@ def pytest_configure(config: pytest.Config) -> None:
         os.setsid()
     if config.getoption("--program"):
         layout.PROGRAM_PATH = config.getoption("--program")
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """One file of each folder after the other: of those that run side by side some compute while others wait. The
-    longest files go first, so that they do not end alone."""
-    places: dict[Path, int] = {}
-    seen = Counter[str]()
-    for path in dict.fromkeys(item.path for item in items):
-        folder = path.relative_to(Path(__file__).parent).parts[0]
-        is_late = folder == "end_to_end" and path.name in LATE_LONG_FILES
-        places[path] = seen[folder] // 2 if is_late else seen[folder]
-        seen[folder] += 1
-    items.sort(key=lambda item: (item.path.name not in LONGEST_FILES, places[item.path]))
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
-    """Distribute by file, but keep tests/studio in one process, so that its network starts only once."""
-    from xdist.scheduler import LoadFileScheduling
-
-    class Scheduling(LoadFileScheduling):
-        def _split_scope(self, nodeid: str) -> str:
-            return "tests/studio" if nodeid.startswith("tests/studio/") else super()._split_scope(nodeid)
-
-    return Scheduling(config, log) if config.getoption("dist") == "loadfile" else None
 
 
 @pytest.hookimpl(wrapper=True)

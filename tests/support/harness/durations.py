@@ -1,18 +1,51 @@
-"""A pytest plugin that records how long each test takes, by the clock and in CPU time.
+"""A pytest plugin that records how long each test takes, and starts the longest files first.
 
-On a busy machine the clock says little about a test's cost. The CPU time includes the processes that the test has
-waited for, and goes to the test during which they end.
+Each test process takes the next file when it is free, so a long file that starts late would end alone. The order comes
+from `tests/durations.tsv`. To renew that table from a recorded run:
+
+    python tests/support/harness/durations.py build/ci/durations.tsv
+
+On a busy machine the clock says little about a test's cost, so its CPU time is recorded too. That includes the
+processes that the test has waited for, and goes to the test during which they end.
 """
 
 import os
+import sys
 import time
+from collections import Counter
 from pathlib import Path
 
 import pytest
 
+TABLE = Path("tests/durations.tsv")  # relative to the root of the repository
+LISTED_MIN_S = 20  # Shorter files fill the end of a run in any order.
+STUDIO_FOLDER = "tests/studio"
+
+
+def distribution_unit(test_id):
+    """Return what one process runs as a whole: the test's file, or all of the studio's tests, which share a network."""
+    return STUDIO_FOLDER if test_id.startswith(f"{STUDIO_FOLDER}/") else test_id.partition("::")[0]
+
 
 def pytest_addoption(parser):
     parser.addoption("--record-durations", type=Path, help="append each test's seconds and CPU seconds to this file")
+
+
+def pytest_collection_modifyitems(config, items):
+    rows = (line.split("\t") for line in (config.rootpath / TABLE).read_text().splitlines())
+    durations_s = {unit: int(seconds) for seconds, unit in rows}
+    items.sort(key=lambda item: -durations_s.get(distribution_unit(item.nodeid), 0))
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config, log):
+    from xdist.scheduler import LoadFileScheduling
+
+    class Scheduling(LoadFileScheduling):
+        def _split_scope(self, nodeid):
+            return distribution_unit(nodeid)
+
+    return Scheduling(config, log) if config.getoption("dist") == "loadfile" else None
 
 
 def cpu_seconds():
@@ -30,3 +63,16 @@ def pytest_runtest_protocol(item):
         if path := item.config.getoption("--record-durations"):
             with (item.config.invocation_params.dir / path).open("a") as file:
                 file.write(f"{time.monotonic() - began_at_s:.2f}\t{cpu_seconds() - earlier_cpu_s:.2f}\t{item.nodeid}\n")
+
+
+def table_of(record):
+    """Return the text of the table for a file that `--record-durations` has written."""
+    durations_s = Counter()
+    for line in record.read_text().splitlines():
+        seconds, _cpu_seconds, test_id = line.split("\t", 2)
+        durations_s[distribution_unit(test_id)] += float(seconds)
+    return "".join(f"{seconds:.0f}\t{unit}\n" for unit, seconds in durations_s.most_common() if seconds >= LISTED_MIN_S)
+
+
+if __name__ == "__main__":
+    TABLE.write_text(table_of(Path(sys.argv[1])))
