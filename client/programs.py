@@ -3,7 +3,7 @@
 host.lock           held by the process that runs the libp2p host (`p2p/sharing`), or by a node
 program-N.lock      held by the process in slot N
 program-N.reserved  the escrow funds that this process needs
-sale.lock           held by the process whose job is being auctioned on a members' network
+sale.lock           held by the process whose job is being auctioned on a network with a member list
 job-N.lock          held by the process that follows job N
 job-N.cancel        asks that process to cancel the job
 """

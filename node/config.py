@@ -271,8 +271,8 @@ class ProviderConfig(PeerConfig):
     on_demand: OnDemand = setting(
         "auto",
         "What buyers may chat with besides your models: `all` hub models and their adapters, only `adapters` of models "
-        "that the node has already downloaded, or `none`. `auto` is `all` on a members' network, and else `adapters`. "
-        "In a group, `all` also lets the node download a fine-tuning's model before the job arrives.",
+        "that the node has already downloaded, or `none`. `auto` is `all` on a network with a member list, and else "
+        "`adapters`. In a group, `all` also lets the node download a fine-tuning's model before the job arrives.",
         type=click.Choice(get_args(OnDemand)),
         group=Heading.MODELS,
     )

@@ -1,4 +1,4 @@
-"""Runs one week on real nodes of a members' network, with the real timeouts of contracts."""
+"""Runs one week on real nodes of a network with a member list, with the real timeouts of contracts."""
 
 from __future__ import annotations
 

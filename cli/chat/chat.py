@@ -71,7 +71,7 @@ class ChatOptions(BuyerOptions):
     "--model",
     required=True,
     help="An adapter's folder, a fine-tuning's id or run name, a model that `cyxnode market models` lists, or on a "
-    "members' network OWNER/NAME or hf.co/OWNER/NAME:TAG on Hugging Face. A folder or job may end in "
+    "network with a member list OWNER/NAME or hf.co/OWNER/NAME:TAG on Hugging Face. A folder or job may end in "
     ":checkpoint-STEP or :base.",
 )
 @generation_options(num_predict=None)

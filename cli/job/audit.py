@@ -22,8 +22,8 @@ RERUN_TERMS = ("budget", "max_cost", "required_device", "min_jurors", "no_jury",
 
 DETAILS = """
 A rerun has the same model, data and seed, and covers the steps that were done. It keeps the job's cost limits, region,
-device and --node, and has no jury if the job had none. Every provider that claimed a step is excluded, and among
-members its whole home. Predictions, completions and runs on several nodes cannot be rerun.
+device and --node, and has no jury if the job had none. Every provider that claimed a step is excluded, and on a
+network with a member list its whole home. Predictions, completions and runs on several nodes cannot be rerun.
 
 The rerun is a job named audit-JOB_ID. If you rename or cancel it, the next call pays for a new one. After a week, the
 inputs are rebuilt as by `job rerun`, and must have the same hashes.

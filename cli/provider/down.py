@@ -44,9 +44,9 @@ from ..options.settings import profile_options
 def down(profile: Profile, unstake: bool, timeout: int, as_json: bool) -> None:
     """Stop the node gracefully, and show when its stake comes back.
 
-    The node stops bidding, leaves the juror registries, and finishes the claims that are being verified. Among members,
-    its jobs continue after `cyxnode up`. On an open network, it claims its running jobs and closes their contracts.
-    A running script ends for good unless its buyer chose --restart.
+    The node stops bidding, leaves the juror registries, and finishes the claims that are being verified. On a network
+    with a member list, its jobs continue after `cyxnode up`. On an open network, it claims its running jobs and closes
+    their contracts. A running script ends for good unless its buyer chose --restart.
 
     Its systemd service is removed. Keys and saved options stay, so `cyxnode up` resumes.
     """

@@ -76,9 +76,9 @@ def chat(
 ) -> ChatResponse:
     """Ask a model on the network, and return its `ChatResponse`. Jurors do not verify it.
 
-    `model` is an adapter's folder, a fine-tuning's id or run name, a served model, or on a members' network OWNER/NAME
-    or hf.co/OWNER/NAME:TAG on Hugging Face. Add ":checkpoint-STEP" or ":base" to a folder or a job for its checkpoint
-    or its base model.
+    `model` is an adapter's folder, a fine-tuning's id or run name, a served model, or on a network with a member
+    list OWNER/NAME or hf.co/OWNER/NAME:TAG on Hugging Face. Add ":checkpoint-STEP" or ":base" to a folder or a job for
+    its checkpoint or its base model.
     `messages` is a prompt, or a list of dicts with "role" and "content" that ends with the user's. `images` are files
     for that last message. `thinking` switches a reasoning model's reasoning on or off. Without `max_tokens`, the
     response may fill the context, and a warning says if the budget or your funds have ended it earlier.

@@ -50,7 +50,7 @@ def hub_model(text: str, *, has_members: bool) -> HostedModel | None:
         is_repository = has_members and "/" in text and re.match(REPOSITORY_PATTERN, text)
         return HostedModel(text, HubModel(repository=text)) if is_repository else None
     if not has_members:
-        problem = f"no node serves {text}, and nodes download a published GGUF only on a members' network"
+        problem = f"no node serves {text}, and nodes download a published GGUF only on a network with a member list"
         raise LocalError(problem, field="model", fix=f"have a provider run: cyxnode models add NAME --from {text}")
     repository, tag = published
     return HostedModel(text, HubModel(repository=repository, gguf=tag.upper()))

@@ -40,7 +40,7 @@ class NotAMember(LocalError):
 def gate_of(
     home: Path, node: NodeId, program: bytes, *, temporary: bool = False, is_buyer: bool = False
 ) -> MemberGate | None:
-    """Return the gate for a key of `home`, or None unless it has joined a network of members with this `program`.
+    """Return the gate for a key of `home`, or None unless its network has a member list and this `program`.
 
     An observer's throwaway key is `temporary`. The transport raises NotAMember if the founder's node refuses the key.
     A buyer on a Solana cluster is only warned, because it must still be able to cancel its jobs and get its money back.

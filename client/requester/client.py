@@ -199,7 +199,7 @@ class Client(BaseClient):
         return self._call_session(JobSession.summaries, limit)
 
     def queue(self) -> NetworkQueue:
-        """Return whose job runs on each provider of a members' network, who is next, and when."""
+        """Return whose job runs on each provider, who is next, and when. The network must have a member list."""
         return self._call_session(JobSession.queue)
 
     def watch(self, job: str, *, after: int = 0) -> Iterator[JobUpdate]:

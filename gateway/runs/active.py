@@ -196,7 +196,7 @@ class ActiveRun:
                 self._warn(f"a checkpoint is not listed yet: {error}")
 
     def _begins_work(self, event: RunEvent) -> bool:
-        """Return whether an event shows that a worker computes. Among members, a started contract may be queued."""
+        """Return whether an event shows that a worker computes. A started contract may still be in a queue."""
         has_queue = self._session.service.party.policy.queues_jobs
         return isinstance(event, Measured) or _is_stage(event, RUNNING if has_queue else "started")
 

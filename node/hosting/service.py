@@ -1,7 +1,7 @@
 """Answers buyers' HostRequests: decides whom the node serves, and how long it keeps each model.
 
 Preparing a model is unpaid, and money may be free anyway. The limits therefore count models and bytes: for each home on
-a members' network, and for all buyers together on a public one.
+a network with a member list, and for all buyers together on an open one.
 """
 
 from __future__ import annotations
@@ -131,7 +131,8 @@ class HostingService:
         if model.gguf and model.adapter is not None:
             raise LocalError("an adapter cannot run on a published GGUF", fix="name the base model of its training")
         if model.gguf and not self._node.party.policy.downloads_on_request:
-            raise LocalError("a published GGUF can be named only on a members' network", fix="choose a served model")
+            problem = "a published GGUF can be named only on a network with a member list"
+            raise LocalError(problem, fix="choose a served model")
         may_download = self._mode == "all" or (self._mode == "auto" and self._node.party.policy.downloads_on_request)
         if model.adapter is None and not may_download:
             raise LocalError("the node serves only the models that its owner has added", fix=_OWNER_FIX)

@@ -116,7 +116,7 @@ EMPTY_AWARDS_MAX = 2  # awards that never started, after which the party that lo
 IGNORED_MAX = 1_024
 LONG_WORK_MS = 60_000  # for longer work, a node advertises when it expects to be free
 JOBS_HEARD_MAX = 1_024  # answered jobs that a node remembers per pool
-# a provider's queue, on a members' network
+# a provider's queue, on a network with a member list
 QUEUED_JOBS_PER_HOME_MAX = 100
 QUEUED_MB_PER_HOME_MAX = 50_000  # uploaded data of a home's waiting jobs; a blob that they share counts once
 QUEUED_JOBS_MAX = 400

@@ -13,7 +13,7 @@ class Members(Protocol):
 
     @property
     def has_list(self) -> bool:
-        """Whether this is a members' network, open or closed. A network without a member list is public."""
+        """Whether the network has a member list, even if it has not been closed to strangers yet."""
 
     @property
     def is_closed(self) -> bool:

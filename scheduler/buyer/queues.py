@@ -1,4 +1,4 @@
-"""Finds out what waits at the providers of a members' network."""
+"""Finds out what waits at the providers of a network with a member list."""
 
 from __future__ import annotations
 

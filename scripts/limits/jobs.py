@@ -70,7 +70,7 @@ TABLES: dict[str, dict[str, str]] = {
         ),
         "A queued job whose node runs without the hardware for it": duration(trade.HARDWARE_GONE_S),
         "The search for a partly paid job's next worker": duration(job.RESALE_TIMEOUT_S),
-        "A refused claim's wait for your decision, among members": duration(deal.REFUSED_OPEN_S),
+        "A refused claim's wait for your decision, with a member list": duration(deal.REFUSED_OPEN_S),
         "The search of `job result` for a node that has the result": duration(deal.RESULT_SEARCH_S),
     },
     "Retention of your data": {

@@ -35,8 +35,8 @@ class SignatureCollector:
     """Collects the approvals for an open claim whose jury has been selected.
 
     `probes` returns the expected probes in jury order. `opinions` holds each juror's latest response.
-    `on_change` is called when a juror responds, fails or comes back. Jurors that postpone their verdict are awaited
-    among members, even after the judging time, because a new jury would cost the deposit.
+    `on_change` is called when a juror responds, fails or comes back. On a network with a member list, jurors that
+    postpone their verdict are awaited even after the judging time, because a new jury would cost the deposit.
     """
 
     def __init__(

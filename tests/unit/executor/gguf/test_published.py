@@ -91,5 +91,5 @@ def test_an_error_says_what_to_write(name, problem):
 
 
 def test_a_public_network_says_who_can_add_the_model():
-    with pytest.raises(LocalError, match=r"members' network.*models add NAME --from hf\.co/a/b"):
+    with pytest.raises(LocalError, match=r"member list.*models add NAME --from hf\.co/a/b"):
         hub_model("hf.co/a/b", has_members=False)

@@ -163,7 +163,7 @@ async def test_a_published_gguf_is_requested_only_among_members(autojump_clock, 
     async with finetuned(tmp_path) as (http, setup):
         (host,) = setup.hosts
         response = await chat(http, "hf.co/a/b:q4_k_m")
-        assert response.status_code == 404 and "members' network" in response.text and not host.requests
+        assert response.status_code == 404 and "member list" in response.text and not host.requests
         monkeypatch.setattr(type(host.node.party.policy), "downloads_on_request", True)
         assert (await chat(http, f"hf.co/a/b:q4_k_m:{base58(host.id)}")).status_code == 200
         assert (host.starts[0].model.repository, host.starts[0].model.gguf) == ("a/b", "Q4_K_M")

@@ -319,7 +319,7 @@ async def test_a_published_gguf_is_served_from_its_shards_and_a_false_one_is_ref
         ({"disk": 100_000}, "--max-disk"),
         ({"memory": 100_000}, "smaller quantisation"),
         ({"mode": "adapters"}, "--on-demand all"),
-        ({"mode": "all", "members": False}, "members' network"),
+        ({"mode": "all", "members": False}, "member list"),
     ]:
         async with market(hub, tmp_path / "refusing", **settings) as here:
             status = await here.prepare(await here.buyer(), source_with_tag("Q8_0"))
