@@ -15,7 +15,7 @@ from cyxnode.protocol.errors import DeviceBusy, DeviceFailed
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import ClaimStatus, ComputeMode, Order
 from support.processes.worker_processes import ignore, runner_without_leaks
-from support.training.process_claims import shown_by, task_of
+from support.training.process_claims import judged_here_from, task_of
 from support.training.training_orders import posted, result_of
 
 pytestmark = pytest.mark.gpu
@@ -104,14 +104,14 @@ def test_an_evaluation_without_memory_is_not_dropped(device, inject):
 async def test_after_a_crash_the_slot_computes_plain_work_that_a_cpu_approves(gpu_processes):
     gpu_processes(faults=["graph crashes"])
     order = order_of("bf16")
-    async with runner_without_leaks() as cpu, runner_without_leaks(device="cuda") as gpu:
+    async with runner_without_leaks(device="cuda") as gpu:
         async with gpu.work(order) as session:
             with pytest.raises(DeviceFailed, match="SIGSEGV"):
                 await session.work(ignore)
         async with gpu.work(replace(order, mode=PLAIN)) as session:
             done = await session.work(ignore)
             assert await session.recheck([1]) == ""
-            finding = await cpu.judge(order, task_of(order, done), done.result, shown_by(session))
+            finding = await judged_here_from(order, task_of(order, done), done, session)
             assert finding.status is ClaimStatus.VALID
 
 

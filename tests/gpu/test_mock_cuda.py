@@ -77,33 +77,23 @@ def test_operators_without_a_deterministic_kernel_are_refused(device):
 
 
 WITHOUT_NUMBERS = """
-import psutil, torch
+import mock_cuda, psutil, torch
+from cyxnode.executor.device.plain_kernels import plain_kernels
+from cyxnode.executor.program.expert_linear import expert_linear
 held = torch.ones(40 << 30, dtype=torch.uint8, device="cuda").add_(1)
 try:
     held.clone()
 except torch.OutOfMemoryError:
-    print([torch.cuda.max_memory_allocated(), psutil.Process().memory_info().rss])
-"""
-
-
-ROUTED = """
-import mock_cuda, torch
-from cyxnode.executor.device.plain_kernels import plain_kernels
-from cyxnode.executor.program.expert_linear import expert_linear
+    memory = [torch.cuda.max_memory_allocated(), psutil.Process().memory_info().rss]
 with plain_kernels(), torch.device("cuda"):
     expert_linear(torch.zeros(4_096, 8), torch.zeros(16, 8, 8), torch.zeros(4_096, dtype=torch.int64))
-print(mock_cuda.take_counts().launches_of("gemm"))
+print([*memory, mock_cuda.take_counts().launches_of("gemm")])
 """
 
 
-def test_every_expert_gets_tokens_when_computation_is_off(gpu_processes):
-    gpu_processes(numbers=False)
-    done = subprocess.run([sys.executable, "-c", ROUTED], capture_output=True, timeout=HANG_S, check=True)
-    assert int(done.stdout) == 16
-
-
-def test_a_gpu_of_any_size_needs_no_ram_when_computation_is_off(gpu_processes):
+def test_without_computation_a_gpu_of_any_size_needs_no_ram_and_every_expert_gets_tokens(gpu_processes):
     gpu_processes(numbers=False, vram_bytes=48 << 30)
     done = subprocess.run([sys.executable, "-c", WITHOUT_NUMBERS], capture_output=True, timeout=HANG_S, check=True)
-    allocated, resident = json.loads(done.stdout)
+    allocated, resident, expert_products = json.loads(done.stdout)
     assert allocated == 40 << 30 and resident < 2 << 30
+    assert expert_products == 16

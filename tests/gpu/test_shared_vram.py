@@ -35,7 +35,7 @@ async def test_a_training_and_a_juror_get_the_vram_of_an_idle_model(tmp_path, re
     server = ServerOnGpu()
     server.models[0] |= {"size": MODEL_BYTES, "size_vram": MODEL_BYTES}
     order = posted()
-    async with server.listening() as url, open_runner(device="cuda") as runner:
+    async with server.listening() as url, open_runner(device="cuda", warm=0) as runner:
         model = write_record(tmp_path, (await draft_ollama("tiny", url, "tiny", 1)).record).id
         free_mb = runner.slot.vram_mb
         async with open_models(runner, [tmp_path], 1, slot=model_slot(runner, SlotPlan())) as registry:

@@ -22,7 +22,7 @@ from support.processes.script_sandbox import needs_bubblewrap
 from support.processes.worker_processes import ignore, only_worker, runner_without_leaks
 from support.training.predict_orders import posted as posted_predictions
 from support.training.predict_orders import sample_prediction
-from support.training.process_claims import shown_by, task_of
+from support.training.process_claims import task_of, worked_here
 from support.training.training_orders import posted
 
 pytestmark = pytest.mark.gpu
@@ -72,10 +72,10 @@ class Hungry(nn.Module):
 async def test_a_worker_and_a_juror_run_out_of_memory_instead_of_spilling(gpu_processes):
     gpu_processes(spills=True, vram_bytes=150 * MB)
     order = posted_predictions(sample_prediction(Hungry(), torch.randn(12, 16), batch=12)[0])
-    async with runner_without_leaks() as cpu, runner_without_leaks(device="cuda") as gpu, cpu.work(order) as work:
-        done = await work.work(ignore)
+    done, show = worked_here(order)
+    async with runner_without_leaks(device="cuda") as gpu:
         with pytest.raises(DeviceFailed, match=r"CUDA cannot allocate 20\d MB"):
-            await gpu.judge(order, task_of(order, done, memory_mb=10**6), done.result, shown_by(work))
+            await gpu.judge(order, task_of(order, done, memory_mb=10**6), done.result, show)
         with pytest.raises(ExecutionFailed, match=r"CUDA cannot allocate 20\d MB"):
             async with gpu.work(order) as spilling:
                 await spilling.work(ignore)

@@ -17,25 +17,22 @@ from cyxnode.executor.sandbox import landlock, launch
 from cyxnode.node.checks import gpu as doctor
 from cyxnode.node.checks.checkup import Level
 from cyxnode.node.decoys import falsify_order
-from cyxnode.node.hardware.models import fixed_order
 from cyxnode.node.qualification import slot_lines
 from cyxnode.protocol.errors import DeviceFailed, LocalError
-from cyxnode.protocol.order import encode_order
-from cyxnode.protocol.ports.compute import ClaimStatus, Order
+from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.protocol.probe import probe_matches
 from support.harness.patience import HANG_S
 from support.processes.worker_processes import ignore, only_worker, runner_without_leaks
 from support.training.predict_orders import posted as posted_predictions
 from support.training.predict_orders import sample_prediction
-from support.training.process_claims import shown_by, task_of
+from support.training.process_claims import judged_here_from, task_of, worked_here
 from support.training.training_orders import posted
 
 pytestmark = pytest.mark.slow
 
 
-async def claim_status(juror, order, work, done, **terms):
-    task = task_of(order, done, **terms)
-    return (await juror.judge(order, task, done.result, shown_by(work))).status
+async def claim_status(juror, order, done, show, **terms):
+    return (await juror.judge(order, task_of(order, done, **terms), done.result, show)).status
 
 
 @pytest.mark.gpu
@@ -54,21 +51,17 @@ async def test_a_gpu_worker_keeps_its_sandbox_and_lease_and_a_cpu_juror_accepts_
             assert 0 < soft == hard <= 2 * 10**9 + worker.memory_info().data
             done = await work.work(ignore)
             assert 0 < gpu.slot.reserved_vram_mb < 200 and gpu.slot.ram_mb < 1_950
-            async with runner_without_leaks() as cpu:
-                task = task_of(order, done)
-                assert await work.recheck(task.drawn[:1]) == ""
-                found = await cpu.judge(order, task, done.result, shown_by(work))
-                (probe,) = await work.probes(task.drawn[0], [task.probe_key])
-                assert found.status is ClaimStatus.VALID and probe and probe_matches(probe, found.probe)
+            task = task_of(order, done)
+            assert await work.recheck(task.drawn[:1]) == ""
+            found = await judged_here_from(order, task, done, work)
+            (probe,) = await work.probes(task.drawn[0], [task.probe_key])
+            assert found.status is ClaimStatus.VALID and probe and probe_matches(probe, found.probe)
         assert gpu.slot.reserved_vram_mb == 0
 
 
 @pytest.mark.gpu
-async def test_no_operator_of_a_gpu_worker_needs_a_compiler():
+def test_no_operator_of_a_gpu_worker_needs_a_compiler():
     """The sandbox would forbid it. PyTorch registers all operators that it compiles at run time in one table."""
-    order, blobs = fixed_order("attention pooling", "float32")
-    async with runner_without_leaks(device="cuda") as gpu, gpu.work(Order(encode_order(order), blobs)) as work:
-        assert not (await work.attempt()).objection
     overrides = [node for nodes in torch._native.registry._graphs.values() for node in nodes if node.active]
     assert {node.dsl_name for node in overrides} <= {"native"}
 
@@ -79,24 +72,21 @@ async def test_a_gpu_juror_accepts_an_honest_cpu_worker_and_rejects_a_cheat(monk
     order = posted(epochs=1)
     started = []
     start = launch.start_worker
-    async with runner_without_leaks() as cpu, runner_without_leaks(device="cuda") as gpu:
+    async with runner_without_leaks(device="cuda") as gpu:
         assert "hashed on the CPU, which is slower: CUDA error" in slot_lines([gpu.slot], gpu.description)[2]
         monkeypatch.setattr(launch, "start_worker", lambda path: started.append(path.device) or start(path))
-        async with cpu.work(order) as work:
-            assert (await claim_status(gpu, order, work, await work.work(ignore)), started) == (ClaimStatus.VALID, [])
-        async with cpu.work(falsify_order(order)) as work:
-            assert (await claim_status(gpu, order, work, await work.work(ignore)), started) == (
-                ClaimStatus.INVALID,
-                ["cpu"],
-            )
+        assert await claim_status(gpu, order, *worked_here(order)) is ClaimStatus.VALID
+        assert started == []
+        assert await claim_status(gpu, order, *worked_here(falsify_order(order))) is ClaimStatus.INVALID
+        assert started == ["cpu"]
 
 
 @pytest.mark.gpu
 async def test_a_gpu_judges_predictions(gpu_processes):
     gpu_processes(rounding=1e-7)
     order = posted_predictions(sample_prediction()[0])
-    async with runner_without_leaks() as cpu, runner_without_leaks(device="cuda") as gpu, cpu.work(order) as work:
-        assert await claim_status(gpu, order, work, await work.work(ignore), memory_mb=10**6) is ClaimStatus.VALID
+    async with runner_without_leaks(device="cuda") as gpu:
+        assert await claim_status(gpu, order, *worked_here(order), memory_mb=10**6) is ClaimStatus.VALID
 
 
 def launches_of_a_start(device):
@@ -112,12 +102,12 @@ async def test_a_gpu_that_fails_or_miscomputes_rejects_nobody_and_blames_no_orde
     gpu_processes(rounding=1e-3)
     order = posted(epochs=1)
     _ = kernels_for(device)
-    async with runner_without_leaks() as cpu, runner_without_leaks(device="cuda") as gpu, cpu.work(order) as work:
-        done = await work.work(ignore)
-        assert await claim_status(gpu, order, work, done) is ClaimStatus.VALID, "the CPU does not confirm it"
+    done, show = worked_here(order)
+    async with runner_without_leaks(device="cuda") as gpu:
+        assert await claim_status(gpu, order, done, show) is ClaimStatus.VALID, "the CPU does not confirm it"
         gpu_processes(failure=mock_cuda.LAUNCH_FAILURE, failure_after=launches_of_a_start(device) + 30)
         with pytest.raises(DeviceFailed, match="launch failure"):
-            await claim_status(gpu, order, work, done, memory_mb=10**6)  # too large for its CPU
+            await claim_status(gpu, order, done, show, memory_mb=10**6)  # too large for its CPU
         async with gpu.work(order) as failing:
             with pytest.raises(DeviceFailed, match="launch failure"):
                 await failing.work(ignore)

@@ -7,8 +7,10 @@ from dataclasses import replace
 from hashlib import sha256
 from typing import Any
 
+import trio
 from msgspec import UNSET
 
+from cyxnode.executor.sandbox.programs import open_work
 from cyxnode.executor.training.case import case_of
 from cyxnode.executor.training.judge import judge
 from cyxnode.executor.training.work import TrainingWork
@@ -20,7 +22,7 @@ from cyxnode.protocol.order import order_hash
 from cyxnode.protocol.ports.compute import Finding, JudgingTask, Order, RevealState, WorkDone, WorkSession
 from cyxnode.protocol.tree import Part, ShownState
 from cyxnode.protocol.units import JobId
-from support.training.training_orders import result_of
+from support.training.training_orders import CPU, result_of
 
 KEY = b"k" * 32
 
@@ -47,6 +49,31 @@ def shown_by(work: WorkSession) -> RevealState:
         return replace(one, parts={part: each.parts[part] for part, each in proven.items()})
 
     return show
+
+
+def worked_here(order: Order) -> tuple[WorkDone, RevealState]:
+    """Compute an order on the CPU in this process. Return its claim, and a function that reveals its states."""
+    work = open_work(order, CPU)
+
+    async def show(leaf: int, parts: Collection[Part], slices: bytes = b"") -> ShownState:
+        await trio.lowlevel.checkpoint()
+        states = {part: result_of(work.show(leaf, part, slices)) for part in parts}
+        return replace(next(iter(states.values())), parts={part: state.parts[part] for part, state in states.items()})
+
+    return result_of(work.work()), show
+
+
+async def judged_here_from(order: Order, task: JudgingTask, done: WorkDone, session: WorkSession) -> Finding:
+    """Verify the training of a sandboxed worker on the CPU in this process."""
+    verification = judge(order, case_of(task, done.result))
+    revealed_state = None
+    while True:
+        try:
+            query = verification.send(revealed_state)
+        except StopIteration as ended:
+            finding: Finding = ended.value
+            return finding
+        revealed_state = query and await shown_by(session)(query.leaf, query.parts, query.slices)
 
 
 def judged_here(order: Order, task: JudgingTask, done: WorkDone, work: TrainingWork) -> Finding:
