@@ -105,7 +105,7 @@ def test_graphs_give_the_bits_of_eager_launches(device, opened, name):
 def test_a_packed_qlora_that_recomputes_is_replayed_with_the_bits_of_an_eager_one_that_does_not(
     device, opened, tmp_path, monkeypatch, attention_dropout, dpo
 ):
-    folder = save_tiny_model(tmp_path / "me/tiny")
+    folder = save_tiny_model(tmp_path / "me/tiny", layers=1)
     chats = list(map(json.loads, conversations(16).splitlines()))
     if dpo:
         wrong = {"role": "assistant", "content": "No."}

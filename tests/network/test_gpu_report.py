@@ -24,12 +24,24 @@ CHECK_GPU = Path(__file__).parents[2] / "scripts" / "check_gpu.py"
 
 @pytest.fixture
 def tiny_example(monkeypatch, tmp_path):
-    save_tiny_model(tmp_path / "me/tiny")
+    save_tiny_model(tmp_path / "me/tiny", layers=1)
     monkeypatch.setattr(beside_peft, "MODEL", "me/tiny")
     monkeypatch.setattr(beside_peft, "CHATS", list(map(json.loads, conversations(4).splitlines())))
     with serving(tmp_path) as server:
         use_hub(server, monkeypatch)
         yield
+
+
+@pytest.fixture
+def few_checks(monkeypatch):
+    """Leave out the checks of models and of script jobs, which `test_make_gpu_writes_a_report` runs."""
+
+    async def passing_check(slot):
+        return True, "it was left out"
+
+    monkeypatch.setattr(examination, "PRECISIONS", ())
+    monkeypatch.setattr(examination, "find_spec", lambda _: None)
+    monkeypatch.setattr(examination, "check_script", passing_check)
 
 
 def run_doctor(home, *arguments):
@@ -82,12 +94,10 @@ async def test_a_training_that_differs_from_pefts_fails(device, monkeypatch, tin
 
 @pytest.mark.gpu
 def test_the_layers_that_stop_cuda_are_named_and_the_checks_go_on_without_them(
-    device, monkeypatch, gpu_processes, tmp_path
+    device, few_checks, gpu_processes, tmp_path
 ):
     layers = ["landlock", "seccomp", "rlimits"] if landlock.version() else ["seccomp", "rlimits"]
     gpu_processes(stopped_by=layers)
-    monkeypatch.setattr(examination, "PRECISIONS", ())
-    monkeypatch.setattr(examination, "find_spec", lambda _: None)
     result = run_doctor(tmp_path, "--gpu", "--json")
     assert result.return_value == DOCTOR_FOUND_FAILURES
     start, diagnosis, sandbox, kernels, _, example, _ = json.loads(result.stdout)
@@ -99,9 +109,7 @@ def test_the_layers_that_stop_cuda_are_named_and_the_checks_go_on_without_them(
 
 
 @pytest.mark.gpu
-def test_a_check_that_cannot_run_is_no_failure(device, monkeypatch, tmp_path):
-    monkeypatch.setattr(examination, "PRECISIONS", ())
-    monkeypatch.setattr(examination, "find_spec", lambda _: None)
+def test_a_check_that_cannot_run_is_no_failure(device, few_checks, tmp_path):
     result = run_doctor(tmp_path, "--gpu")
     assert result.return_value == 0 and "FAILED" not in result.stdout, result.stdout
     assert "3 of 3 checks passed, and 2 more could not run" in result.stdout
