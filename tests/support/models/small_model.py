@@ -37,6 +37,7 @@ def small_gguf(quantisation: str = "Q8_0", repository: str = REPOSITORY) -> Path
         pytest.skip(f"NO SMALL MODEL HERE: {error}")
 
 
+@cache
 def small_model(context: int, quantisation: str = "Q8_0") -> ModelFiles:
     """The file with its manifest."""
     path = small_gguf(quantisation)

@@ -1,4 +1,4 @@
-"""llama.cpp with a real model of 135 million parameters."""
+"""llama.cpp with a real model of 135 million parameters, or with a tiny one where its answers do not matter."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ from cyxnode.executor.serving.backends.repeated_text import compare
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, PeerUnreachable
 from cyxnode.protocol.inference import Generated, TokensGenerated, Turn
-from support.models.inference_models import Heard, answers, ask, check_generation
+from support.models.byte_gguf import byte_model, respond, serving
+from support.models.inference_models import Heard, answers, ask
 from support.models.small_model import small_model
 
 FRANCE = ask("What is the capital of France?", system="You are a helpful assistant.", num_predict=12)
@@ -27,6 +28,11 @@ CLAIM = Generated(0, "a b", (1, 2), 7, 2, "end", 5, b"tracetra")
 @pytest.fixture(scope="module")
 def model() -> ModelFiles:
     return small_model(256)
+
+
+@pytest.fixture
+def tiny_model(tmp_path: Path) -> ModelFiles:
+    return byte_model(tmp_path, context=256)
 
 
 @pytest.mark.slow
@@ -52,45 +58,35 @@ async def test_a_real_model_answers_correctly_and_can_be_verified(model: ModelFi
 async def test_chat_turns_prefill_and_plain_completion_work(model: ModelFiles) -> None:
     turns = (Turn("user", "What is the capital of France?"), Turn("assistant", "The capital of France is Paris."))
     task = ask("Which language do they speak there?", turns=turns, num_predict=12)
-    (answer,) = await answers(LlamaInference(), model, task)
-    assert "French" in answer.text
-    half = answer.text.rsplit(" ", 1)[0]
-    (rest,) = await answers(LlamaInference(), model, msgspec.structs.replace(task, begun=half))
-    assert half + rest.text == answer.text
-    (plain,) = await answers(LlamaInference(), model, ask("One, two, three, four,", plain=True, num_predict=3))
+    async with serving(model, sequences=1) as loaded:
+        answer = await respond(loaded, task)
+        assert "French" in answer.text
+        half = answer.text.rsplit(" ", 1)[0]
+        rest = await respond(loaded, msgspec.structs.replace(task, begun=half))
+        assert half + rest.text == answer.text
+        plain = await respond(loaded, ask("One, two, three, four,", plain=True, num_predict=3))
     assert plain.text.startswith(" five") and plain.prompt_tokens < 12
 
 
 @pytest.mark.slow
 async def test_sampling_is_repeated_in_another_session(model: ModelFiles) -> None:
-    backend = LlamaInference()
     task = ask("Tell me about boats.", num_predict=6, temperature_micro=1_500_000, seed=3)
-    collector = Heard()
-    async with backend.inference_session(model, task) as session:
-        (claim,) = await session.generate(collector)
-    assert [event.last for event in collector.events].index(True) == len(collector.events) - 1
-    assert (claim.stop_reason, claim.generated_tokens) == ("length", 6)
-    assert (await check_generation(backend, model, task, claim)).ok
-    other = ask("Tell me about boats.", num_predict=6, temperature_micro=1_500_000, seed=4)
-    assert not (await check_generation(backend, model, other, claim)).ok
+    chunks = list[TokensGenerated]()
+    async with serving(model, sequences=1) as loaded:
+        claim = await respond(loaded, task, chunks=chunks)
+        assert [chunk.last for chunk in chunks].index(True) == len(chunks) - 1
+        assert (claim.stop_reason, claim.generated_tokens) == ("length", 6)
+        async with loaded.session(task) as session:
+            assert (await session.check(claim)).ok
+        async with loaded.session(msgspec.structs.replace(task, seed=4)) as session:
+            assert not (await session.check(claim)).ok
 
 
 @pytest.mark.slow
-async def test_another_quantisation_of_the_same_model_is_found(model: ModelFiles) -> None:
-    cheaper = small_model(256, "Q4_0")
-    task = ask("Explain in three sentences why the sky is blue.", num_predict=40)
-    (claim,) = await answers(LlamaInference(), cheaper, task)
-    assert (await check_generation(LlamaInference(), cheaper, task, claim)).ok
-    check = await check_generation(LlamaInference(), model, task, replace(claim, trace=b""))
-    assert not check.ok
-    assert check.excess_ppm > 1_000_000
-
-
-@pytest.mark.slow
-async def test_cancelling_ends_the_generation(model: ModelFiles) -> None:
+async def test_cancelling_ends_the_generation(tiny_model: ModelFiles) -> None:
     backend = LlamaInference()
     events = 0
-    async with backend.inference_session(model, ask("Tell me a long story.", num_predict=200)) as session:
+    async with backend.inference_session(tiny_model, ask("Tell me a long story.", num_predict=200)) as session:
         with trio.CancelScope() as scope:
 
             async def emit(_: TokensGenerated) -> None:
@@ -105,16 +101,16 @@ async def test_cancelling_ends_the_generation(model: ModelFiles) -> None:
 
 
 @pytest.mark.slow
-async def test_errors_distinguish_bad_requests_from_bad_model_files(model: ModelFiles, tmp_path: Path) -> None:
+async def test_errors_distinguish_bad_requests_from_bad_model_files(tiny_model: ModelFiles, tmp_path: Path) -> None:
     backend = LlamaInference()
     with pytest.raises(LocalError) as caught:
-        await answers(backend, model, ask("boats " * 300))
+        await answers(backend, tiny_model, ask("boats " * 300))
     assert caught.value.field == "task.prompts[0]"
     with pytest.raises(ExecutionFailed, match="cannot be opened"):
-        await answers(backend, replace(model, path=str(tmp_path / "none.gguf")), FRANCE)
+        await answers(backend, replace(tiny_model, path=str(tmp_path / "none.gguf")), FRANCE)
     (tmp_path / "other.gguf").write_bytes(b"GGUF and nothing else")
     with pytest.raises(ExecutionFailed, match="not match the model's manifest"):
-        await answers(backend, replace(model, path=str(tmp_path / "other.gguf")), FRANCE)
+        await answers(backend, replace(tiny_model, path=str(tmp_path / "other.gguf")), FRANCE)
     digest = sha256(b"GGUF and nothing else").digest()
     manifest = ModelManifest(
         name="bad", kind="gguf", digest=digest, tokenizer="model", quantisation="Q4_1", context_length=64
@@ -124,11 +120,11 @@ async def test_errors_distinguish_bad_requests_from_bad_model_files(model: Model
 
 
 @pytest.mark.slow
-async def test_an_exception_in_the_callback_propagates_unchanged(model: ModelFiles) -> None:
+async def test_an_exception_in_the_callback_propagates_unchanged(tiny_model: ModelFiles) -> None:
     async def emit(_: TokensGenerated) -> None:
         raise PeerUnreachable("the requester is gone")
 
-    async with LlamaInference().inference_session(model, ask("Tell me a long story.", num_predict=200)) as session:
+    async with LlamaInference().inference_session(tiny_model, ask("Tell me a long story.", num_predict=200)) as session:
         with pytest.raises(PeerUnreachable):
             await session.generate(emit)
 

@@ -114,8 +114,8 @@ async def test_calls_follow_from_the_tokens(template):
         assert "calls:" in await objection(model, task, replace(claim, calls=(ToolCall("weather", "{}"),)))
 
 
-async def test_reasoning_follows_from_the_tokens():
-    async with loaded((TEMPLATES / "qwen3_5_think.jinja").read_text()) as model:
+async def test_reasoning_follows_from_the_tokens(tmp_path):
+    async with serving(byte_model(tmp_path, (TEMPLATES / "qwen3_5_think.jinja").read_text())) as model:
         (claim,) = await claims(model, STORY)
         assert claim.reasoning and await objection(model, STORY, claim) == ""
         assert "reasoning:" in await objection(model, STORY, replace(claim, reasoning=""))
@@ -175,3 +175,4 @@ def test_a_server_that_bypasses_the_hook_fails_its_test():
 def test_honest_workers_pass_and_a_cheaper_quantisation_does_not():
     figures = measure(quick=True)
     assert [figures[key] for key in ("honest", "honest_rejected", "cheats", "cheats_passed")] == [3, 0, 2, 0]
+    assert figures["by_worker"]["Q4_0 for Q8_0"]["share_of_limit_min"] > 1
