@@ -32,7 +32,7 @@ def order(tmp_path_factory):
     from cyxnode.prepare.finetuning.lora import lora_job
 
     root = tmp_path_factory.mktemp("hub")
-    folder = save_tiny_model(root / "me/tiny")
+    folder = save_tiny_model(root / "me/tiny", layers=1)
     AutoModelForCausalLM.from_pretrained(folder).bfloat16().save_pretrained(folder)
     chats = list(map(json.loads, conversations(4).splitlines()))
     training = {"precision": "float32", "epochs": 2, "batch_size": 4, "validation": chats}

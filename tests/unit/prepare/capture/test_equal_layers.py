@@ -26,10 +26,10 @@ SFT = CausalLoss(**FUSED)
 IN_CI = ("llama", "gemma3_text")
 
 
-def deep_model(family="llama", layers=6, **changes):
+def deep_model(family="llama", layers=6, targets=None, **changes):
     patterns = {name: (value * layers)[:layers] for name, value in TEXT[family].items() if isinstance(value, list)}
     alike = {"output_router_logits": False, "scale_attn_by_inverse_layer_idx": False}
-    model = tiny_adapted(tiny_config(family, num_hidden_layers=layers, **patterns | alike | changes))
+    model = tiny_adapted(tiny_config(family, num_hidden_layers=layers, **patterns | alike | changes), targets)
     fuse_layers(model)
     return model
 
@@ -68,7 +68,7 @@ def test_a_few_layers_give_the_graph_of_all(family):
 
 
 def test_two_passes_and_several_batch_shapes_are_repeated():
-    model = deep_model()
+    model = deep_model(layers=5, targets=["q_proj"])
     add_reference(model)
     batch = BATCH | {"sequence_ids": 1 + torch.arange(16)[None] // 8}
     shorter = {name: column[:, :12] for name, column in batch.items()}

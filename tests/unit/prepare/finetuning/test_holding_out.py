@@ -20,7 +20,7 @@ VARIANTS = [{"prompt": f"Say  {number}", "completion": "no"} for number in range
 def split(tmp_path_factory):
     from cyxnode.prepare.finetuning.lora import lora_job
 
-    model = save_tiny_model(tmp_path_factory.mktemp("tiny"))
+    model = save_tiny_model(tmp_path_factory.mktemp("tiny"), layers=1)
 
     def numbers_and_data(rows, validation=None, hold_out=True):
         """Return the numbers in the training and in the validation examples, and the job's data."""
@@ -116,7 +116,7 @@ def answers_in(batches, tokenizer):
 
 @pytest.fixture(scope="module")
 def model(tmp_path_factory):
-    return save_tiny_model(tmp_path_factory.mktemp("model"))
+    return save_tiny_model(tmp_path_factory.mktemp("model"), layers=1)
 
 
 @pytest.fixture(scope="module")

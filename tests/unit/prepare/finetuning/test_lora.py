@@ -30,7 +30,7 @@ CHATS = [json.loads(line) for line in conversations(4).splitlines()]
 
 @pytest.fixture(scope="module")
 def saved(tmp_path_factory):
-    return save_tiny_model(tmp_path_factory.mktemp("tiny"))
+    return save_tiny_model(tmp_path_factory.mktemp("tiny"), layers=1)
 
 
 @pytest.fixture
@@ -111,11 +111,11 @@ def test_weights_that_nodes_cannot_fetch_are_uploaded_with_a_warning(hub, folder
 @pytest.mark.parametrize(
     ("changes", "settings", "problem"),
     [
-        ({"num_hidden_layers": 3}, {}, r"model.model.layers.2.*has no weight of this name"),
+        ({"num_hidden_layers": 2}, {}, r"model.model.layers.1.*has no weight of this name"),
         ({"intermediate_size": 48}, {}, r"has the shape \[48, 32\]"),
         ({}, {"upload_base": True, "target_modules": ("v_prj",)}, "has no module 'v_prj'"),
         ({"vocab_size": 64}, {"upload_base": True}, "and there are 64"),
-        ({"num_hidden_layers": 3}, {"upload_base": True}, "has no weight model.layers.2"),
+        ({"num_hidden_layers": 2}, {"upload_base": True}, "has no weight model.layers.1"),
         ({"intermediate_size": 48}, {"upload_base": True}, r"has the shape \[48, 32\]"),
     ],
 )
@@ -161,7 +161,6 @@ def activate_with(monkeypatch, function):
 def test_a_job_is_checked_before_its_weights_are_downloaded_for_an_upload(
     hub, folder, monkeypatch, activation, training, problem
 ):
-    configure(folder, num_hidden_layers=1)
     monkeypatch.setitem(sys.modules, "torch.utils.tensorboard", None)
     if "upload" in problem:
         monkeypatch.setattr("cyxnode.prepare.jobs.hub_weights.STORED_MAX_BYTES", 10_000)
@@ -172,11 +171,9 @@ def test_a_job_is_checked_before_its_weights_are_downloaded_for_an_upload(
     assert hub.sent_bytes < (folder / "model.safetensors").stat().st_size / 10
 
 
-@pytest.mark.filterwarnings("ignore:me/tiny. not loaded")  # The test uses one of the two stored layers.
 def test_the_early_check_refuses_no_job_that_works_with_the_weights(hub, folder, monkeypatch):
     from cyxnode.prepare.finetuning.lora import lora_job
 
-    configure(folder, num_hidden_layers=1)
     activate_with(monkeypatch, lambda x: _Doubled.apply(x) if x.isfinite().all() else x)
     training = {"validation": CHATS, "metrics": "perplexity", "patience": 1, "nodes": 1}
     assert prepare(lora_job("me/tiny", CHATS, FinetuneSpec(upload_base=True), training)[0]).order.fixed
@@ -209,7 +206,7 @@ def test_code_of_the_repository_is_never_run(hub, folder, tmp_path, monkeypatch,
 @pytest.mark.parametrize(
     ("changes", "problem"),
     [
-        ({"num_hidden_layers": 3}, "has no weight model.layers.2"),
+        ({"num_hidden_layers": 2}, "has no weight model.layers.1"),
         ({"quantization_config": {"quant_method": "gptq", "bits": 4}}, "is quantized"),
         ({"model_type": "vit"}, "not a causal language model"),
     ],

@@ -33,7 +33,7 @@ CHATS = [json.loads(line) for line in conversations(4).splitlines()]
 def folder(tmp_path, monkeypatch):
     with serving(tmp_path) as server:
         use_hub(server, monkeypatch)
-        yield save_tiny_model(tmp_path / "me/tiny")
+        yield save_tiny_model(tmp_path / "me/tiny", layers=1)
 
 
 def ordered(folder, **training):
@@ -72,7 +72,7 @@ def test_a_bf16_job_passes_its_trial_and_names_only_linear_layers(folder):
     order, blobs, _ = ordered(folder, precision="bf16")
     checked = check_order(order, blobs)
     names = checked.program.document.nf4
-    assert len(names) == 2 * 7 and all("_proj.base_layer" in name for name in names)
+    assert len(names) == 7 and all("_proj.base_layer" in name for name in names)
     compute = Computation(checked, CPU)
     assert result_of(try_training(compute, CPU, 0.0)).objection == ""
     assert all(compute.probes(compute.update(compute.first, compute.gradient(compute.first, 0), 0), 0, [b"key"]))

@@ -56,9 +56,9 @@ def _files(tmp_path_factory):
             Path(name).write_text(
                 "a,b,y\n" + "".join(f"{row % 3 + 5},{row % 2},{row // 2 % 2}\n" for row in range(count))
             )
-        save_tiny_model(Path("tiny"))
-        save_tiny_model(Path("hub/me/tiny"))
-        (save_tiny_model(Path("other")) / "chat_template.jinja").write_text(EXAMPLES["chat_template"])
+        save_tiny_model(Path("tiny"), layers=1)
+        save_tiny_model(Path("hub/me/tiny"), layers=1)
+        (save_tiny_model(Path("other"), layers=1) / "chat_template.jinja").write_text(EXAMPLES["chat_template"])
         Path("chats.jsonl").write_bytes(conversations(16))
         Path("other.jsonl").write_bytes(conversations(20))
         pairs = ({"prompt": f"Say {number}", "chosen": str(number), "rejected": "no"} for number in range(8))
