@@ -15,8 +15,8 @@ from support.training.training_orders import finished
 EXAMPLE = Path(__file__).parents[4] / "examples" / "digits.py"
 
 
-@pytest.mark.long  # with one seed tests/end_to_end/test_demo.py trains it each time
-@pytest.mark.parametrize("seed", [0, 2**53])
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.soak), 2**53])
 def test_digits_reach_the_promised_accuracy(seed: int) -> None:
     job, _ = read_job(EXAMPLE)
     prepared = prepare(replace(job, recipe=replace(job.recipe, seed=seed)))

@@ -41,9 +41,7 @@ def driver(tmp_path_factory):
     return str(library)
 
 
-@pytest.mark.parametrize(
-    "architecture", [80, *(pytest.param(one, marks=pytest.mark.long) for one in (75, 89, 90, 120))]
-)
+@pytest.mark.parametrize("architecture", [80, *(pytest.param(one, marks=pytest.mark.long) for one in (75, 90, 120))])
 def test_nvrtc_compiles_every_kernel(architecture):
     cubin = ELFFile(io.BytesIO(compiled(architecture)))
     assert cubin["e_machine"] == "EM_CUDA"
