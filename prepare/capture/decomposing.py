@@ -20,10 +20,19 @@ from torch.utils import _pytree as pytree
 from .decompositions import BACKWARD, FORWARD
 from .flattening import FlatGraph, GraphInput, OperatorCall, name_of, without_dead_code
 
+_CLASS_LOSSES = ("cross_entropy_loss.default", "nll_loss_nd.default")
+
 
 def may_decompose(graph: FlatGraph) -> bool:
     """Return whether the graph contains an operation that `decompose` might replace."""
-    return any(operation.name in FORWARD or operation.name in BACKWARD for operation in graph.operations)
+    return any(map(_may_be_replaced, graph.operations))
+
+
+def _may_be_replaced(operation: OperatorCall) -> bool:
+    """Return whether an operation's rule is worth tracing. The usual loss, with one label per row, is deterministic."""
+    if operation.name in _CLASS_LOSSES and isinstance(scores := operation.args[0], OperatorCall):
+        return bool(scores.result.dim() > 2)
+    return operation.name in FORWARD or operation.name in BACKWARD
 
 
 def decompose(
@@ -47,7 +56,7 @@ def decompose(
             replacements[old] = source[new.args[1]]
             continue
         rule = FORWARD.get(old.name) or (BACKWARD.get(old.name) if old in differentiated else None)
-        expansion = _expand(new, rule, graph_tensors, batch) if rule else None
+        expansion = _expand(new, rule, graph_tensors, batch) if rule and _may_be_replaced(old) else None
         steps, replacements[old] = expansion or ([new], new)
         operations += steps
     outputs = _substitute(graph.outputs, replacements)
