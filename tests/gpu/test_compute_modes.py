@@ -1,7 +1,6 @@
 """What each compute mode turns off, and which mode gets past which defect of the GPU."""
 
 from dataclasses import replace
-from functools import cache
 
 import pytest
 
@@ -9,12 +8,13 @@ import mock_cuda
 from cyxnode.executor.device.notices import Notice
 from cyxnode.executor.steps.cuda_graphs import REPLAY_MISMATCH
 from cyxnode.executor.training.work import TrainingWork
-from cyxnode.node.hardware.models import USUAL_MODELS, fixed_order
+from cyxnode.node.hardware.models import USUAL_MODELS
 from cyxnode.node.qualification import TESTED_OPERATORS
 from cyxnode.protocol.errors import DeviceBusy, DeviceFailed
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import ClaimStatus, ComputeMode, Order
 from support.processes.worker_processes import ignore, runner_without_leaks
+from support.training.fixed_orders import fixed_order
 from support.training.process_claims import judged_here_from, task_of
 from support.training.training_orders import posted, result_of
 
@@ -22,7 +22,6 @@ pytestmark = pytest.mark.gpu
 TUNED, NO_GRAPHS, PLAIN = ComputeMode
 
 
-@cache
 def order_of(precision, model="packed QLoRA"):
     order, blobs = fixed_order(model, precision)
     return Order(encode_order(order), blobs)

@@ -13,14 +13,20 @@ from cyxnode.executor.program import calls
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order, work_mflop
 from cyxnode.executor.training import trial
-from cyxnode.node.hardware import throughput
+from cyxnode.node.hardware import comparison, throughput
 from cyxnode.node.hardware.comparison import compare_with_cpu, judge_steps
-from cyxnode.node.hardware.models import MODELS, USUAL_MODELS, fixed_order
+from cyxnode.node.hardware.models import MODELS, USUAL_MODELS
 from cyxnode.protocol.precision import PRECISIONS
+from support.training.fixed_orders import fixed_order
 from support.training.training_orders import CPU
 
 A100_FLOP_PER_S = 312e12  # at its peak in bf16
 LAUNCH_S = 10e-6
+
+
+@pytest.fixture(autouse=True)
+def shared_orders(monkeypatch):
+    monkeypatch.setattr(comparison, "fixed_order", fixed_order)
 
 
 @pytest.mark.parametrize("precision", PRECISIONS)
@@ -34,6 +40,7 @@ def test_a_gpu_is_timed_on_layers_that_launches_do_not_bound(device, monkeypatch
         return sum(launches) * LAUNCH_S
 
     monkeypatch.setattr(trial, "clock_of", lambda _: clock)
+    monkeypatch.setattr(throughput, "ROUNDS", 1)  # By this clock, all rounds take equally long.
     small = throughput.reference_order(*throughput.CPU_SHAPE, precision)  # the mock's, with the same launches
     launching_s = work_mflop(small) / throughput.measure(device, precision)
     assert 30 * LAUNCH_S < launching_s < 3 * real.program.training.operations / A100_FLOP_PER_S
