@@ -60,7 +60,7 @@ def judge_on_cpu_build(files):
 
 
 def test_the_notebook_sells_a_fine_tuning_and_another_machine_judges_its_steps(run_notebook, gpu_processes):
-    gpu_processes(card="t4", rounding=1e-7)
+    gpu_processes(card="t4", rounding=1e-7, is_qualified=True)
     files = run_notebook("--no-doctor")
     report = json.loads(files["report.json"])
     assert all(report[part]["passed"] for part in ("order", "sale", "steps", "judging")), files["summary.txt"]
