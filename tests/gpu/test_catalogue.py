@@ -32,16 +32,15 @@ REFUSED = {"longformer_classifier": "has data-dependent control flow"}
 UNSTABLE = {"funnel_classifier", "layoutlm_classifier", "spatial_transformer", "mobilenet_v2"}
 """With these weights and batches, rounding may decide their gradient on any device."""
 DECISIVE = {
-    "autocast", "bloom", "checkpointed", "convolutional_vit", "ctc_speech", "deberta_v2_classifier",
-    "deeplab_mobilenet", "detection", "detr", "diffusion", "efficientnet", "esm_protein_classifier",
-    "fourier_neural_operator", "funnel_classifier", "gan_discriminator", "gcn_dense", "gemma2", "graph_attention",
-    "graph_sage", "gru_seq2seq", "gumbel_einsum", "item_in_forward", "levit", "llama_classifier", "llama_lora",
-    "longformer_classifier", "lstm_classifier", "lstm_packed", "mamba2", "mixtral", "mixture_selecting", "mobilenet_v1",
-    "mobilevit_v2", "modernbert_classifier", "nerf", "nn_transformer_encoder", "opt", "patch_time_series",
-    "physics_informed", "poolformer", "ppo_distribution", "qwen3", "recommender", "rwkv", "simclr",
-    "spatial_transformer", "straight_through_function", "swin", "t5", "triplet_siamese", "vector_quantised", "videomae",
-    "vit_masked_autoencoder", "weight_norm_old", "wgan_gradient_penalty", "writes_in_place", "xlm_roberta_answers",
-    "xlnet_classifier",
+    "autocast", "bloom", "checkpointed", "ctc_speech", "deberta_v2_classifier", "deeplab_mobilenet", "detection",
+    "detr", "diffusion", "efficientnet", "esm_protein_classifier", "fourier_neural_operator", "funnel_classifier",
+    "gan_discriminator", "gcn_dense", "gemma2", "graph_attention", "graph_sage", "gru_seq2seq", "gumbel_einsum",
+    "item_in_forward", "levit", "llama_classifier", "llama_lora", "longformer_classifier", "lstm_classifier",
+    "lstm_packed", "mamba2", "mixtral", "mixture_selecting", "mobilenet_v1", "mobilevit_v2", "modernbert_classifier",
+    "nerf", "nn_transformer_encoder", "opt", "patch_time_series", "physics_informed", "poolformer", "ppo_distribution",
+    "recommender", "rwkv", "simclr", "spatial_transformer", "straight_through_function", "swin", "t5",
+    "triplet_siamese", "vector_quantised", "videomae", "vit_masked_autoencoder", "weight_norm_old",
+    "wgan_gradient_penalty", "writes_in_place", "xlm_roberta_answers", "xlnet_classifier",
 }  # fmt: skip
 """Together these use every operator of the catalogue, with each result type and each flag. `make sim-soak` runs all."""
 
