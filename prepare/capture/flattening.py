@@ -54,7 +54,8 @@ class OperatorCall:
         """Return the arguments that the call modifies in place."""
         if self.name in _NORMS:
             return _references(self.args[3:5]) if self.args[5] else []
-        return self._aliased_arguments_where(lambda info: info.is_write)
+        is_mutable = self.schema is not None and self.schema.is_mutable
+        return self._aliased_arguments_where(lambda info: info.is_write) if is_mutable else []
 
     def aliased_arguments(self) -> list[Any]:
         """Return the arguments that share memory with the call's result."""
@@ -64,8 +65,6 @@ class OperatorCall:
         return self._aliased_arguments_where(lambda info: True) if is_view else []
 
     def _aliased_arguments_where(self, predicate: Callable[[Any], bool]) -> list[Any]:
-        if self.schema is None:
-            return []
         pairs = [*zip(self.schema.arguments, self.args, strict=False)]
         pairs += [
             (argument, self.kwargs[argument.name]) for argument in self.schema.arguments if argument.name in self.kwargs
