@@ -17,10 +17,11 @@ from cyxnode.executor.judging.perturbation import Noise, PerturbedOperands
 from cyxnode.executor.judging.port import State
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import CheckedOrder
+from cyxnode.executor.steps.trainer import Trainer
 from cyxnode.protocol.errors import RemoteError
 from cyxnode.protocol.tree import Part, ShownState
 from support.training.judged_orders import Cheating, Coarse, claim_of, drive, judged_order, shown_by, train
-from support.training.training_orders import CPU, TRAIN, small_order
+from support.training.training_orders import CPU, TRAIN, result_of, small_order
 
 
 def judge(
@@ -46,23 +47,28 @@ def test_an_honest_claim_is_accepted(optimizer: str) -> None:
 
 
 @pytest.mark.long
-def test_the_juror_uses_the_workers_activation_masks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_juror_uses_the_workers_activation_masks_with_and_without_sampling(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shaking.Noise.__init__, "__defaults__", (1e-6,))  # flips activations in most steps
     checked = judged_order("deep", "sgd", 16)
     worker = Coarse(checked, CPU)
-    trainer, outcome = train(worker)
+    trainer = Trainer(worker, bytes_max=1 << 32)
+    outcome = result_of(trainer.train(6))
     queries = list[StateQuery]()
     show = shown_by(trainer)
 
     def judge_with(answer: Callable[[StateQuery], ShownState | None]) -> Judgement:
         queries.clear()
-        drawn = judge_claim(Computation(checked, CPU), claim_of(worker, outcome), (3, 6, 9, 12), seed=1)
+        drawn = judge_claim(Computation(checked, CPU), claim_of(worker, outcome), (3, 4, 5, 6), seed=1)
         return drive(drawn, lambda ask: queries.append(ask) or answer(ask))  # type: ignore[func-returns-value]
 
     assert judge_with(show) == Judgement(Verdict.RIGHT)
     assert (Part.SIDES,) in {ask.parts for ask in queries}
     silent = judge_with(lambda ask: None if Part.SIDES in ask.parts else show(ask))
     assert (silent.verdict, "was not provided" in silent.reason) == (Verdict.NOT_SHOWN, True)
+
+    monkeypatch.setattr("cyxnode.executor.judging.juror.SLICED_FROM_BYTES", 0)
+    assert judge_with(show) == Judgement(Verdict.RIGHT)
+    assert any(ask.slices for ask in queries) and (Part.SIDES,) in {ask.parts for ask in queries}
 
 
 def test_a_zero_initialised_matrix_can_be_verified() -> None:

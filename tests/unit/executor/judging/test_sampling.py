@@ -6,13 +6,12 @@ import pytest
 import torch
 
 from cyxnode.executor.judging import juror
-from cyxnode.executor.judging import perturbation as shaking
 from cyxnode.executor.judging.juror import Judgement, Verdict, judge_claim
 from cyxnode.executor.judging.sampling import draw_slices
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.protocol.limits.verification import SLICES_MAX
 from cyxnode.protocol.tree import STATE, Part
-from support.training.judged_orders import Arithmetic, Cheating, Coarse, claim_of, drive, judged_order, shown_by, train
+from support.training.judged_orders import Arithmetic, Cheating, claim_of, drive, judged_order, shown_by, train
 from support.training.training_orders import CPU
 
 DRAWN = (3, 14, 9, 12)
@@ -51,14 +50,6 @@ def test_an_honest_claim_is_right_without_a_whole_state(kind, optimizer):
     assert all(ask.slices or not {Part.MOMENTS, Part.GRADIENT} & {*ask.parts} for ask in queries)
     if kind == "wide":
         assert size < 3 * worker.layout.state_bytes
-
-
-@pytest.mark.long
-def test_activation_masks_serve_a_sample_too(monkeypatch):
-    monkeypatch.setattr(shaking.Noise.__init__, "__defaults__", (1e-6,))
-    found, queries, _ = train_and_judge(Coarse(judged_order("deep", "sgd", 16), CPU), (3, 6, 9, 12))
-    assert found == Judgement(Verdict.RIGHT)
-    assert (Part.SIDES,) in {ask.parts for ask in queries}
 
 
 class Tf32(Computation):
