@@ -19,6 +19,7 @@ from typing import Any
 import click
 
 from .. import __version__
+from ..common.frame_stack import reserves_frames
 from ..common.platforms import is_linux
 from ..common.postponed import enable_postponing
 from ..common.text import plain, tolerate_encoding
@@ -254,6 +255,7 @@ def _report(problem: Problem, invocation: dict[str, Any], field: str = "") -> No
     click.echo(problem.text, err=True)
 
 
+@reserves_frames
 def main() -> None:
     """Run the command line. An expected error prints one line, and an unexpected one prints a traceback."""
     enable_postponing()

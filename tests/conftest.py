@@ -16,6 +16,7 @@ import structlog
 from hypothesis import settings
 
 import cyxnode.p2p  # noqa: F401 -- lets tests import libp2p without the packages that the installer skips
+from cyxnode.common.frame_stack import reserves_frames
 from cyxnode.ledger.contracts import layout
 
 collect_ignore = ["machines"]  # `make test-machines` names this folder explicitly
@@ -57,6 +58,20 @@ def pytest_collection() -> Iterator[None]:
         gc.freeze()
         gc.set_threshold(20_000)
         gc.enable()
+
+
+@pytest.hookimpl(tryfirst=True)
+@reserves_frames
+def pytest_make_collect_report(collector: pytest.Collector) -> pytest.CollectReport:
+    """Collect as pytest does, with reserved frames. A hook's wrapper is a generator, which cannot reserve any."""
+    return collector.config.pluginmanager.get_plugin("runner").pytest_make_collect_report(collector)
+
+
+@pytest.hookimpl(tryfirst=True)
+@reserves_frames
+def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool:
+    """Run a test as pytest does, with reserved frames."""
+    return item.config.pluginmanager.get_plugin("runner").pytest_runtest_protocol(item, nextitem)
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -18,6 +18,7 @@ from dataclasses import replace
 from importlib import import_module
 from typing import TYPE_CHECKING, assert_never, cast
 
+from ...common.frame_stack import reserves_frames
 from ...protocol.causes import shortened
 from ...protocol.errors import CyxError, DeviceFailed, ExecutionFailed
 from ...protocol.limits.verification import PIECE_BYTES
@@ -98,6 +99,7 @@ Command = (
 )
 
 
+@reserves_frames
 def main(arguments: list[str]) -> None:
     """Run the worker. The arguments are DEVICE, MEMORY_BYTES, INSTRUCTIONS and THREADS, followed by options."""
     arithmetic, memory_bytes, gpu, options = read_arguments(arguments)

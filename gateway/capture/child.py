@@ -21,6 +21,7 @@ import psutil
 
 from ...client.record.describing import spec_settings
 from ...client.requester.adapter import AdapterPlan
+from ...common.frame_stack import reserves_frames
 from ...common.garbage import collecting_rarely
 from ...common.phases import begin_phase, reporting_phases
 from ...common.platforms import is_linux
@@ -205,6 +206,7 @@ def _watch_memory() -> None:
     os._exit(1)
 
 
+@reserves_frames
 def _main(folder: Path) -> None:
     signals = os.dup(1)
     os.dup2(2, 1)  # What a library prints must not be taken for a reply.

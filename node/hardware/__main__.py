@@ -11,6 +11,7 @@ import os
 import sys
 from typing import cast
 
+from ...common.frame_stack import reserves_frames
 from ...common.garbage import collecting_rarely
 from ...executor.device.determinism import (
     CpuSettings,
@@ -26,6 +27,7 @@ from ...protocol.ports.compute import ComputeMode
 from ...protocol.precision import parse_precision
 
 
+@reserves_frames
 def main(task: str, device_choice: str, instructions: str, threads: str, *arguments: str) -> None:
     """Print a JSON object with one entry per name.
 

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
+from ...common.frame_stack import reserves_frames
 from ...protocol.errors import ExecutionFailed, first_error
 from ..plan import Plan
 
@@ -135,6 +136,7 @@ def report_plan(plan: Plan, on_progress: ProgressCallback | None = None) -> dict
         return crashed(plan.seed, plan.command(), f"the run crashed: {type(cause).__name__}: {cause}")
 
 
+@reserves_frames
 def main() -> None:
     """Run the plan that arrives on standard input."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
