@@ -15,8 +15,9 @@ decline for reasons that waiting cannot change (see `declines.py`). Bidding clos
 all invited nodes have responded. A large pool gets up to 3 s for the counterbids that `worker/bidding/open_auctions.py`
 explains. A bid wins only if the chain confirms its node's track record and stake.
 
-For example, three nodes bid for a small job, and its buyer puts no value on time. Bids rank by `ranking.cost`, which
-doubles a newcomer's price, and adds half for a node that has been paid 1,000 CYX without a failure.
+For example, three of four invited nodes bid for a small job, and the fourth stays silent. The buyer puts no value on
+time. Bids rank by `ranking.cost`, which doubles a newcomer's price, and adds half for a node that has been paid
+1,000 CYX without a failure.
 
     0.00 s  The job is announced.
     0.04 s  A, a newcomer, bids 10 CYX, which counts as 20.
@@ -24,7 +25,7 @@ doubles a newcomer's price, and adds half for a node that has been paid 1,000 CY
     0.15 s  C, with the same record, bids 15 CYX, which counts as 22.5.
     0.34 s  Bidding closes, and B gets an award for 12 CYX.
     2.34 s  B has not requested the order within 2 s, so A gets an award for 10 CYX.
-    2.40 s  A requests the order. It has until 38.4 s to fetch the data, try the job and start the contract.
+    2.40 s  A requests the order, and must fetch the data, try the job and start within `ranking.trial_ms`.
 
 If B wakes up and starts first, the job is B's for 12 CYX, and the chain refuses A. If nobody starts, the buyer uses up
 the number on the chain, or waits until the awards have expired. Only then is the job unsold, and safe to offer again.

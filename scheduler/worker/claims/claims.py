@@ -27,7 +27,8 @@ For example, an instalment is worth 30 CYX, a juror's fee is 0.5 CYX, and a juro
 A claim can also end in these ways:
 
 - Too many jurors stay absent beyond the judging time. The worker repeats the claim for a new jury, which costs the
-  deposit. After `NetworkPolicy.claim_repeats_max` repeats, it gives up and the contract is closed.
+  deposit. After `NetworkPolicy.claim_repeats_max` repeats, it gives up and the contract is closed. It never repeats
+  a claim that any juror has rejected.
 - So many jurors reject it that no majority is left. A new jury would check the same units, so there is no repeat. The
   contract is closed. On a network with a member list, the buyer first has a day to accept the claim.
 - The buyer accepts the instalment, at any stage. Its signature pays without jurors or the device.
