@@ -69,7 +69,8 @@ async def _prune(records: ContractStore) -> None:
     results = _ResultSweep(records)
     try:
         for id_prefix in (bytes([first_byte]) for first_byte in range(256)):
-            for key, value in list(journal.items(RECORDS + id_prefix)):
+            batch = list(journal.items(RECORDS + id_prefix))
+            for key, value in batch:
                 job = JobId(key.removeprefix(RECORDS))
                 try:
                     record = records.decode(job, value)
@@ -77,10 +78,11 @@ async def _prune(records: ContractStore) -> None:
                     results.add(record, is_deleted=is_deleted)
                 except (DamagedRecord, RemoteError) as error:
                     log.warning("a stored record is corrupted", cause=str(error))
-            for prefix in FORMER_OPINIONS:
-                for key, _ in list(journal.items(prefix + id_prefix)):
-                    journal.note(key, b"")
-            await trio.lowlevel.checkpoint()
+            opinion_keys = [key for prefix in FORMER_OPINIONS for key, _ in journal.items(prefix + id_prefix)]
+            for key in opinion_keys:
+                journal.note(key, b"")
+            if batch or opinion_keys:
+                await trio.lowlevel.checkpoint()
         results.release_unneeded()
     finally:
         records.data.store.pause_expiry(paused=False)
