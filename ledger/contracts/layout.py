@@ -65,6 +65,7 @@ WORKER_AT = 72
 POOL_AT = 112
 
 
+@lru_cache(maxsize=4_096)  # Deriving an address takes several curve operations, and contracts are polled.
 def _address(program: Pubkey, *seeds: bytes) -> Pubkey:
     return Pubkey.find_program_address(seeds, program)[0]
 
