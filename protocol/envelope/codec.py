@@ -8,7 +8,7 @@ messages are stable. Hostile bytes raise RemoteError and nothing else.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from dataclasses import dataclass
 from itertools import chain
 from typing import Any, TypeVar
 
@@ -31,7 +31,7 @@ def decode(data: bytes, kind: type[T], *, max_bytes: int, max_items: int = MAX_I
     """Parse untrusted `data` as a message of type `kind`. Raises RemoteError."""
     if len(data) > max_bytes:
         raise RemoteError(f"{kind.__name__}: {len(data)} bytes, at most {max_bytes} are allowed")
-    count = _container_counter(max_items)
+    counter = _ContainerCounter(max_items)
     try:
         raw = msgpack.unpackb(
             data,
@@ -42,10 +42,11 @@ def decode(data: bytes, kind: type[T], *, max_bytes: int, max_items: int = MAX_I
             max_ext_len=0,
             max_str_len=max_bytes,
             max_bin_len=max_bytes,
-            list_hook=count,
-            object_hook=count,
+            list_hook=counter.count,
+            object_hook=counter.count,
         )
-        _check_depth(raw)
+        if counter.containers >= MAX_DEPTH:  # Fewer cannot be nested too deeply.
+            _check_depth(raw)
         message = msgspec.convert(raw, kind, builtin_types=(bytes,))
         canonical = encode(message) == data
     except (ValueError, TypeError, OverflowError, RecursionError, msgspec.MsgspecError, msgpack.UnpackException) as e:
@@ -55,21 +56,23 @@ def decode(data: bytes, kind: type[T], *, max_bytes: int, max_items: int = MAX_I
     return message
 
 
-def _container_counter(max_containers: int) -> Callable[[Any], Any]:
-    """Return a decoder hook that limits containers and their entries. An empty one takes 64 times its encoded size."""
-    containers = entries = 0
+@dataclass(slots=True)
+class _ContainerCounter:
+    """Limits the containers of a message and their entries. An empty container takes 64 times its encoded size."""
 
-    def count(container: Any) -> Any:
-        nonlocal containers, entries
-        containers += 1
-        entries += len(container)
-        if containers > max_containers:
-            raise ValueError(f"more than {max_containers} containers")
-        if entries > MAX_ITEMS**2:
+    max_containers: int
+    containers: int = 0
+    entries: int = 0
+
+    def count(self, container: Any) -> Any:
+        """Count a container that the decoder has read, and return it. Raises ValueError beyond a limit."""
+        self.containers += 1
+        self.entries += len(container)
+        if self.containers > self.max_containers:
+            raise ValueError(f"more than {self.max_containers} containers")
+        if self.entries > MAX_ITEMS**2:
             raise ValueError(f"more than {MAX_ITEMS**2} entries")
         return container
-
-    return count
 
 
 def _check_depth(value: object) -> None:
