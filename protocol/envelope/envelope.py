@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Annotated, Generic, TypeVar
+from typing import Annotated, Generic, Protocol, TypeVar
 
 import msgspec
 from msgspec import Meta
@@ -73,7 +73,13 @@ class Signed(Generic[M_co]):
     raw: bytes
 
 
-Opener = Callable[[bytes, bytes], Signed[msgspec.Struct]]  # opens envelopes as `open_any` does
+class Opener(Protocol):
+    """Opens envelopes as `open_any` does."""
+
+    def __call__(self, data: bytes, genesis: bytes, *, max_bytes: int = ...) -> Signed[msgspec.Struct]: ...
+
+
+Verifier = Callable[[bytes, bytes, bytes], bool]  # checks a signature as `verify` does
 
 
 def kind_of(message: msgspec.Struct) -> str:
@@ -98,7 +104,9 @@ def seal(key: KeyPair, genesis: bytes, message: msgspec.Struct) -> bytes:
     return codec.encode(Envelope(PROTOCOL_VERSION, kind, key.node_id, body, signature))
 
 
-def open_any(data: bytes, genesis: bytes, *, max_bytes: int = RESPONSE_MAX_BYTES) -> Signed[msgspec.Struct]:
+def open_any(
+    data: bytes, genesis: bytes, *, max_bytes: int = RESPONSE_MAX_BYTES, verifier: Verifier = verify
+) -> Signed[msgspec.Struct]:
     """Decode and verify an envelope of any known kind.
 
     Raises VersionMismatch if it is correctly signed under another protocol version, and RemoteError for any other
@@ -106,25 +114,27 @@ def open_any(data: bytes, genesis: bytes, *, max_bytes: int = RESPONSE_MAX_BYTES
     """
     envelope = codec.decode(data, Envelope, max_bytes=max_bytes)
     if envelope.version != PROTOCOL_VERSION:
-        _check_signature(envelope, genesis)
+        _check_signature(envelope, genesis, verifier)
         raise VersionMismatch(envelope.version, PROTOCOL_VERSION, peer=envelope.sender)
     kind = KINDS.get(envelope.kind)
     if kind is None:
         raise RemoteError(f"unknown kind {envelope.kind!r}", peer=envelope.sender)
     message = codec.decode(envelope.body, kind, max_bytes=max_bytes)
-    _check_signature(envelope, genesis)
+    _check_signature(envelope, genesis, verifier)
     return Signed(NodeId(envelope.sender), message, data)
 
 
-def _check_signature(envelope: Envelope, genesis: bytes) -> None:
+def _check_signature(envelope: Envelope, genesis: bytes, verifier: Verifier) -> None:
     signed = envelope_message(genesis, envelope.kind, envelope.body, envelope.version)
-    if not verify(envelope.sender, signed, envelope.signature):
+    if not verifier(envelope.sender, signed, envelope.signature):
         raise RemoteError(f"{envelope.kind}: the signature is wrong, or for another network", peer=envelope.sender)
 
 
-def open_as(data: bytes, genesis: bytes, kind: type[M], *, max_bytes: int = RESPONSE_MAX_BYTES) -> Signed[M]:
+def open_as(
+    data: bytes, genesis: bytes, kind: type[M], *, max_bytes: int = RESPONSE_MAX_BYTES, opener: Opener = open_any
+) -> Signed[M]:
     """Decode and verify an envelope that must contain a message of type `kind`."""
-    signed = open_any(data, genesis, max_bytes=max_bytes)
+    signed = opener(data, genesis, max_bytes=max_bytes)
     if not isinstance(signed.message, kind):
         raise RemoteError(f"expected {wire_name(kind)}, got {kind_of(signed.message)}", peer=signed.sender)
     return Signed(signed.sender, signed.message, data)

@@ -17,7 +17,6 @@ from blake3 import blake3
 from msgspec.structs import replace
 
 from ...protocol.contract.accounts import Terms
-from ...protocol.envelope.envelope import open_as
 from ...protocol.errors import PeerUnreachable, Refusal, RemoteError, TransientError
 from ...protocol.limits import shared as limits
 from ...protocol.limits.compute import MASKS_MAX_BYTES
@@ -77,10 +76,10 @@ async def show(wire: Wire, stream: Stream, authorize: StateAuthorizer, limiter: 
         stream, ShowRequest, within_s=limits.REQUEST_TIMEOUT_S, max_bytes=limits.FRAME_MAX_BYTES
     )
     message = signed.message
-    absent = wire.seal(PartHeader(size=ABSENT, parts=(), proof=()))
+    absent = PartHeader(size=ABSENT, parts=(), proof=())
     find = await authorize(signed.sender, JobId(message.job))
     if find is None:
-        await stream.send(absent)
+        await stream.send(wire.seal(absent))
         return await stream.close()
     # Take a slot only after authorization, or idle streams of untrusted peers could block the jurors.
     async with limiter.take(signed.sender):
@@ -93,7 +92,7 @@ async def show(wire: Wire, stream: Stream, authorize: StateAuthorizer, limiter: 
                     state = await find(message.leaf, part, message.slices)
                 done.set()
             if state is None or part not in state.parts:
-                await stream.send(absent)
+                await stream.send(wire.seal(absent))
                 break
             data = state.parts[part]
             hashes = state.hashes
@@ -159,7 +158,7 @@ async def _receive_header(wire: Wire, stream: Stream) -> PartHeader:
     while not (frame := await next_frame(stream, limits.STREAM_IDLE_TIMEOUT_S)):
         await trio.sleep_until(last_frame_s + 1)  # Read at most one keepalive per second, so that a flood costs no CPU.
         last_frame_s = trio.current_time()
-    signed = open_as(frame, wire.genesis, PartHeader, max_bytes=16_384)
+    signed = wire.open_as(frame, PartHeader, max_bytes=16_384)
     if signed.sender != stream.peer:
         raise RemoteError("the message is signed by a different peer", peer=stream.peer)
     return signed.message

@@ -16,7 +16,7 @@ import structlog
 import trio
 
 from ...protocol.bounded_dict import BoundedDict
-from ...protocol.envelope.envelope import PROTOCOL_VERSION, Signed, open_as
+from ...protocol.envelope.envelope import PROTOCOL_VERSION, Signed
 from ...protocol.errors import CyxError, RemoteError, VersionMismatch
 from ...protocol.limits.presence import PROBE_TIMEOUT_S
 from ...protocol.limits.shared import HEARTBEAT_INTERVAL_MS, PEERS_KNOWN_MAX, REQUEST_TIMEOUT_S
@@ -57,7 +57,7 @@ class PeerExchange:
         wire = self.presence.wire
         presence = self.presence
         try:
-            request = open_as(payload, wire.genesis, PeersRequest).message
+            request = wire.open_as(payload, PeersRequest).message
         except VersionMismatch as mismatch:
             self._report_version(peer, mismatch.theirs, payload if mismatch.peer == peer else b"")
             raise

@@ -88,6 +88,10 @@ class Wire:
             message = msgspec.structs.replace(message, sent_at_ms=message.sent_at_ms + correction_ms)
         return seal(self.key, self.genesis, message)
 
+    def open_as(self, data: bytes, kind: type[M], *, max_bytes: int = RESPONSE_MAX_BYTES) -> Signed[M]:
+        """Decode and verify an envelope of this network that must contain a message of type `kind`."""
+        return open_as(data, self.genesis, kind, max_bytes=max_bytes, opener=self.opener)
+
     async def publish(self, topic: str, message: msgspec.Struct) -> None:
         await self.post(topic, self.seal(message))
 
@@ -117,7 +121,7 @@ class Wire:
         """Register a handler for requests that carry a message of type `kind`, signed by the requesting peer."""
 
         async def answer(peer: NodeId, payload: bytes) -> bytes:
-            signed = open_as(payload, self.genesis, kind)
+            signed = self.open_as(payload, kind)
             if signed.sender != peer:
                 raise Refusal("the envelope is not signed by the peer that sent it", peer=peer)
             reply = await handler(signed)
@@ -170,7 +174,7 @@ class Wire:
         within_s: float = REQUEST_TIMEOUT_S,
     ) -> Signed[M]:
         """Send a request and return its verified response, which must be of type `kind` and signed by `node`."""
-        answer = open_as(await self.deliver(node, protocol, self.seal(message), within_s=within_s), self.genesis, kind)
+        answer = self.open_as(await self.deliver(node, protocol, self.seal(message), within_s=within_s), kind)
         if answer.sender != node:
             raise RemoteError("the response is signed by a different peer", peer=node)
         return answer
@@ -182,7 +186,7 @@ class Wire:
 
         Raises PeerUnreachable if none arrives in time.
         """
-        signed = open_as(await next_frame(stream, within_s), self.genesis, kind, max_bytes=max_bytes)
+        signed = self.open_as(await next_frame(stream, within_s), kind, max_bytes=max_bytes)
         if signed.sender != stream.peer:
             raise RemoteError("the message is signed by a different peer", peer=stream.peer)
         return signed

@@ -13,6 +13,7 @@ import msgspec
 
 from ...protocol.envelope.envelope import Signed, open_any
 from ...protocol.limits.shared import RESPONSE_MAX_BYTES
+from .signatures import SignatureRecord
 
 OPENED_MAX = 16_384
 
@@ -21,13 +22,14 @@ OPENED_MAX = 16_384
 class OpenedMemo:
     """Wraps `open_any` with a cache of the latest OPENED_MAX results. Errors are not cached."""
 
+    signatures: SignatureRecord = field(default_factory=SignatureRecord)
     _cache: OrderedDict[tuple[bytes, bytes], Signed[msgspec.Struct]] = field(default_factory=OrderedDict)
 
     def __call__(self, data: bytes, genesis: bytes, *, max_bytes: int = RESPONSE_MAX_BYTES) -> Signed[msgspec.Struct]:
         key = (data, genesis)
         signed = self._cache.get(key) if len(data) <= max_bytes else None
         if signed is None:
-            signed = self._cache[key] = open_any(data, genesis, max_bytes=max_bytes)
+            signed = self._cache[key] = open_any(data, genesis, max_bytes=max_bytes, verifier=self.signatures.verify)
             if len(self._cache) > OPENED_MAX:
                 self._cache.popitem(last=False)
         return signed

@@ -53,6 +53,7 @@ from .hub import SimulatedHub, SimulatedPorts
 from .members import Founder, RevocableRpc, WatchedTransport
 from .opened import OpenedMemo
 from .rpc import SimulatedRpc, deploy_chain
+from .signatures import RecordedKeyPair
 from .trace import Trace
 from .uplink import UplinkTransport
 
@@ -133,7 +134,7 @@ class World:
 
     def new_peer(self, name: str, machine: Machine | None = None, *, micro_cyx: int = 0, home: str = "") -> Peer:
         """Create a funded peer at a location derived from the seed. Pass `machine` for a peer that sells compute."""
-        key = KeyPair(sha256(f"{self.plan.seed}/{name}".encode()).digest())
+        key = RecordedKeyPair(sha256(f"{self.plan.seed}/{name}".encode()).digest(), self.opened.signatures)
         if self.founder is not None and name != STRANGER:
             self.founder.enrol(home or name, key.node_id)
         location = place(self.plan, name)
