@@ -24,15 +24,17 @@ from ..contracts.errors import CAUSES_AND_FIXES
 from ..contracts.instructions import initialise
 from ..contracts.layout import CONFIG_BYTES, LOCAL_PROGRAM_ID, PROGRAM_PATH, PURSE_BYTES, config_address, decode_config
 from ..local.chain import LocalChain
-from ..runtime.addresses import LOCAL_MINT, TOKEN_PROGRAM, local_keypair
+from ..runtime.addresses import LOADER_PROGRAM, LOCAL_MINT, TOKEN_PROGRAM, local_keypair
 from ..runtime.token import CYX_DECIMALS, TOKEN_ACCOUNT_BYTES, read_mint
 from ..server.direct import DirectRpc
 from .conversion import convert_contracts
 from .deploy import buffer_key, deploy_program, program_data, upgrade_program
+from .loader import buffer_data
 from .waits import waits_at
 
 PLACE_STAKE: Final = MicroCyx(100 * MICRO)
 _DIVISOR_AT = 3  # offset of the deposit divisor in Config
+_BUFFER_ROLE = "contracts buffer"
 _log = structlog.get_logger()
 
 
@@ -87,6 +89,16 @@ async def initialisation_cost(rpc: Rpc) -> int:
     return sum(rents) + LAMPORTS_PER_SIGNATURE + rpc.policy.priority_fee_max_lamports
 
 
+def preset_upload(cluster: LocalChain) -> None:
+    """Put the program into its upload buffer, if the chain is new and not stored.
+
+    The deployment then skips the upload's forty transactions, which are a tenth of a short simulation.
+    """
+    if cluster.store is None and cluster.account(LOCAL_PROGRAM_ID) is None:
+        data = buffer_data(cluster.faucet.pubkey(), program_elf())
+        cluster.preset_account(local_keypair(_BUFFER_ROLE).pubkey(), data, LOADER_PROGRAM)
+
+
 async def initialise_local_program(cluster: LocalChain, waits: Waits | None) -> None:
     """Deploy and initialise the program on a local chain if needed, or upgrade that of an earlier release.
 
@@ -95,8 +107,7 @@ async def initialise_local_program(cluster: LocalChain, waits: Waits | None) -> 
     rpc = DirectRpc(cluster)
     faucet = cluster.faucet
     if await rpc.get_account(LOCAL_PROGRAM_ID) is None:
-        buffer = local_keypair("contracts buffer")
-        await deploy_program(rpc, faucet, local_keypair("contracts"), buffer, program_elf())
+        await deploy_program(rpc, faucet, local_keypair("contracts"), local_keypair(_BUFFER_ROLE), program_elf())
         cluster.advance(cluster.unix_s)  # a program can be called from the slot after its deployment on
     else:
         await _upgrade_local(cluster)

@@ -65,6 +65,11 @@ def read_buffer(account: AccountData) -> tuple[bytes | None, bytes] | None:
     return account.data[5:37] if has_authority else None, account.data[BUFFER_HEADER_BYTES:]
 
 
+def buffer_data(authority: Pubkey, contents: bytes) -> bytes:
+    """Return the data of a buffer account to which `contents` have been written."""
+    return struct.pack("<IB", _BUFFER_STATE, True) + bytes(authority) + contents
+
+
 def is_program(account: AccountData) -> bool:
     """Return whether an account is a program of the upgradeable loader."""
     return account.owner == bytes(LOADER_PROGRAM) and account.data[:4] == struct.pack("<I", _PROGRAM_STATE)

@@ -203,6 +203,11 @@ class LocalChain:
             self.store.replace_accounts({address: account}, backup=backup)
         self._svm.set_account(address, account)
 
+    def preset_account(self, address: Pubkey, data: bytes, owner: Pubkey) -> None:
+        """Create a rent-exempt account without a transaction, on a chain that is not stored."""
+        assert self.store is None, "a restart would lose the account"
+        self._svm.set_account(address, Account(self.rent(len(data)), data, owner, False, _RENT_EXEMPT_EPOCH))
+
     def rent(self, size: int) -> int:
         """Return the lamports that make an account of `size` bytes rent-exempt."""
         return self._svm.minimum_balance_for_rent_exemption(size)

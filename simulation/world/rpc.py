@@ -11,6 +11,7 @@ from ...ledger.client.json_rpc import JsonRpc
 from ...ledger.client.ledger import LedgerClient
 from ...ledger.client.rate_limit import RateLimiter
 from ...ledger.contracts.layout import LOCAL_PROGRAM_ID
+from ...ledger.deployment.founding import preset_upload
 from ...ledger.deployment.genesis import ensure_genesis
 from ...ledger.deployment.waits import rescale_waits
 from ...ledger.endpoint.behavior import parse_behavior
@@ -40,6 +41,7 @@ async def deploy_chain(plan: Plan, cluster: LocalChain, waits: Waits) -> Simulat
 
     `waits` are rescaled so that they last equally long at any slot time.
     """
+    preset_upload(cluster)
     if plan.endpoint_behavior == IDEAL_ENDPOINT:
         await ensure_genesis(cluster, waits=waits)
         return None

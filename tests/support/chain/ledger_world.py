@@ -15,6 +15,7 @@ from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.client.rpc import FaucetRpc
 from cyxnode.ledger.client.sender import sign
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
+from cyxnode.ledger.deployment.founding import preset_upload
 from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.local.chain import LocalChain
 from cyxnode.ledger.wallet.faucet import fund_purse, request_airdrop
@@ -42,6 +43,7 @@ async def founded(path: Path | None = None, *, seed: int = 1, waits: Waits | Non
     slot.
     """
     cluster = make_cluster(path, seed=seed)
+    preset_upload(cluster)
     await ensure_genesis(cluster, waits=waits, seats_claims=False)
     return cluster
 
