@@ -134,7 +134,7 @@ class MemoryNetwork(Generic[N]):
         self._latency = latency or constant_latency(0.001)
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._sequence = count()
-        self._wake = trio.Event()
+        self._sleep = trio.CancelScope()  # Its deadline is when the delivering task wakes up.
         self._numbers: dict[NodeId, int] = {}
         self._nodes: dict[NodeId, N] = {}
         self._groups: dict[NodeId, int] = {}
@@ -263,8 +263,8 @@ class MemoryNetwork(Generic[N]):
         if self._grain_s:
             due_s = ceil(due_s / self._grain_s) * self._grain_s
         heapq.heappush(self._queue, (due_s, next(self._sequence), action))
-        if self._queue[0][0] == due_s:
-            self._wake.set()
+        if due_s < self._sleep.deadline:
+            self._sleep.deadline = due_s
 
     async def _deliver(self) -> None:
         now = trio.current_time()
@@ -277,6 +277,5 @@ class MemoryNetwork(Generic[N]):
             now = trio.current_time()
             if self._queue and self._queue[0][0] <= now:
                 continue
-            self._wake = trio.Event()
-            with trio.move_on_at(self._queue[0][0] if self._queue else float("inf")):
-                await self._wake.wait()
+            with trio.move_on_at(self._queue[0][0] if self._queue else float("inf")) as self._sleep:
+                await trio.sleep_forever()

@@ -30,7 +30,7 @@ class MemoryStream(StreamState):
         self._other: MemoryStream
         self._arrived: deque[bytes | None] = deque()
         self._unread_bytes = 0
-        self._changed = trio.Event()
+        self._waiters = trio.lowlevel.ParkingLot()
 
     @staticmethod
     def pair(near: NodeId, far: NodeId, to_near: Post, to_far: Post, meter: Meter) -> tuple[MemoryStream, MemoryStream]:
@@ -45,7 +45,8 @@ class MemoryStream(StreamState):
         """Send one frame, waiting for the reader when the window is full."""
         async with self._sending:
             self._check_sendable(frame)
-            await self._wait_for_window(len(frame))
+            if not self._fits_window(len(frame)):
+                await self._wait_for_window(len(frame))
             data = bytes(frame)
             self._other._unread_bytes += len(data)
             self._meter(data)
@@ -53,7 +54,8 @@ class MemoryStream(StreamState):
 
     async def receive(self) -> bytes | None:
         """Return the next frame, or None after the peer's clean end."""
-        await trio.lowlevel.checkpoint()
+        if self._arrived or self._received_end or self._broken:  # Otherwise the wait below is the checkpoint.
+            await trio.lowlevel.checkpoint()
         while not self._received_end:
             if self._arrived:
                 frame = self._arrived.popleft()
@@ -65,7 +67,7 @@ class MemoryStream(StreamState):
             elif self._broken:
                 raise PeerUnreachable("the peer closed the stream early")
             else:
-                await self._changed.wait()
+                await self._waiters.park()
         return None
 
     async def close(self) -> None:
@@ -85,14 +87,17 @@ class MemoryStream(StreamState):
         self._broken = True
         self._notify()
 
+    def _fits_window(self, count: int) -> bool:
+        """Return whether a frame of `count` bytes can be sent now."""
+        unread_bytes = self._other._unread_bytes
+        return not self._broken and (not unread_bytes or unread_bytes + count <= MEMORY_WINDOW_BYTES)
+
     async def _wait_for_window(self, count: int) -> None:
-        await trio.lowlevel.checkpoint()
         with trio.move_on_after(WINDOW_WAIT_S):
             while not self._broken:
-                unread_bytes = self._other._unread_bytes
-                if not unread_bytes or unread_bytes + count <= MEMORY_WINDOW_BYTES:
+                if self._fits_window(count):
                     return
-                await self._changed.wait()
+                await self._waiters.park()
         await self.reset()
         raise PeerUnreachable("the stream is broken, or its reader too slow")
 
@@ -102,5 +107,5 @@ class MemoryStream(StreamState):
             self._notify()
 
     def _notify(self) -> None:
-        self._changed.set()
-        self._changed = trio.Event()
+        if self._waiters:
+            self._waiters.unpark_all()
