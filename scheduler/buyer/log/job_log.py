@@ -447,10 +447,12 @@ def numbers_kept(journal: Journal) -> list[int]:
 
 def read_job_log(journal: Journal, number: int) -> JobLog | None:
     """Read a job log, or return None if it does not exist. Unreadable records are counted and skipped."""
+    records = list(journal.items(_prefix(number)))
+    archived = journal.get(archive_key(number))
+    if not (records or archived):
+        return None
     job_log = JobLog(journal, number)
-    exists = False
-    for key, value in journal.items(_prefix(number)):
-        exists = True
+    for key, value in records:
         position = int.from_bytes(key[-PLACE_BYTES:], "big")
         try:
             record = stored.decode(value, Record, "a record of a job")
@@ -458,8 +460,7 @@ def read_job_log(journal: Journal, number: int) -> JobLog | None:
         except DamagedRecord:
             job_log.damaged += 1
             job_log.place = max(job_log.place, position)
-    if archived := journal.get(archive_key(number)):
-        exists = True
+    if archived:
         try:
             job_log.add_archived(stored.decode(archived, ArchivedJob, "a job of release 0.1.0"))
         except DamagedRecord:
@@ -475,7 +476,7 @@ def read_job_log(journal: Journal, number: int) -> JobLog | None:
         job_log.task = (journal.get(TASK_PREFIX + job_log.job) or b"").decode(errors="replace")
     if job_log.job is not None and not job_log.ended and EARLY_STOP not in job_log.stages:
         job_log.is_cancelling = is_cancelled(journal, job_log.job)
-    return job_log if exists else None
+    return job_log
 
 
 def change_submission(job_log: JobLog, **changes: object) -> None:
