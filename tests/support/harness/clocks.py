@@ -4,6 +4,7 @@ import math
 import sys
 import time
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -52,6 +53,14 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
 
     def after_io_wait(self, timeout):
         self._waited_s += min(time.monotonic() - self._waiting, timeout)
+
+
+@pytest.fixture
+def autojump_clock():
+    """pytest-trio's virtual clock, but read without asking the real one, since it moves only when it jumps."""
+    clock = MockClock(autojump_threshold=0)
+    clock.current_time = partial(getattr, clock, "_virtual_base")
+    return clock
 
 
 def run_on_idle_clock(test, clock, instruments):
