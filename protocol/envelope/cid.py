@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 from base64 import b32encode
+from functools import lru_cache
 from hashlib import sha256
 from typing import NamedTuple
 
@@ -20,6 +21,7 @@ NODE_LINKS_MAX = 174
 LEAF_BYTES = 32
 _RAW = b"\x01\x55\x12\x20"  # prefix of a chunk's binary CID: version 1, raw codec, SHA-256 of 32 bytes
 _DAG_PB = b"\x01\x70\x12\x20"  # prefix of an inner node's binary CID, with the dag-pb codec
+_NO_NAME = b"\x12\x00"  # the empty name field of a link
 _TEXT = re.compile(r"baf(?:krei|ybei)[a-z2-7]{52}")
 
 
@@ -72,8 +74,7 @@ def _leaf(digest: bytes, size: int) -> _Node:
 
 def _parent(children: list[_Node]) -> _Node:
     links = b"".join(
-        _field(0x12, _field(0x0A, child.cid) + _field(0x12, b"") + b"\x18" + _varint(child.tree_bytes))
-        for child in children
+        _field(0x12, _field(0x0A, child.cid) + _NO_NAME + b"\x18" + _varint(child.tree_bytes)) for child in children
     )
     file_bytes = sum(child.file_bytes for child in children)
     sizes = b"".join(b"\x20" + _varint(child.file_bytes) for child in children)
@@ -86,6 +87,7 @@ def _field(tag: int, value: bytes) -> bytes:
     return bytes([tag]) + _varint(len(value)) + value
 
 
+@lru_cache(maxsize=64)  # All chunks but the last have the same size, so a tree repeats few numbers.
 def _varint(number: int) -> bytes:
     encoded = bytearray()
     while number > 0x7F:
