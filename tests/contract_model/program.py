@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from copy import copy
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
 
@@ -58,6 +57,9 @@ class Owned:
     used: int = 0
     locked: int = 0  # the end of its last check-in, or its last check-out
 
+    def copy(self) -> Owned:
+        return Owned(**vars(self))
+
 
 @dataclass
 class Program:
@@ -74,7 +76,7 @@ class Program:
 
     def execute(self, signer: NodeId, instructions: Sequence[ix.Instruction]) -> None:
         """One transaction: all or nothing."""
-        purses = {key: copy(own) for key, own in self.purses.items()}
+        purses = {key: own.copy() for key, own in self.purses.items()}
         rolls = {pool: list(roll) for pool, roll in self.rolls.items()}
         contracts = dict(self.contracts)
         released = dict(self.released)

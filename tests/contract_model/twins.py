@@ -26,7 +26,8 @@ class Twins(Game):
 
     def execute(self, sender: KeyPair, moves: Sequence[ix.Instruction]) -> None:
         """Execute a transaction on both, and assert that both accept it or both refuse it."""
-        self.world.advance(slots=self.program.now - self.world.slot)
+        if self.program.now != self.world.slot:
+            self.world.advance(slots=self.program.now - self.world.slot)
         first = moves[0]
         if hasattr(first, "job") and first.job in self.program.released:
             assert self.world.find(first.job) is None

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Iterator
-from copy import copy
 from dataclasses import dataclass, replace
 
 import pytest
@@ -73,7 +72,7 @@ class State:
 
     def after(self, event: str, signer: bytes, *moves: ix.Instruction, **changes: int | None) -> Iterator[State]:
         """The next state, unless the program refuses."""
-        purses = defaultdict(None, {key: copy(own) for key, own in self.program.purses.items()})
+        purses = defaultdict(None, {key: own.copy() for key, own in self.program.purses.items()})
         program = replace(self.program, purses=purses, contracts=dict(self.program.contracts))
         program.now += event == "seat"  # A seat needs the next slot, which counts as no time here.
         try:

@@ -6,6 +6,7 @@ A refused transaction raises `Rejected` with the program's error code; `refused`
 from __future__ import annotations
 
 import struct
+from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from hashlib import sha256
@@ -75,6 +76,7 @@ class Cluster:
         self.slot = START_SLOT
         self.unix_s = START_S
         self.hashes: dict[int, bytes] = {}
+        self._slot_hashes = deque[tuple[int, Hash]](maxlen=512)  # the sysvar, newest first
         self.largest: int = 0
         self.advance(slots=0)
         self.mint = self.new_mint("mint")
@@ -83,14 +85,14 @@ class Cluster:
         """Let slots and seconds pass; every slot gets its hash."""
         for slot in range(max(self.slot, self.slot + slots - 512), self.slot + slots):
             self.hashes[slot] = sha256(b"slot" + struct.pack("<Q", slot)).digest()
+            self._slot_hashes.appendleft((slot, Hash(self.hashes[slot])))
         self.slot = self.slot + slots
         self.unix_s = self.unix_s + seconds
         clock = self.svm.get_clock()
         clock.slot = self.slot
         clock.unix_timestamp = self.unix_s
         self.svm.set_clock(clock)
-        newest = list(reversed(self.hashes))[:512]
-        self.svm.set_slot_hashes([(slot, Hash(self.hashes[slot])) for slot in newest])
+        self.svm.set_slot_hashes(list(self._slot_hashes))
 
     def send(self, instructions: Sequence[Instruction], signers: Sequence[Keypair]) -> TransactionMetadata:
         """Execute one transaction; the first signer pays. Raises Rejected."""
