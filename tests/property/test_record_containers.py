@@ -1,4 +1,8 @@
-"""The same records give the same tokens from every container, and from every file that datasets or pandas writes."""
+"""The same records give the same tokens from every container, and from every file that datasets or pandas writes.
+
+Reading one set of records from all sources takes a second. CI therefore reads fixed records that contain every awkward
+fragment of text, and `make sim-soak` reads random ones.
+"""
 
 import json
 import tempfile
@@ -7,7 +11,7 @@ from pathlib import Path
 
 import pytest
 import torch
-from hypothesis import HealthCheck, example, given, settings
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from support.models.chat_tokenizers import assistant, tokens_and_notes, user
@@ -62,6 +66,22 @@ LAYOUTS = {
     "text": st.fixed_dictionaries({"text": TEXTS}),
     "pairs": st.builds(pair, TEXTS, TEXTS),
     "tools": tool_chats(1),
+}
+FIRST_TEXT, SECOND_TEXT = ("x".join(FRAGMENTS[start::2]) for start in (0, 1))
+QUOTING_TEXT = '[x"\\\r\n,'
+AWKWARD_RECORDS = {
+    "messages": [chat(FIRST_TEXT, SECOND_TEXT, None), chat("007x1.0", QUOTING_TEXT, FIRST_TEXT)],
+    "alpaca": [
+        {"instruction": FIRST_TEXT, "input": None, "output": SECOND_TEXT, "history": []},
+        {"instruction": "x", "input": QUOTING_TEXT, "output": "Nonex", "history": [[SECOND_TEXT, FIRST_TEXT]]},
+    ],
+    "text": [{"text": FIRST_TEXT}, {"text": SECOND_TEXT}],
+    "pairs": [pair(FIRST_TEXT, SECOND_TEXT), pair(QUOTING_TEXT, "x")],
+    "tools": [
+        tool_chat({"port": ("string", FIRST_TEXT + SECOND_TEXT)}),
+        tool_chat({"hours": ("array", [-99, 7])}),
+        tool_chat({"depth": ("integer", -9)}),
+    ],
 }
 examples = settings(max_examples=4, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 
@@ -140,11 +160,7 @@ def python_sources(records, folder):
     }
 
 
-@pytest.mark.parametrize("layout", LAYOUTS)
-@examples
-@given(data=st.data())
-def test_every_container_gives_the_same_tokens(layout, data):
-    records = data.draw(st.lists(LAYOUTS[layout], min_size=2, max_size=3))
+def assert_same_tokens(records):
     expected, expected_notes = tokens_and_notes(records)
     dataset = datasets.Dataset.from_list(records)
     with tempfile.TemporaryDirectory() as directory:
@@ -157,9 +173,21 @@ def test_every_container_gives_the_same_tokens(layout, data):
             assert problems(notes) == problems(expected_notes), name
 
 
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_every_container_gives_the_same_tokens(layout):
+    assert_same_tokens(AWKWARD_RECORDS[layout])
+
+
+@pytest.mark.long
+@pytest.mark.soak
+@pytest.mark.parametrize("layout", LAYOUTS)
 @examples
-@given(st.lists(tool_chats(4), min_size=2, max_size=3), st.booleans())
-def test_the_json_feature_keeps_every_call_exact(records, whole_column):
+@given(data=st.data())
+def test_every_container_gives_the_same_tokens_for_random_records(layout, data):
+    assert_same_tokens(data.draw(st.lists(LAYOUTS[layout], min_size=2, max_size=3)))
+
+
+def assert_exact_calls(records, whole_column):
     records = [*records, tool_chat({"safe": (["boolean", "null"], None), "depth": ("number", 2.5)})]
     feature = datasets.Json() if whole_column else datasets.List(datasets.Json())
     dataset = datasets.Dataset.from_list(records, datasets.Features(messages=feature, tools=feature))
@@ -169,6 +197,20 @@ def test_the_json_feature_keeps_every_call_exact(records, whole_column):
             assert tokens_and_notes(source) == expected, name
 
 
+@pytest.mark.parametrize("whole_column", [False, True])
+def test_the_json_feature_keeps_every_call_exact(whole_column):
+    arguments = {"depth": ("integer", 2), "hours": ("array", []), "port": ("string", FIRST_TEXT + SECOND_TEXT)}
+    assert_exact_calls([tool_chat(arguments | {"safe": ("boolean", False)})], whole_column)
+
+
+@pytest.mark.long
+@pytest.mark.soak
+@examples
+@given(st.lists(tool_chats(4), min_size=2, max_size=3), st.booleans())
+def test_the_json_feature_keeps_random_calls_exact(records, whole_column):
+    assert_exact_calls(records, whole_column)
+
+
 AMBIGUOUS_ARGUMENTS = [
     {"depth": ("number", 2)},
     {"port": ("string", None)},
@@ -176,13 +218,7 @@ AMBIGUOUS_ARGUMENTS = [
 ]
 
 
-@examples
-@given(st.lists(tool_chats(4), max_size=2), st.sampled_from(AMBIGUOUS_ARGUMENTS))
-@example(
-    [tool_chat(dict.fromkeys(("hours", "port"), ("string", "x")) | {"depth": ("number", 0.5)})],
-    {"depth": ("number", 2)},
-)
-def test_values_changed_by_an_arrow_struct_are_reported(records, arguments):
+def assert_changes_are_reported(records, arguments):
     records = [
         tool_chat({"depth": ("number", 2.5)}),
         tool_chat({"port": ("string", "x")}),
@@ -201,9 +237,29 @@ def test_values_changed_by_an_arrow_struct_are_reported(records, arguments):
                 assert place in notes, name
 
 
+@pytest.mark.parametrize(
+    ("records", "arguments"),
+    [
+        (
+            [tool_chat(dict.fromkeys(("hours", "port"), ("string", "x")) | {"depth": ("number", 0.5)})],
+            AMBIGUOUS_ARGUMENTS[0],
+        ),
+        *(([], arguments) for arguments in AMBIGUOUS_ARGUMENTS[1:]),
+    ],
+)
+def test_values_changed_by_an_arrow_struct_are_reported(records, arguments):
+    assert_changes_are_reported(records, arguments)
+
+
+@pytest.mark.long
+@pytest.mark.soak
 @examples
-@given(st.lists(st.fixed_dictionaries({"prompt": TEXTS, "completion": TEXTS}), min_size=2, max_size=3))
-def test_class_labels_are_learnt_by_name_or_reported_as_lost(records):
+@given(st.lists(tool_chats(4), max_size=2), st.sampled_from(AMBIGUOUS_ARGUMENTS))
+def test_values_changed_by_an_arrow_struct_are_reported_among_random_calls(records, arguments):
+    assert_changes_are_reported(records, arguments)
+
+
+def assert_labels_are_learnt_or_lost(records):
     dataset = datasets.Dataset.from_list(records).class_encode_column("completion")
     expected, _ = tokens_and_notes(records)
     with tempfile.TemporaryDirectory() as folder:
@@ -211,6 +267,19 @@ def test_class_labels_are_learnt_by_name_or_reported_as_lost(records):
             assert tokens_and_notes(source)[0] == expected, name
         for name, source in untyped_sources(dataset, Path(folder)).items():
             assert "lost the class names" in tokens_and_notes(source)[1], name
+
+
+def test_class_labels_are_learnt_by_name_or_reported_as_lost():
+    labels = (SECOND_TEXT, FIRST_TEXT, SECOND_TEXT)
+    assert_labels_are_learnt_or_lost([{"prompt": f"Q{row}", "completion": label} for row, label in enumerate(labels)])
+
+
+@pytest.mark.long
+@pytest.mark.soak
+@examples
+@given(st.lists(st.fixed_dictionaries({"prompt": TEXTS, "completion": TEXTS}), min_size=2, max_size=3))
+def test_random_class_labels_are_learnt_by_name_or_reported_as_lost(records):
+    assert_labels_are_learnt_or_lost(records)
 
 
 @pytest.mark.parametrize("container", [datasets.List, datasets.LargeList, datasets.Sequence])
