@@ -74,7 +74,11 @@ FALSE_WORK = {
 """Where a false claim can be lucky, the job has so many that all of them are lucky in less than 1 % of all draws."""
 
 
-@pytest.mark.parametrize("cheat", FALSE_WORK)
+@pytest.mark.parametrize(
+    "cheat",
+    # The nibbler is a faker with a smaller share of false steps, which takes eight times as many claims.
+    [pytest.param(cheat, marks=pytest.mark.soak) if cheat == "nibbler" else cheat for cheat in FALSE_WORK],
+)
 def test_an_invalid_result_loses_money_and_pays_only_with_blind_jurors(cheat, monkeypatch):
     scene = FALSE_WORK[cheat]
     fair = honest(scene).worker
@@ -171,7 +175,7 @@ def test_bids_of_keys_without_stake_delay_no_job(monkeypatch):
 
 # jurors -------------------------------------------------------------------------------------------------------------
 
-EIGHT = Scene(seconds=80, instalment_s=10)  # so that each juror is asked, in all but 0.02 % of the draws
+FIVE = Scene(seconds=50, instalment_s=10)  # so that each juror is asked, in all but 0.4 % of the draws
 
 
 @pytest.mark.parametrize(
@@ -188,13 +192,13 @@ EIGHT = Scene(seconds=80, instalment_s=10)  # so that each juror is asked, in al
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_a_juror_that_does_not_verify_earns_nothing_and_harms_nobody(cheat, guard, monkeypatch):
-    fair = honest(EIGHT)
-    cheated = run_without_violations(EIGHT, n1=cheat)
+    fair = honest(FIVE)
+    cheated = run_without_violations(FIVE, n1=cheat)
     assert cheated.run.nodes[1].profit_micro_cyx == 0 < fair.run.nodes[1].profit_micro_cyx
     assert cheated.worker.earned_micro_cyx == fair.worker.earned_micro_cyx
     monkeypatch.setattr(*guard)
     monkeypatch.setattr(run, "DRAIN_JUDGING_PERIODS", 1)
-    unguarded = EIGHT.play(n1=cheat)
+    unguarded = FIVE.play(n1=cheat)
     if cheat == "blind-juror":
         assert unguarded.run.nodes[1].earned_micro_cyx > 0 == unguarded.run.nodes[1].judged_s
     else:

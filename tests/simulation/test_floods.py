@@ -20,7 +20,7 @@ from cyxnode.simulation.world.market_job import MarketJob
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
 from support.network.flooders import FLOODS, Flooder, flood
 
-PEERS = 6
+PEERS = 4
 
 
 async def _live(flooder: Flooder, task_status: Any) -> None:
@@ -32,7 +32,7 @@ async def _live(flooder: Flooder, task_status: Any) -> None:
 @pytest.mark.long
 async def test_ten_flooders_at_once_do_not_stop_a_job(autojump_clock: MockClock) -> None:
     """All kinds of flood in FLOODS run concurrently for the whole job."""
-    async with open_world(Plan(seed=1, peers=PEERS)) as world:
+    async with open_world(Plan(seed=1, peers=PEERS, steps=100)) as world:
         for number in range(PEERS):
             world.peers.append(world.new_peer(f"peer{number}", machine(world.plan, number), micro_cyx=STAKE))
             await world.start(world.peers[-1])

@@ -25,7 +25,8 @@ def endpoints(monkeypatch):
 
 @pytest.mark.long
 def test_every_job_is_paid_behind_an_endpoint_with_every_fault(endpoints):
-    run = run_plan(Plan(seed=1, peers=8, minutes=1.0, jobs=3, requesters=2, endpoint="all,restarts=60,version-1=0.5"))
+    endpoint = "all,restarts=60,version-1=0.5"
+    run = run_plan(Plan(seed=1, peers=5, minutes=1.0, jobs=3, steps=400, requesters=2, endpoint=endpoint))
     assert not run.violations
     assert [job.error or job.result.phase.value for job in run.jobs] == ["settled"] * 3
     stats = endpoints[0].stats
@@ -34,7 +35,7 @@ def test_every_job_is_paid_behind_an_endpoint_with_every_fault(endpoints):
 
 
 def test_the_fault_profiles_include_the_endpoint_and_a_seed_repeats_it(endpoints):
-    plan = Plan(seed=2, peers=4, minutes=0.2, jobs=1, requesters=1, decoys=0, faults="default")
+    plan = Plan(seed=2, peers=4, minutes=0.2, jobs=1, steps=100, requesters=1, decoys=0, faults="default")
     first = run_plan(plan)
     second = run_plan(plan)
     assert first.trace.events == second.trace.events

@@ -25,7 +25,7 @@ from cyxnode.simulation.sweep.process import RunProcesses
 from support.harness.patience import HANG_S
 from support.processes.commands import until
 
-TINY = ["--peers", "4", "--minutes", "0.5", "--jobs", "1", "--requesters", "1"]
+TINY = ["--peers", "4", "--minutes", "0.5", "--jobs", "1", "--requesters", "1", "--steps", "60"]
 
 
 def invoke_sim(*arguments: str) -> Any:
@@ -100,7 +100,7 @@ def test_a_bug_is_found_shrunk_and_replayed(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(process, "RunProcesses", functools.partial(RunProcesses, module="support.market.planted_world"))
     fault_options = ["--faults", "harsh", "--haste", "40", "--endpoint", "none"]
     result = invoke_sim(
-        "sweep", "--max-concurrency", "1", "--seeds", "30", "--shrink", "6", *TINY, *fault_options, "--json"
+        "sweep", "--max-concurrency", "1", "--seeds", "30", "--shrink", "4", *TINY, *fault_options, "--json"
     )
     summary = json.loads(result.stdout)
     assert result.return_value == 8

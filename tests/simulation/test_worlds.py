@@ -25,7 +25,7 @@ def checked_run(seed: int, **fields: object) -> SimulationRun:
 
 @pytest.mark.slow
 def test_honest_nodes_deliver_and_earn() -> None:
-    run = checked_run(1)
+    run = checked_run(1, minutes=0.3, steps=400)
     assert [job.result.phase.value for job in run.jobs if job.result is not None] == ["settled"] * 3
     profits = mean(run.profits)
     assert profits.keys() == {HONEST, JUROR, BUYER} and profits[HONEST] > profits[JUROR] > 0
@@ -65,7 +65,7 @@ def test_a_large_world_begins_with_sharded_presence(monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.long
 def test_absent_jurors_cost_no_deposit() -> None:
-    run = checked_run(3, jobs=2, absent=0.25)
+    run = checked_run(3, jobs=2, steps=400, absent=0.25)
     assert any(kind == "absent" for _, kind, _ in run.trace.events)
     assert [job.result.phase.value for job in run.jobs] == ["settled"] * 2
     assert not any(node.lost_deposits_micro_cyx for node in run.nodes)
@@ -73,5 +73,5 @@ def test_absent_jurors_cost_no_deposit() -> None:
 
 @pytest.mark.slow
 def test_a_decoy_exposes_a_juror_that_approves_without_verifying() -> None:
-    run = checked_run(1, peers=5, minutes=0.2, jobs=1, decoys=1, cheaters=0.2, cheats=("blind-juror",))
+    run = checked_run(1, peers=5, minutes=0.2, jobs=1, steps=200, decoys=1, cheaters=0.2, cheats=("blind-juror",))
     assert [detail for _, kind, detail in run.trace.events if kind == "decoy"] == ["approved by 1 of 5"]

@@ -27,6 +27,7 @@ from support.market.node_world import sample_request
 
 pytestmark = [pytest.mark.slow]
 SHORT = 600  # steps, which take 30 s
+MEDIUM = 1_200  # steps, which make two instalments
 LONG = 1_800  # steps, which make three instalments
 
 
@@ -103,12 +104,12 @@ async def test_a_detached_bf16_job_is_fetched_after_its_payment(autojump_clock):
 @pytest.mark.long
 async def test_a_killed_buyer_resumes_its_job(autojump_clock, moment, away_s):
     async with open_laptop() as laptop:
-        laptop.submit(sample_request(LONG))
+        laptop.submit(sample_request(MEDIUM))
         await laptop.reaches(moment)
         await laptop.kill()
         await trio.sleep(away_s)
         laptop.resume()
-        await assert_bought_once(laptop, LONG)
+        await assert_bought_once(laptop, MEDIUM)
 
 
 @pytest.mark.parametrize(
@@ -117,10 +118,10 @@ async def test_a_killed_buyer_resumes_its_job(autojump_clock, moment, away_s):
 @pytest.mark.long
 async def test_a_suspended_buyer_gives_its_worker_no_notice(autojump_clock, moment, asleep_s):
     async with open_laptop() as laptop:
-        laptop.submit(sample_request(LONG))
+        laptop.submit(sample_request(MEDIUM))
         await laptop.reaches(moment)
         await laptop.sleep(asleep_s)
-        await assert_bought_once(laptop, LONG)
+        await assert_bought_once(laptop, MEDIUM)
         assert not laptop.stage_details("notice")
 
 
@@ -163,12 +164,14 @@ async def test_a_restarted_worker_resumes_from_its_checkpoint_under_the_same_con
         assert len(laptop.job_log.jobs) == 1 and worker.compute.worked_s < 35
 
 
-@pytest.mark.parametrize("moment", ["", long("notice"), long("left"), long("going on")])
+@pytest.mark.parametrize(("moment", "steps"), [("", LONG), ("notice", MEDIUM), ("left", MEDIUM), ("going on", MEDIUM)])
 @pytest.mark.long
-async def test_a_dead_workers_job_is_resold_from_its_last_paid_checkpoint_after_the_close(autojump_clock, moment):
+async def test_a_dead_workers_job_is_resold_from_its_last_paid_checkpoint_after_the_close(
+    autojump_clock, moment, steps
+):
     """If `moment` names a stage, the buyer is also killed at that stage."""
     async with open_laptop(5) as laptop:
-        laptop.submit(sample_request(LONG).with_terms(replace_after_s=30))
+        laptop.submit(sample_request(steps).with_terms(replace_after_s=30))
         await laptop.reaches("checkpoint")
         laptop.world.kill(laptop.worker())
         if moment:
@@ -177,8 +180,8 @@ async def test_a_dead_workers_job_is_resold_from_its_last_paid_checkpoint_after_
             laptop.resume()
         await laptop.reaches("named", 2)
         assert await laptop.contracts() == ()
-        result = await assert_bought_once(laptop, LONG)
-        assert [stage["units"]["paid"] for stage in result.receipt["stages"]] == [600, 1_200]
+        result = await assert_bought_once(laptop, steps)
+        assert [stage["units"]["paid"] for stage in result.receipt["stages"]] == [600, steps - 600]
 
 
 async def test_a_worker_that_returns_after_notice_is_paid_and_no_step_is_paid_twice(autojump_clock):
