@@ -27,5 +27,5 @@ async def measure_new_node(node: Node, cpu_settings: CpuSettings) -> None:
     if is_known or slot.kind != "cpu" or node.offers.paused or not node.party.wire.policy.is_group:
         return
     with trio.move_on_after(TIMEOUT_S), suppress(DeviceFailed, TransientError):  # `measure_cpu` tries again.
-        throughput.measured(await measure_throughput(slot, cpu_settings))
+        throughput.measured(await measure_throughput(node.compute, slot, cpu_settings))
         await node.presence.announce_capability()

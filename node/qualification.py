@@ -1,4 +1,4 @@
-"""Measures a node's throughput and checks that its GPUs agree with its CPU, in a child process."""
+"""Measures a node's throughput and checks that its GPUs agree with its CPU, in child processes."""
 
 from __future__ import annotations
 
@@ -22,10 +22,13 @@ from ..executor.sandbox.runner import ProcessRunner
 from ..executor.sandbox.wire import NO_OWN_KERNELS
 from ..protocol.causes import cause_of_exit
 from ..protocol.errors import DeviceFailed, ExecutionFailed, LocalError, TransientError
+from ..protocol.order import encode_order
+from ..protocol.ports.compute import Compute, Order
 from ..protocol.precision import parse_precision
-from ..protocol.slots import DeviceSlot, device_text, judging_mb
+from ..protocol.slots import DeviceSlot, Placement, device_text, judging_mb
 from ..scheduler.worker.bidding.bidding import Bidder
 from .expected_gpu import CHECKED_FOLDER
+from .hardware.reference import CPU_SHAPE, ROUNDS, one_step_order, reference_document
 
 MEASURED_AFTER_S = 60.0
 """The delay before the CPU is measured, since the machine is busy while a node or a network starts."""
@@ -162,13 +165,35 @@ async def measure_cpu(
         return
 
 
-async def measure_throughput(slot: DeviceSlot, cpu_settings: CpuSettings) -> int:
+async def measure_throughput(compute: Compute, slot: DeviceSlot, cpu_settings: CpuSettings) -> int:
     """Return a slot's float32 MFLOP/s, measuring it if necessary. Raises DeviceFailed or TransientError."""
     if slot.failure or (slot.host and not slot.mflop_per_s):
         raise DeviceFailed(slot.failure or f"machine {slot.host} was too busy")
-    return (
-        slot.mflop_per_s.get("float32") or (await _run("throughput", int, slot, cpu_settings, ["float32"]))["float32"]
-    )
+    if mflop_per_s := slot.mflop_per_s.get("float32"):
+        return mflop_per_s
+    if slot.kind == "cpu":
+        return await _measure_by_trial(compute, slot)
+    return (await _run("throughput", int, slot, cpu_settings, ["float32"]))["float32"]
+
+
+async def _measure_by_trial(compute: Compute, slot: DeviceSlot) -> int:
+    """Time the reference order as a job's trial. The slot's worker has PyTorch loaded, so a start need not wait for it.
+
+    Raises DeviceFailed if the trial fails, and TransientError if it times out.
+    """
+    train_order, blobs = one_step_order(reference_document(*CPU_SHAPE), "float32")
+    order = Order(encode_order(train_order), blobs, placement=Placement((slot.name,)), has_jury=False)
+    with trio.move_on_after(TIMEOUTS_S["throughput"]):
+        try:
+            async with compute.work(order) as session:
+                trials = [await session.attempt() for _ in range(ROUNDS)]
+        except (LocalError, ExecutionFailed) as error:
+            raise DeviceFailed(str(error)) from None
+        fastest = min(trials, key=lambda trial: trial.unit_ms)
+        if fastest.objection:
+            raise DeviceFailed(fastest.objection)
+        return max(1, 1_000 * fastest.work_mflop // fastest.unit_ms)
+    raise TransientError(f"it takes more than {TIMEOUTS_S['throughput']:.0f} s")
 
 
 async def measure_slot(slot: DeviceSlot, cpu_settings: CpuSettings) -> dict[str, int]:

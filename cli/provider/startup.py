@@ -281,7 +281,7 @@ class Startup:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._observe_market, peers, market)
             try:
-                mflop_per_s = await measure_throughput(slot, cpu_settings_of(self.options))
+                mflop_per_s = await measure_throughput(compute, slot, cpu_settings_of(self.options))
             except (DeviceFailed, TransientError) as error:
                 self.notify(f"warning: the throughput could not be measured ({error}), so the default price applies")
                 return replace(settings, rate_micro_per_s=REFERENCE_MICRO_PER_S)

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import pytest
 import trio
 
+from cyxnode.executor.compute import NodeCompute
 from cyxnode.executor.device.determinism import DEFAULT_CPU_SETTINGS
 from cyxnode.executor.device.memory import GpuMemory
+from cyxnode.executor.local_slots import SlotPlan, open_local_slots
 from cyxnode.executor.sandbox.budget import HostBudget
 from cyxnode.executor.sandbox.capacity import SlotCapacity
 from cyxnode.executor.sandbox.wire import Ready
@@ -42,6 +44,17 @@ async def test_an_idle_machine_is_measured_in_each_precision(monkeypatch):
     with trio.fail_after(HANG_S):
         await hardware.measure_cpu(bidder, CPU, DEFAULT_CPU_SETTINGS)
     assert bidder.throughputs.keys() == {"float32", "bf16"} and min(bidder.throughputs.values()) > 1
+
+
+@pytest.mark.long
+async def test_a_starting_node_measures_its_cpu_in_a_worker_of_the_slot(monkeypatch):
+    monkeypatch.setattr(hardware, "_run", lambda *_: pytest.fail("another process has to import PyTorch"))
+    async with open_local_slots(SlotPlan("cpu", threads=1)) as (slots, _):
+        compute = NodeCompute(slots, None)
+        (slot,) = compute.slots
+        assert await hardware.measure_throughput(compute, slot, DEFAULT_CPU_SETTINGS) > 1
+        with pytest.raises(DeviceFailed, match="the slot is gone"):
+            await hardware.measure_throughput(compute, replace(slot, name="cpu9"), DEFAULT_CPU_SETTINGS)
 
 
 @pytest.mark.parametrize(("busy", "load"), [(True, 0.0), (False, 10_000.0)], ids=["by a job", "by other programs"])
