@@ -50,7 +50,7 @@ class Body(Generic[T]):
 
     def parse(self, fields: dict[str, Any], parent: str = "") -> T:
         """Parse a decoded JSON object. If it is nested, `parent` is its field name for error messages."""
-        supported = {field.encode_name for field in msgspec.structs.fields(self.kind)}  # type: ignore[arg-type]
+        supported = _field_names(cast(Any, self.kind))
         values: dict[str, Any] = {}
         for name, value in fields.items():
             if value is None or name in self.ignored:
@@ -83,6 +83,11 @@ def _convert(fields: dict[str, Any], kind: type[T], parent: str = "") -> T:
         message, _, where = str(error).partition(" - at `$.")
         field = _field_path(parent, where.rstrip("`")[:64]) or "body"
         raise LocalError(shortened(message, 200), field=field, fix="see docs/reference/gateway.md") from None
+
+
+@cache
+def _field_names(kind: Any) -> frozenset[str]:
+    return frozenset(field.encode_name for field in msgspec.structs.fields(kind))
 
 
 @cache
