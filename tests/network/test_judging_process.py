@@ -12,6 +12,7 @@ from torch import Tensor, nn
 
 from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.device.determinism import CpuSettings
+from cyxnode.executor.sandbox.runner import ProcessRunner
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.p2p.store.store import memory_store
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES, chunks_in
@@ -21,15 +22,18 @@ from cyxnode.protocol.ports.machine import Blob, BlobFile
 from cyxnode.scheduler.worker.training.drawn_states import DrawnStates, discard_drawn_states, drawn_parts
 from cyxnode.simulation.world.clock import VirtualClock
 from support.processes.worker_processes import ignore, runner_without_leaks
+from support.serving.fork_server import on_fork_server
 from support.training.process_claims import shown_by, task_of
 from support.training.training_orders import TRAIN, examples, make_order, posted
 
 pytestmark = pytest.mark.slow
 
 
-async def test_one_process_stops_half_way_and_another_judges_it() -> None:
+@on_fork_server
+async def test_one_process_stops_half_way_and_another_judges_it(fork_server) -> None:
     order = posted(epochs=1_000)
-    async with runner_without_leaks() as runner, runner.work(order) as work:
+    runner = fork_server.runner()
+    async with runner.work(order) as work:
 
         async def stop(event: BatchDone) -> None:
             work.stop()
@@ -43,7 +47,10 @@ async def test_one_process_stops_half_way_and_another_judges_it() -> None:
         assert (found.probe,) == await work.probes(task.drawn[0], [task.probe_key])
 
 
-async def test_a_state_above_64_mb_crosses_the_pipes_in_pieces_and_is_judged_on_slices(tmp_path: Path) -> None:
+@on_fork_server
+async def test_a_state_above_64_mb_crosses_the_pipes_in_pieces_and_is_judged_on_slices(
+    fork_server, tmp_path: Path
+) -> None:
     def large() -> nn.Module:
         return nn.Sequential(
             nn.Flatten(), nn.Linear(16, 2_400), nn.Tanh(), nn.Linear(2_400, 2_400), nn.Linear(2_400, 3)
@@ -52,7 +59,8 @@ async def test_a_state_above_64_mb_crosses_the_pipes_in_pieces_and_is_judged_on_
     train_order, blobs = make_order(large, epochs=1, learning_rate=1e-4)
     order = Order(encode_order(train_order), blobs)
     fetched = []
-    async with runner_without_leaks(scratch=tmp_path / "scratch") as runner, runner.work(order) as work:
+    runner = fork_server.runner(scratch=tmp_path / "scratch")
+    async with runner.work(order) as work:
 
         async def show(*query):
             revealed_state = await shown_by(work)(*query)
@@ -69,7 +77,8 @@ async def test_a_state_above_64_mb_crosses_the_pipes_in_pieces_and_is_judged_on_
 
 
 @pytest.mark.long
-async def test_a_juror_needs_nothing_but_the_stored_copies_of_the_drawn_states(tmp_path):
+@on_fork_server
+async def test_a_juror_needs_nothing_but_the_stored_copies_of_the_drawn_states(fork_server, tmp_path):
     """The juror verifies slices, which the node opens itself after the worker's process has ended."""
 
     def large():
@@ -84,24 +93,25 @@ async def test_a_juror_needs_nothing_but_the_stored_copies_of_the_drawn_states(t
     store = memory_store(10**9, clock)
     journal = MemoryJournal()
     job = bytes(32)
-    async with runner_without_leaks(scratch=tmp_path / "scratch") as runner:
-        async with runner.work(order) as work:
-            done = await work.work(ignore)
-            task = task_of(order, done)
-            copies = DrawnStates(journal, store, job, bytes(32))
-            room = store.room()
-            await copies.save(drawn_parts(task.drawn, done.units), work.copy, clock.unix_ms() + 10**9)
+    runner = fork_server.runner(scratch=tmp_path / "scratch")
+    async with runner.work(order) as work:
+        done = await work.work(ignore)
+        task = task_of(order, done)
+        copies = DrawnStates(journal, store, job, bytes(32))
+        room = store.room()
+        await copies.save(drawn_parts(task.drawn, done.units), work.copy, clock.unix_ms() + 10**9)
 
-        async def show(leaf, parts, slices=b""):
-            sliced.append(bool(slices))
-            return await shown_by(copies)(leaf, parts, slices)
+    async def show(leaf, parts, slices=b""):
+        sliced.append(bool(slices))
+        return await shown_by(copies)(leaf, parts, slices)
 
-        assert (await runner.judge(order, task, done.result, show)).status is ClaimStatus.VALID and any(sliced)
+    assert (await runner.judge(order, task, done.result, show)).status is ClaimStatus.VALID and any(sliced)
     discard_drawn_states(journal, store, job)
     assert store.room() == room
 
 
-async def test_a_juror_fetches_only_the_examples_that_it_needs(tmp_path: Path) -> None:
+@on_fork_server
+async def test_a_juror_fetches_only_the_examples_that_it_needs(fork_server, tmp_path: Path) -> None:
     order, blobs = make_order(train=examples(100_000, 5), epochs=1)
     data = blobs[order.train]
     place = tmp_path / "part"
@@ -122,7 +132,8 @@ async def test_a_juror_fetches_only_the_examples_that_it_needs(tmp_path: Path) -
     whole = Order(encode_order(order), blobs)
     needed: dict[str, Blob] = {cid: blobs[cid] for cid in as_judged(order).blobs}
     partial_order = Order(whole.encoded, {**needed, order.train: BlobFile(place, len(data), bring)})
-    async with runner_without_leaks() as runner, runner.work(whole) as work:
+    runner = fork_server.runner()
+    async with runner.work(whole) as work:
         done = await work.repeat(2)
         task = task_of(whole, done)
         assert (await runner.judge(partial_order, task, done.result, shown_by(work))).status is ClaimStatus.VALID
@@ -149,20 +160,21 @@ def trapped() -> Order:
     return posted(make=Overflowing, train=Columns({"x": x, "y": TRAIN["y"]}, as_tuple=True), validation=held_out)
 
 
-async def test_hardware_dependent_results_are_not_rejected() -> None:
+@on_fork_server
+async def test_hardware_dependent_results_are_not_rejected(fork_server) -> None:
     order = trapped()
-    ours = CpuSettings()
 
-    async def train_and_verify(arithmetic: CpuSettings, unit: int) -> WorkDone:
-        """Train, and have a juror with other CPU settings verify `unit`, or the last unit if it is 0."""
-        async with runner_without_leaks(arithmetic=arithmetic) as worker, worker.work(order) as work:
+    async def train_and_verify(worker: ProcessRunner, juror: ProcessRunner, unit: int) -> WorkDone:
+        """Train, and have the juror verify `unit`, or the last unit if it is 0."""
+        async with worker.work(order) as work:
             done = await work.work(ignore)
             task = task_of(order, done, drawn=(unit or done.units,))
-            async with runner_without_leaks(arithmetic=arithmetic.other) as juror:
-                found = await juror.judge(order, task, done.result, shown_by(work))
+            found = await juror.judge(order, task, done.result, shown_by(work))
             assert found.status is ClaimStatus.VALID, found.reason
             return done
 
-    failing = await train_and_verify(ours, 0)
-    assert failing.fault
-    assert (await train_and_verify(ours.other, failing.units + 1)).units == 24
+    ours = fork_server.runner()
+    async with runner_without_leaks(arithmetic=CpuSettings().other) as other:
+        failing = await train_and_verify(ours, other, 0)
+        assert failing.fault
+        assert (await train_and_verify(other, ours, failing.units + 1)).units == 24

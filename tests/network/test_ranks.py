@@ -19,6 +19,7 @@ from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import ClaimStatus, Order
 from cyxnode.protocol.tree import Part
 from support.processes.worker_processes import descendants, gone, ignore, runner_without_leaks
+from support.serving.fork_server import on_fork_server
 from support.training.process_claims import shown_by, task_of
 from support.training.training_orders import HELD_OUT, TRAIN, captured, examples, posted, small_module
 
@@ -47,27 +48,28 @@ async def trained(work):
 
 
 @pytest.mark.slow
-async def test_three_ranks_compute_the_bits_of_one_device_and_a_juror_approves():
+@on_fork_server
+async def test_three_ranks_compute_the_bits_of_one_device_and_a_juror_approves(fork_server):
     recipe = Recipe(gpus=3, accumulation=2, clip=0.5, epochs=6)
     train_order, blobs = order_of(captured(small_module, TRAIN, HELD_OUT, 4), TRAIN, examples(100, 2), recipe)
     order = Order(encode_order(train_order), blobs)
-    async with runner_without_leaks() as runner:
-        async with runner.work(order) as alone:
-            expected, validation = await trained(alone)
-            masks = await alone.show(5, Part.SIDES)
-        async with on_slots(runner, order, 3) as (work, ranks):
-            (network,) = {os.readlink(f"/proc/{rank.pid}/ns/net") for rank in ranks}
-            assert network != os.readlink("/proc/self/ns/net")
-            assert not (await work.attempt()).objection
-            done, metrics = await trained(work)
-            assert done == expected and done.units == 12
-            assert metrics == pytest.approx(validation, abs=1) and len(metrics) == 14
-            assert await work.show(5, Part.SIDES) == masks
-            task = task_of(order, done)
-            assert await work.recheck(task.drawn[:1]) == ""
-            found = await runner.judge(order, task, done.result, shown_by(work))
-            assert found.status is ClaimStatus.VALID
-            assert (found.probe,) == await work.probes(task.drawn[0], [task.probe_key])
+    runner = fork_server.runner()
+    async with runner.work(order) as alone:
+        expected, validation = await trained(alone)
+        masks = await alone.show(5, Part.SIDES)
+    async with on_slots(runner, order, 3) as (work, ranks):
+        (network,) = {os.readlink(f"/proc/{rank.pid}/ns/net") for rank in ranks}
+        assert network != os.readlink("/proc/self/ns/net")
+        assert not (await work.attempt()).objection
+        done, metrics = await trained(work)
+        assert done == expected and done.units == 12
+        assert metrics == pytest.approx(validation, abs=1) and len(metrics) == 14
+        assert await work.show(5, Part.SIDES) == masks
+        task = task_of(order, done)
+        assert await work.recheck(task.drawn[:1]) == ""
+        found = await runner.judge(order, task, done.result, shown_by(work))
+        assert found.status is ClaimStatus.VALID
+        assert (found.probe,) == await work.probes(task.drawn[0], [task.probe_key])
 
 
 class FailsOnLargeInputs(nn.Linear):
@@ -105,8 +107,10 @@ async def test_a_batch_that_fails_on_another_rank_is_the_orders_fault_and_a_paus
 @pytest.mark.parametrize(
     ("rank", "sent"), [(1, signal.SIGKILL), (0, signal.SIGKILL), (1, signal.SIGSTOP), (1, signal.SIGSEGV)]
 )
-async def test_a_hung_or_crashed_rank_is_a_device_failure_but_a_killed_one_is_not(rank, sent):
-    async with runner_without_leaks() as runner, on_slots(runner, posted(gpus=2, epochs=10_000), 2) as (work, ranks):
+@on_fork_server
+async def test_a_hung_or_crashed_rank_is_a_device_failure_but_a_killed_one_is_not(fork_server, rank, sent):
+    runner = fork_server.runner()
+    async with on_slots(runner, posted(gpus=2, epochs=10_000), 2) as (work, ranks):
 
         async def strike(_):
             if sent == signal.SIGSTOP:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import gc
 import json
 import os
 import pickle
@@ -17,46 +16,30 @@ from typing import Any
 import psutil
 import pytest
 import trio
-from msgspec.structs import replace
 
 from cyxnode.executor.data.mapped import bytes_of
 from cyxnode.executor.device.determinism import CpuSettings
 from cyxnode.executor.sandbox import landlock
 from cyxnode.executor.sandbox.pipes import WorkerPipe
-from cyxnode.executor.sandbox.runner import ProcessRunner, open_runner
+from cyxnode.executor.sandbox.runner import open_runner
 from cyxnode.executor.sandbox.sandbox import Sandbox, bubblewrap, choose_sandbox, worker_command
-from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
-from cyxnode.protocol.order import encode_order
-from cyxnode.protocol.ports.compute import BatchDone, Order, WorkDone
-from cyxnode.protocol.ports.machine import BlobFile
-from cyxnode.protocol.tree import Part
 from support.harness.patience import HANG_S, until
 from support.processes.worker_processes import (
     descendants,
     gone,
     ignore,
-    only_worker,
     runner_without_leaks,
     running,
     warm_parent,
 )
+from support.serving.worker_orders import altered, long_order, worked
 from support.training.training_orders import make_order, posted
 
 pytestmark = pytest.mark.slow
 SANDBOX = choose_sandbox("auto")
 WITHOUT = "landlock" if landlock.version() else "none"  # the sandbox that is used without bubblewrap
 needs_bubblewrap = pytest.mark.skipif(SANDBOX != "bubblewrap", reason="NO SANDBOX HERE: bubblewrap does not run")
-
-
-async def worked(runner: ProcessRunner, order: Order) -> WorkDone:
-    async with runner.work(order) as session:
-        return await session.work(ignore)
-
-
-def long_order() -> Order:
-    """Minutes of work, unless it is interrupted."""
-    return posted(epochs=10_000)
 
 
 async def test_fresh_processes_compute_the_same_bits() -> None:
@@ -89,32 +72,7 @@ async def test_a_warm_worker_is_kept_until_the_runner_is_released(monkeypatch: p
         await gone(warm_processes)
 
 
-@pytest.mark.long
-async def test_many_sessions_leave_nothing_behind() -> None:
-    order = posted()
-    async with runner_without_leaks() as runner:
-
-        async def state() -> tuple[int, set[int], int]:
-            async with runner.work(order) as session:
-                await session.attempt()
-            await until(lambda: len(descendants()) == still)
-            return psutil.Process().num_fds(), {one.pid for one in descendants()}, warm_parent().num_fds()
-
-        def anonymous_bytes() -> int:
-            """USS would also count the pages of libraries once other processes stop using them."""
-            used = warm_parent().memory_info()
-            return used.rss - used.shared
-
-        gc.collect()  # The garbage of earlier tests may hold descriptors.
-        still = len(descendants())
-        before = await state()
-        memory = anonymous_bytes()
-        for _ in range(20):
-            assert await state() == before
-        assert anonymous_bytes() < memory + (4 << 20)
-
-
-async def test_a_dead_parent_costs_no_session_and_is_replaced() -> None:
+async def test_a_dead_or_hung_parent_costs_no_session_and_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     order = posted()
     async with runner_without_leaks() as runner:
         expected = await worked(runner, order)
@@ -124,17 +82,13 @@ async def test_a_dead_parent_costs_no_session_and_is_replaced() -> None:
             await gone([parent])
             assert await session.work(ignore) == expected
         assert await worked(runner, order) == expected
-        assert warm_parent() != parent
+        successor = warm_parent()
+        assert successor != parent
 
-
-@pytest.mark.long
-async def test_a_hung_parent_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with runner_without_leaks() as runner:
-        parent = warm_parent()
-        parent.suspend()
+        successor.suspend()
         monkeypatch.setattr("cyxnode.executor.sandbox.pool.WORKER_FORK_TIMEOUT_S", 5.0)
-        assert await worked(runner, posted())
-        await gone([parent])
+        assert await worked(runner, order) == expected
+        await gone([successor])
 
 
 @needs_bubblewrap
@@ -153,100 +107,6 @@ async def test_workers_are_spawned_instead_of_forked_without_nested_namespaces(m
         await gone([first])
         assert not descendants()
         assert await worked(runner, order) == expected
-
-
-async def test_a_worker_reads_blob_files_without_keeping_them_open(tmp_path: Path) -> None:
-    order = posted()
-    for cid, blob in order.blobs.items():
-        (tmp_path / cid).write_bytes(bytes(bytes_of(blob)) + b"what the store keeps behind a blob")
-    lent = Order(order.encoded, {cid: BlobFile(tmp_path / cid, len(blob)) for cid, blob in order.blobs.items()})
-    async with runner_without_leaks() as runner:
-        async with runner.work(lent) as session:
-            assert not (await session.attempt()).objection
-            pid = only_worker().pid
-            open_files = [os.readlink(f"/proc/{pid}/fd/{one}") for one in os.listdir(f"/proc/{pid}/fd")]
-            assert not [name for name in open_files if str(tmp_path) in name or "blob" in name]
-        (tmp_path / cid).unlink()
-        with pytest.raises(ExecutionFailed, match="blob cannot be opened"):
-            await worked(runner, lent)
-
-
-def altered(**blobs: bytes) -> Order:
-    """An order with other blobs than it was made with."""
-    order, own = make_order()
-    changed = {name: cid_of(blob) for name, blob in blobs.items()}
-    return Order(encode_order(replace(order, **changed)), own | {cid_of(blob): blob for blob in blobs.values()})
-
-
-async def test_invalid_orders_come_back_with_field_and_fix() -> None:
-    async with runner_without_leaks() as runner, runner.work(altered(train=b"junk")) as session:
-        with pytest.raises(LocalError) as caught:
-            await session.attempt()
-        assert caught.value.field.startswith("data.")
-        assert caught.value.fix
-
-
-async def test_killed_worker_is_noticed_at_once() -> None:
-    async with runner_without_leaks() as runner, runner.work(long_order()) as session:
-        victims: list[psutil.Process] = []
-
-        async def kill(_: BatchDone) -> None:
-            if not victims:  # what it had said before its death comes, too
-                victims.append(only_worker())
-                victims[0].kill()
-
-        with trio.fail_after(HANG_S), pytest.raises(ExecutionFailed, match="SIGKILL"):
-            await session.work(kill)
-
-
-@pytest.mark.long
-async def test_hung_worker_is_given_up() -> None:
-    async with runner_without_leaks(silence_max_s=3.0) as runner, runner.work(long_order()) as session:
-
-        async def stop(_: BatchDone) -> None:
-            only_worker().suspend()
-
-        with pytest.raises(ExecutionFailed, match="sent nothing"):
-            await session.work(stop)
-
-
-@pytest.mark.long
-async def test_an_order_without_a_speed_limit_outlasts_the_heartbeat_timeout() -> None:
-    order = dataclasses.replace(posted(), limits_speed=False)
-    async with runner_without_leaks(silence_max_s=0.0) as runner, runner.work(order) as session:
-        assert (await session.repeat(3)).units == 3
-
-
-@pytest.mark.long
-async def test_without_a_speed_limit_only_a_process_that_uses_no_cpu_has_hung(monkeypatch: pytest.MonkeyPatch) -> None:
-    order = dataclasses.replace(posted(), limits_speed=False)
-    monkeypatch.setattr("cyxnode.executor.sandbox.pipes.WORKER_HUNG_CHECK_S", 0.1)
-    monkeypatch.setattr("cyxnode.executor.sandbox.pipes.WORKER_HUNG_S", 1.0)
-    async with runner_without_leaks() as runner, runner.work(order) as session:
-
-        async def end_owners_pause() -> None:
-            await trio.sleep(1.5)
-            runner.suspend(False)
-
-        runner.suspend(True)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(end_owners_pause)
-            assert (await session.repeat(3)).units == 3
-        only_worker().suspend()
-        with trio.fail_after(HANG_S), pytest.raises(ExecutionFailed, match="has hung") as failure:
-            await session.show(1, Part.WEIGHTS)
-        assert type(failure.value) is ExecutionFailed, "its checkpoints stay valid"
-
-
-@pytest.mark.long
-async def test_time_is_bounded_and_cancellation_leaves_nothing() -> None:
-    async with runner_without_leaks(time_max_s=2.0) as runner:
-        async with runner.work(long_order()) as session:
-            with pytest.raises(ExecutionFailed, match="longer than 2 s"):
-                await session.work(ignore)
-        with trio.move_on_after(2):
-            async with runner.work(long_order()) as session:
-                await session.work(ignore)
 
 
 async def test_memory_is_bounded() -> None:
@@ -289,7 +149,7 @@ trio.run(main)
         pytest.param("bubblewrap", signal.SIGKILL, marks=needs_bubblewrap),
         pytest.param("bubblewrap", signal.SIGINT, marks=[needs_bubblewrap, pytest.mark.long]),
         pytest.param("none", signal.SIGKILL, marks=pytest.mark.long),
-        pytest.param("none", signal.SIGINT, marks=pytest.mark.long),
+        pytest.param("none", signal.SIGINT, marks=[pytest.mark.long, pytest.mark.soak]),
     ],
 )
 @pytest.mark.long
