@@ -12,8 +12,11 @@ from typing import Any
 import structlog
 import trio
 
+from cyxnode.common.postponed import enable_postponing
+
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")
+    enable_postponing()  # as in a node, which then imports half as much
     from cyxnode.node.reachability import forward_port
     from cyxnode.p2p import upnp
     from cyxnode.p2p.host.links import is_relayed, links

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import json
-import os
-import sys
 from contextlib import closing
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -29,6 +26,7 @@ from cyxnode.scheduler.contract.events import Named
 from support.chain.ledger_town import BUYER, WORKER, start
 from support.chain.ledger_world import CYX, founded, open_ledger
 from support.market.node_world import sample_request
+from support.processes.commands import in_process
 
 pytestmark = pytest.mark.long
 LOCKED = 2_250_000
@@ -59,9 +57,8 @@ async def test_a_later_command_shows_what_is_locked_and_takes_the_refund(nursery
 
     async def output_of(command, having=""):
         endpoint = ["--rpc", url] if command.startswith("wallet") else []  # the others remember it
-        line = [Path(sys.executable).with_name("cyxnode"), *command.split(), *endpoint, "--home", tmp_path, "--json"]
-        env = {name: value for name, value in os.environ.items() if not name.startswith("CYXNODE_")}
-        result = await trio.run_process(line, capture_stdout=True, env=env)
+        result = await trio.to_thread.run_sync(in_process, tmp_path, *command.split(), *endpoint, "--json")
+        assert result.returncode == 0, result.stderr
         return next(one for one in map(json.loads, result.stdout.splitlines()) if not having or one[having])
 
     assert (await output_of(refunding))["locked_micro_cyx"] == LOCKED
