@@ -36,7 +36,8 @@ class Gateway:
     world: Talkers
 
     def client(self, key: str = "") -> httpx.AsyncClient:
-        return httpx.AsyncClient(base_url=self.url, headers={"x-api-key": key or self.key}, timeout=3_600)
+        headers = {"x-api-key": key or self.key}
+        return httpx.AsyncClient(base_url=self.url, headers=headers, timeout=3_600, verify=False)  # It uses no TLS.
 
 
 @asynccontextmanager
