@@ -11,7 +11,7 @@ import pytest
 
 from cyxnode.node.status.running import node_url
 from support.harness.patience import HANG_S
-from support.processes.commands import cyxnode, until
+from support.processes.commands import in_process, until
 
 pytestmark = pytest.mark.long
 
@@ -98,27 +98,31 @@ def test_a_friend_joins_with_the_invite_and_is_removed(studio, page, tmp_path):
     button(page, "Replace").wait_for(state="hidden")
     button(page, "Done").press("Enter")
     until(lambda: studio.http.get("/v1/group/invite").is_success, "the new invite is written")
-    refusal = cyxnode(friend, "network", "join", old_invite)
+    refusal = in_process(friend, "network", "join", old_invite)
     assert refusal.returncode and "invite" in refusal.stderr, refusal.stderr
-    joining = cyxnode(friend, "network", "join", save_invite(page, tmp_path / "new.invite"))
+    joining = in_process(friend, "network", "join", save_invite(page, tmp_path / "new.invite"))
     assert joining.returncode == 0, joining.stderr
 
     button(page, "Remove visitor").press("Enter")
     button(page, "Go back").press("Enter")
-    assert cyxnode(friend, "chain", "info").returncode == 0
+    assert in_process(friend, "chain", "info").returncode == 0
     button(page, "Remove visitor").press("Enter")
     button(page, "Remove member").press("Enter")
     page.get_by_role("region", name="Members").get_by_text("visitor", exact=True).wait_for(state="detached")
-    until(lambda: "removed" in cyxnode(friend, "chain", "info").stderr, "the chain refuses the removed home")
+    until(lambda: "removed" in in_process(friend, "chain", "info").stderr, "the chain refuses the removed home")
 
 
-def test_the_checks_show_every_finding_with_its_fix(studio, page):
+def test_the_checks_examine_the_real_node_and_chain_and_show_every_finding_with_its_fix(studio, page):
     page.goto(studio.link("/group/checks"))
     with page.expect_response(lambda response: response.request.method == "POST"):
         button(page, "Run the checks").press("Enter")
     until(lambda: studio.http.get("/v1/group/checks").json()["state"] != "running", "the checks end")
     checks = studio.http.get("/v1/group/checks").json()
     assert checks["state"] == "done" and checks["findings"], checks
+    texts = {finding["check"]: finding["text"] for finding in checks["findings"]}
+    assert str(studio.home / "node" / "key.json") in texts["key"]
+    assert "matches the escrow program" in texts["genesis"]
+    assert {finding["level"] for finding in checks["findings"] if finding["check"] in ("port", "reach")} == {"ok"}
     page.reload()
     page.get_by_text(f"Checked {checks['node']} at").wait_for()
     text = "".join(page.locator(".group-finding").all_text_contents())
@@ -133,7 +137,7 @@ def test_a_nodes_port_and_a_guests_key_have_no_controls(studio, page):
     assert "This port is read-only." in page.inner_text("main")
     assert page.locator("main button").all_inner_texts() == ["Overview", "Earnings"]
 
-    key = re.search(r"cyx-\S+", cyxnode(studio.home, "gateway", "keys", "add", "group-guest").stdout)[0]
+    key = re.search(r"cyx-\S+", in_process(studio.home, "gateway", "keys", "add", "group-guest").stdout)[0]
     page.goto(f"{studio.url}/#/group?key={key}")
     page.get_by_text("Nodes on the network").wait_for()
     assert "The controls need the owner key" in page.inner_text("main")

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from support.processes.commands import cyxnode, until
+from support.processes.commands import in_process, until
 
 pytestmark = pytest.mark.long
 NODE = "/v1/group/nodes/node"
@@ -44,7 +44,7 @@ def test_only_the_current_invite_enrols_and_a_removed_home_is_locked_out(studio,
     def join(invite):
         path = tmp_path / invite["file_name"]
         path.write_text(invite["text"])
-        return cyxnode(guest, "network", "join", str(path), "--display-name", guest.name)
+        return in_process(guest, "network", "join", str(path), "--display-name", guest.name)
 
     old_invite = studio.http.get("/v1/group/invite").json()
     assert studio.http.post("/v1/group/invite/replace").json()["warnings"] == []
@@ -54,17 +54,6 @@ def test_only_the_current_invite_enrols_and_a_removed_home_is_locked_out(studio,
     group = studio.http.get("/v1/group").json()
     assert group["is_hosting"]
     (key,) = (home["key"] for home in group["membership"]["homes"] if home["name"] == guest.name)
-    assert cyxnode(guest, "network", "show").returncode == 0
+    assert in_process(guest, "network", "show").returncode == 0
     assert studio.http.delete(f"/v1/group/members/{key}").json()["removed"] == guest.name
-    assert cyxnode(guest, "network", "show").returncode != 0
-
-
-def test_the_checks_examine_the_real_node_and_chain(studio):
-    assert studio.http.post("/v1/group/checks", json={"node": "node"}).json()["state"] == "running"
-    until(lambda: studio.http.get("/v1/group/checks").json()["state"] != "running", "the checks have ended")
-    run = studio.http.get("/v1/group/checks").json()
-    assert run["state"] == "done", run
-    texts = {finding["check"]: finding["text"] for finding in run["findings"]}
-    assert str(studio.home / "node" / "key.json") in texts["key"]
-    assert "matches the escrow program" in texts["genesis"]
-    assert {finding["level"] for finding in run["findings"] if finding["check"] in ("port", "reach")} == {"ok"}
+    assert in_process(guest, "network", "show").returncode != 0

@@ -8,9 +8,9 @@ import pytest
 
 from support.gateway.browsers import FAINT_TEXTS, FITS_WIDTH
 from support.gateway.long_runs import PEAKS, SPIKE_STEP, STEPS, is_spike_visible, recorded_runs
-from support.harness.patience import HANG_S
+from support.hubs.hub_server import use_hub
 from support.models.tiny_model import conversations
-from support.processes.commands import in_process, started, until
+from support.processes.commands import in_process, until
 
 pytestmark = pytest.mark.long
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -102,17 +102,18 @@ def test_a_decision_is_sent_after_its_confirmation_and_a_refusal_is_shown(studio
         page.unroute_all(behavior="wait")
 
 
-def test_a_job_of_the_command_line_is_fetched_downloaded_exported_and_continued(studio, page, tmp_path):
+@pytest.mark.filterwarnings("ignore:the model was captured from its shapes")
+def test_a_job_of_the_command_line_is_fetched_downloaded_exported_and_continued(studio, page, tmp_path, monkeypatch):
     from safetensors.numpy import load, load_file
 
     data = tmp_path / "terminal.jsonl"
     data.write_bytes(conversations(16))
     settings = ("--max-steps", "6", "--save-steps", "3", "--lr", "0.01", "--run-name", MARKUP)
     command = ("finetune", studio.model, str(data), *settings, "--output", str(tmp_path / "out"), "--detach", "--json")
-    with started(studio.home, *command, prefix=studio.prefix) as process:
-        output, errors = process.communicate(timeout=HANG_S)
-    assert process.returncode == 0, errors
-    job = json.loads(output)["job_id"]
+    use_hub(studio.hub, monkeypatch)
+    submission = in_process(studio.home, *command)
+    assert submission.returncode == 0, submission.stderr
+    job = json.loads(submission.stdout)["job_id"]
 
     page.goto(studio.link("/runs"))
     page.get_by_role("row").filter(has_text=data.name).get_by_role("link", name=MARKUP).click()

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from support.processes.commands import cyxnode
+from support.processes.commands import in_process
 from support.processes.script_sandbox import needs_bubblewrap
 
 pytestmark = [pytest.mark.long, needs_bubblewrap]
@@ -22,7 +22,7 @@ while True:
 
 def test_the_page_follows_a_scripts_log_as_text_and_lists_its_files(studio, page, tmp_path):
     (tmp_path / "report.py").write_text(SCRIPT)
-    submission = cyxnode(studio.home, "submit", "script", str(tmp_path / "report.py"), "--detach", "--json")
+    submission = in_process(studio.home, "submit", "script", str(tmp_path / "report.py"), "--detach", "--json")
     assert submission.returncode == 0, submission.stderr
     job_id = json.loads(submission.stdout)["job_id"]
     try:
@@ -34,9 +34,9 @@ def test_the_page_follows_a_scripts_log_as_text_and_lists_its_files(studio, page
         assert not log.locator("img").count() and "[31m" not in log.inner_text()
         assert "%" not in page.locator(".runs-subtitle").inner_text()
     finally:
-        cyxnode(studio.home, "job", "cancel", job_id)
+        in_process(studio.home, "job", "cancel", job_id)
     log.get_by_text("saved, and stopping").wait_for()
-    cyxnode(studio.home, "job", "result", job_id)
+    in_process(studio.home, "job", "result", job_id)
     page.reload()
     file_row = page.get_by_role("table", name="Files").get_by_role("row").filter(has_text=MARKUP)
     assert "2" in file_row.inner_text() and "not on this machine" not in file_row.inner_text()

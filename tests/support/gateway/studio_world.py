@@ -85,11 +85,12 @@ def start_quoted_run(page: Any) -> str:
 
 @contextmanager
 def local_studio(folder: Path) -> Iterator[Studio]:
-    """Run `cyxnode studio --local` with a model hub on loopback that has `Studio.model`."""
+    """Run `cyxnode studio --local` with a model hub on loopback, `hub`, that has `Studio.model`."""
     save_tiny_model(folder / "hub" / Studio.model)
     with serving(folder / "hub") as hub:
         hub.lists_files = True
         prefix = ("env", f"HF_ENDPOINT={hub.url}", f"HF_HOME={folder / 'cache'}")
         with Studio(folder / "home", "--local", prefix=prefix) as studio:
+            studio.hub = hub
             yield studio
         until(lambda: not left_over(studio.home), "the network has ended")
