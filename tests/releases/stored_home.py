@@ -62,6 +62,8 @@ class StoredHome:
         self.stack = stack
         self.urls = {}
         self.isolated = isolated
+        limits = httpx.Limits(max_keepalive_connections=0)
+        self._http = stack.enter_context(httpx.Client(timeout=HANG_S, limits=limits, trust_env=False))
         self._plain_environment = commands.environment
         stack.enter_context(patch.object(commands, "environment", self._environment))
 
@@ -122,7 +124,7 @@ class StoredHome:
     def ask(self, check, method, path, body=None):
         headers = {"x-api-key": self.gateway_key}
         url = ("http://127.0.0.1" if path.startswith(":") else self.urls["gateway"]) + path
-        response = httpx.request(method, url, json=body, headers=headers, timeout=HANG_S, trust_env=False)
+        response = self._http.request(method, url, json=body, headers=headers)
         assert response.is_success, f"{check['what']}: {response.text}"
         try:
             return response.json()
@@ -164,7 +166,8 @@ def outcomes(release, checks, folder):
         pytest.skip("needs `ip` and unprivileged network namespaces")
     (clock := folder / ".clock").mkdir()
     (clock / "sitecustomize.py").write_text(SHIFTED_CLOCK.format(time.time_ns() - checks["opened_at"] * 10**9))
-    environment = os.environ | {"PYTHONPATH": os.pathsep.join([str(clock), str(Path(commands.__file__).parents[2])])}
+    paths = [str(clock), str(Path(commands.__file__).parents[2]), os.environ.get("PYTHONPATH")]
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, paths))}
     subprocess.run([*ISOLATED, sys.executable, "-m", __name__, release, folder], env=environment, check=True)
     return json.loads((folder / "outcomes.json").read_text())
 
