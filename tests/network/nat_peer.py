@@ -17,6 +17,7 @@ from cyxnode.common.postponed import enable_postponing
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")
     enable_postponing()  # as in a node, which then imports half as much
+    import cyxnode.p2p.patches.quiet  # noqa: F401 -- imports libp2p with its rarely used parts postponed
     from cyxnode.node.reachability import forward_port
     from cyxnode.p2p import upnp
     from cyxnode.p2p.host.links import is_relayed, links
