@@ -25,6 +25,7 @@ from ...common.frame_stack import reserves_frames
 from ...common.garbage import collecting_rarely
 from ...common.phases import begin_phase, reporting_phases
 from ...common.platforms import is_linux
+from ...common.postponed import enable_postponing
 from ...prepare.datasets.eval_cases import CaseDraw, TrainedPrompts
 from ...prepare.editor.reports import GraphData, ModelTrial
 from ...prepare.ipfs.uri import is_ipfs
@@ -212,6 +213,7 @@ def _main(folder: Path) -> None:
     os.dup2(2, 1)  # What a library prints must not be taken for a reply.
     # PEFT would import bitsandbytes and PyTorch's compiler, only to look for layers that no model here has.
     sys.modules["bitsandbytes"] = None  # type: ignore[assignment]
+    enable_postponing()  # The planning of a training imports libp2p, which this process never uses.
     service = ModelService(ProgressWriter(folder))
     is_first_call = True  # It imports the libraries.
     while sys.stdin.buffer.readline():
