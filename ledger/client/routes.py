@@ -12,6 +12,7 @@ import re
 import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from urllib.parse import urlsplit
 
 from ...protocol.errors import LocalError
@@ -85,6 +86,7 @@ def with_token(url: str, token: str) -> str:
     return parts._replace(path=proxy_prefix + PRIVATE_CHAIN_PATH + token).geturl()
 
 
+@lru_cache(maxsize=16)  # Each read of an invite checks its certificate.
 def pinned_context(certificate: str) -> ssl.SSLContext:
     """Return a TLS client context that trusts one certificate. Host names are unchecked, since addresses change."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
