@@ -119,7 +119,9 @@ demo: $(RUNTIME_READY)
 test: $(READY) $(MODELS_READY) page
 	$(PYTEST) $(if $(PACKAGE),-m 'not long' tests/unit/$(PACKAGE),-m 'not slow and not long') $(ARGS)
 
+# A sandbox cannot write bytecode, so it would compile the modules that only workers import at each start.
 setup-tests: $(MODELS_READY) $(RAY_READY) $(PROGRAMS)/.ready page
+	$(BIN)/python -m compileall -q executor
 	PYTHONPATH=tests $(BIN)/python tests/support/programs/vulkan.py
 
 test-long: setup-tests
