@@ -1,4 +1,4 @@
-"""Real processes and real training, with a buyer that detaches or is stopped, and a worker that is killed."""
+"""Four nodes that really train and verify: a decoy, a buyer that detaches or is stopped, and a killed worker."""
 
 from __future__ import annotations
 
@@ -33,18 +33,22 @@ pytestmark = pytest.mark.long
 STEPS_PER_EPOCH = 44
 RATE = 20_000  # a node's default price, in micro-CYX per second
 WORK_S = 5  # the duration to be bid for a job of instalments
+DECOY_NODE = "a"
+# Its rate is far above the others', so it wins no other job, and its fee differs from theirs.
+DECOY_OPTIONS = ("--decoys", "--rate", "1", "--sandbox", "none")
 
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory):
-    home = tmp_path_factory.mktemp("laptop")
+    home = tmp_path_factory.mktemp("market")
     with processes(home, *LOGGED) as start:
         rpc = ready_line(start("chain", "chain", "run", "--in-memory", "--port", "0"))["url"]
         common = ("--rpc", rpc, "--listen", "127.0.0.1:0")
         ready_line(start("bootstrap", "bootstrap", "run", *common))
 
         def node(name):
-            return start(name, "run", *common, "--name", name, "--judges-least", "3", "--no-models", "--faucet")
+            options = ("--name", name, "--judges-least", "3", "--no-models", "--faucet")
+            return start(name, "run", *common, *options, *(DECOY_OPTIONS if name == DECOY_NODE else ()))
 
         gates = Gates(home)
         with gates.installed():
@@ -105,6 +109,25 @@ def assert_bought_once(network, end, epochs):
     verified = in_process(network.home, "receipt", "verify", end["receipt"], "--rpc", network.rpc)
     assert verified.returncode == 0, verified.stderr
     return receipt
+
+
+def test_honest_jurors_find_the_decoy_invalid_which_costs_its_own_node_the_deposit(network, tmp_path):
+    def stake_and_balance(name):
+        balance = in_process(network.home, "wallet", "balance", "--name", name, "--rpc", network.rpc, "--json")
+        purse = json.loads(balance.stdout)["purse"]
+        return purse["stake_micro_cyx"], purse["balance_micro_cyx"]
+
+    before = {name: stake_and_balance(name) for name in network.nodes}
+    order = str(job_file(tmp_path, epochs="2"))
+    options = ("--worker", DECOY_NODE, "--name", "nobody", "--budget", "40", "--faucet", "--rpc", network.rpc)
+    result = in_process(network.home, "treasury", "decoy", order, *options)
+    assert result.returncode == 0, result.stdout + result.stderr
+    finding, *verdicts = result.stdout.splitlines()
+    assert finding == f"none of the {len(verdicts)} jurors who answered approved the invalid result"
+    assert all(line.endswith("found it invalid") for line in verdicts)
+    after = {name: stake_and_balance(name) for name in network.nodes}
+    assert after.pop(DECOY_NODE)[0] < before.pop(DECOY_NODE)[0]
+    assert after == before
 
 
 def test_a_program_may_end_after_submit_and_a_later_one_cancels(network, tmp_path, monkeypatch):
