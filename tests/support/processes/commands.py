@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
 from io import StringIO
 from pathlib import Path
@@ -43,12 +44,15 @@ def cyxnode(home: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.CompletedProcess(arguments, process.returncode, out.decode(), err.decode())
 
 
-def in_process(home: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run a command in this process, which saves a second of imports."""
+def in_process(home: Path, *arguments: str, stderr: StringIO | None = None) -> subprocess.CompletedProcess[str]:
+    """Run a command in this process, which saves a second of imports, or several with PyTorch.
+
+    Pass `stderr` to read the command's messages from another thread while it runs.
+    """
     from cyxnode.cli.main import main
 
     out = StringIO()
-    err = StringIO()
+    err = stderr or StringIO()
     with (
         patch.dict(os.environ, environment(home), clear=True),
         patch.object(sys, "argv", ["cyxnode", *arguments]),
@@ -62,6 +66,19 @@ def in_process(home: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
         except SystemExit as ended:
             code = int(ended.code or 0)
     return subprocess.CompletedProcess(arguments, code, out.getvalue(), err.getvalue())
+
+
+@contextmanager
+def meanwhile(action: Callable[[], object]) -> Iterator[None]:
+    """Run `action` in a thread beside the block, and raise its error afterwards.
+
+    This lets a test interfere with a command that runs `in_process`. The action must not call `in_process` too, since
+    that replaces the environment and the standard streams of the whole process.
+    """
+    with ThreadPoolExecutor(1) as executor:
+        outcome = executor.submit(action)
+        yield
+    outcome.result()
 
 
 @contextmanager
