@@ -1,4 +1,4 @@
-"""Tests `cyxnode gateway --local` with real processes, a small real model and the official clients."""
+"""Tests `cyxnode gateway --local` with real processes, a small real model, official clients and coding tools."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import importlib.util
 import json
 import math
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from io import BytesIO
 from pathlib import Path
 from typing import Any
@@ -23,6 +23,9 @@ from support.harness.patience import HANG_S
 from support.models.small_model import EMBEDDER, small_gguf
 from support.processes.commands import in_process, job_file, left_over, ready_line, started, until
 from support.processes.gates import Gate, Gates
+from support.programs import coding_tools
+from support.programs.node_packages import assert_no_registry
+from support.serving.model_server import CONTEXT, MODEL, model_server
 
 pytestmark = pytest.mark.long
 PICTURES = Path(__file__).parents[2] / "build" / "dashboard"
@@ -42,11 +45,18 @@ def sumprod(one: list[float], other: list[float]) -> float:
 
 
 @pytest.fixture(scope="module")
-def gateway(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
-    """Start a gateway and yield its ready line. Each model is named after its file."""
+def scripted_server() -> Iterator[str]:
+    """Yield the URL of a server with the model for coding tools."""
+    with model_server(coding_tools.call_a_shell) as url:
+        yield url
+
+
+@pytest.fixture(scope="module")
+def gateway(scripted_server: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
+    """Start a gateway and yield its ready line. Each real model is named after its file."""
     home = tmp_path_factory.mktemp("gateway")
     log = home / "gateway.log"
-    places = list[str]()
+    places = ["--from", scripted_server]
     for name, file in (("SmolLM2", small_gguf()), ("MiniLM", small_gguf("F16", EMBEDDER))):
         (home / f"{name}.gguf").symlink_to(file)
         places += ["--from", str(home / f"{name}.gguf")]
@@ -125,7 +135,7 @@ def test_the_ollama_client_lists_models_and_generates(gateway: dict[str, Any]) -
 
     headers = {"authorization": f"Bearer {gateway['key']}"}
     with Client(host=gateway["url"], headers=headers, timeout=HANG_S) as client:
-        assert {model.model for model in client.list().models} == {"minilm", "smollm2"}
+        assert {model.model for model in client.list().models} == {"minilm", "smollm2", MODEL}
         response = client.generate("smollm2", FRANCE, options={"temperature": 0, "num_predict": 16})
         assert "Paris" in response.response
 
@@ -153,6 +163,20 @@ def test_a_dialogue_that_is_too_long_is_refused(gateway: dict[str, Any]) -> None
         with pytest.raises(BadRequestError, match="the context of the model is 8192") as refused:
             client.chat.completions.create(model="smollm2", messages=messages)
         assert refused.value.message.count("(fix: ") == 1
+
+
+def test_a_model_has_the_context_length_that_its_server_reports(gateway: dict[str, Any]) -> None:
+    response = httpx.get(f"{gateway['url']}/v1/models/{MODEL}", headers={"x-api-key": gateway["key"]}, timeout=HANG_S)
+    assert response.json()["context_window"] == CONTEXT
+
+
+@pytest.mark.parametrize("ask", [coding_tools.ask_claude_code, coding_tools.ask_codex, coding_tools.ask_opencode])
+def test_a_coding_tool_completes_a_tool_call(gateway: dict[str, Any], ask: Callable[..., str], tmp_path: Path) -> None:
+    assert f"It says {coding_tools.WORD}." in ask(gateway["url"], gateway["key"], tmp_path)
+
+
+def test_the_lock_file_of_the_coding_tools_names_no_registry() -> None:
+    assert_no_registry(coding_tools.PACKAGES)
 
 
 @pytest.mark.skipif(importlib.util.find_spec("peft") is None, reason="needs the extra finetune")
@@ -235,7 +259,7 @@ def test_a_model_is_fine_tuned_and_improved_by_dpo_by_openais_client(gateway: di
 
 
 def test_any_module_is_trained_by_the_jobs_api(gateway: dict[str, Any], tmp_path: Path) -> None:
-    order = str(job_file(tmp_path))
+    order = str(job_file(tmp_path, epochs="2"))
     packed = in_process(tmp_path, "submit", "train", order, "--pack", str(tmp_path / "order"))
     assert packed.returncode == 0, packed.stderr
     with httpx.Client(base_url=gateway["url"], headers={"x-api-key": gateway["key"]}, timeout=HANG_S) as client:
@@ -293,8 +317,15 @@ def test_the_dashboard_is_used_by_keyboard(gateway: dict[str, Any], browser: Any
     assert not errors
 
 
-@pytest.mark.parametrize("scheme", ["light", "dark"])
-@pytest.mark.parametrize("width", [360, 1_280])
+@pytest.mark.parametrize(
+    ("scheme", "width"),
+    [
+        ("light", 360),
+        ("dark", 1_280),
+        pytest.param("light", 1_280, marks=pytest.mark.soak),
+        pytest.param("dark", 360, marks=pytest.mark.soak),
+    ],
+)
 def test_the_dashboard_fits_the_window_and_has_enough_contrast(
     gateway: dict[str, Any], browser: Any, scheme: str, width: int
 ) -> None:
