@@ -20,14 +20,24 @@ import pytest
 from cyxnode.protocol.evidence.verification import VERIFIED
 from support.harness.patience import HANG_S
 from support.harness.spare_ports import spare_port
-from support.hubs.hub_server import serving
+from support.hubs.hub_server import serving, use_hub
 from support.models.small_model import REPOSITORY
 from support.models.tiny_model import save_tiny_model
-from support.processes.commands import EXAMPLES, LOGGED, descendants, events, eventually, ready_line, started, until
+from support.processes.commands import (
+    EXAMPLES,
+    LOGGED,
+    descendants,
+    events,
+    eventually,
+    in_process,
+    ready_line,
+    started,
+    until,
+)
 from support.processes.gates import Gate, Gates
 
 pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
 
 CREATE = ("network", "create", "--host", "127.0.0.1", "--listen", "127.0.0.1")
 UP = ("--skip-checks", "--no-mdns", "--listen", "127.0.0.1:0", "--device", "cpu")
@@ -52,13 +62,19 @@ class Homes:
         command = started(home, *LOGGED, *map(str, arguments), log=self.log(name), prefix=prefix)
         return self.stack.enter_context(command)
 
-    def output_of(self, buyer, text=None, code=0):
+    def output_of(self, buyer, text=None):
         output, _ = buyer.communicate(text, timeout=HANG_S)
-        assert buyer.returncode == code, output.decode() + self.log("buyer").read_text()[-3_000:]
+        assert buyer.returncode == 0, output.decode() + self.log("buyer").read_text()[-3_000:]
         return output.decode()
 
+    def run(self, *arguments, code=0):
+        """Run a command of the buyer in this process, and return its output."""
+        result = in_process(self.folder / "buyer", *map(str, arguments))
+        assert result.returncode == code, result.stdout + result.stderr[-3_000:]
+        return result.stdout
+
     def ask(self, *arguments, code=0):
-        return json.loads(self.output_of(self.start("buyer", *arguments, "--json"), code=code))
+        return json.loads(self.run(*arguments, "--json", code=code))
 
 
 class Worker:
@@ -138,7 +154,7 @@ def check_commands_without_the_chain(homes, job_id, computed_steps):
         return [job["job_id"] for provider in queue["providers"] for job in provider["jobs"]]
 
     def check_job_list():
-        lines = homes.output_of(homes.start("buyer", "job", "list", "--json")).splitlines()
+        lines = homes.run("job", "list", "--json").splitlines()
         [job] = (job for job in map(json.loads, lines) if job["job_id"] == job_id)
         assert job["activity"]["state"] != "unknown" and job["activity"]["progress"] > 0
 
@@ -157,8 +173,8 @@ def run_scenario(homes, training, *, full_disk_s, answer, is_paid_first):
     founder = homes.start("founder", *CREATE, "--peer-port", spare_port(), "--rpc-port", spare_port(), "--json")
     invite = ready_line(founder)["invite"]
     worker = Worker(homes, invite)
-    juror = homes.start("juror", "up", invite, *UP, "--json")
-    homes.output_of(homes.start("buyer", "network", "join", invite))
+    juror = homes.start("juror", "up", invite, *UP, "--judge-only", "--rate", "0.02", "--yes", "--json")
+    homes.run("network", "join", invite)
     ready_line(juror)
     finetune = ("finetune", *training, "--node", ready_line(worker.process)["node"])
     undisturbed = homes.folder / "undisturbed"
@@ -214,6 +230,7 @@ def test_a_tiny_model(homes, tmp_path, monkeypatch):
     data.write_text(f"{json.dumps(chat)}\n" * 8)
     with serving(tmp_path / "hub") as hub:
         hub.lists_files = True
+        use_hub(hub, monkeypatch)
         monkeypatch.setenv("HF_ENDPOINT", hub.url)
         monkeypatch.setenv("HF_HOME", str(tmp_path / "cache"))
         training = ("me/tiny", data, "--max-steps", "600", "--lr", "0.002")
