@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from io import StringIO
 from pathlib import Path
 
 import pytest
@@ -12,12 +13,13 @@ from support.harness.patience import HANG_S
 from support.processes.commands import (
     LOGGED,
     assert_one_line,
+    cyxnode,
     events,
     in_process,
     job_file,
+    meanwhile,
     processes,
     ready_line,
-    started,
     until,
 )
 from support.processes.gates import Gate, Gates
@@ -72,18 +74,21 @@ def test_two_jobs_run_at_once_and_a_pause_hands_a_job_over(tmp_path):
             assert paid["worker"] == ready["node"] and paid["paid"]["worker"] > 0
 
         order = str(job_file(tmp_path, epochs="15", budget="100"))
-        log = tmp_path / "submit.log"
-        with (
-            gates.closed(Gate.STEP),
-            other_gates.closed(Gate.BID),
-            started(home, "submit", "train", order, *buyer, "--json", log=log) as submit,
-        ):
-            # A job moves only if its worker knows that the buyer is online.
-            until(lambda: "  training  " in log.read_text(), "the buyer has a report of the third job")
-            assert len(logged("first progress")) == 3
-            other_gates.open(Gate.BID)
-            assert in_process(home, "pause").returncode == 0
-            whole = receipt(submit.communicate(timeout=2 * HANG_S)[0])
+        messages = StringIO()
+
+        def pause_the_worker():
+            try:
+                # A job moves only if its worker knows that the buyer is online.
+                until(lambda: "  training  " in messages.getvalue(), "the buyer has a report of the third job")
+                assert len(logged("first progress")) == 3
+                other_gates.open(Gate.BID)
+                assert cyxnode(home, "pause").returncode == 0
+            except AssertionError:
+                gates.open(Gate.STEP)  # Otherwise the buyer would wait for hours.
+                raise
+
+        with gates.closed(Gate.STEP), other_gates.closed(Gate.BID), meanwhile(pause_the_worker):
+            whole = receipt(in_process(home, "submit", "train", order, *buyer, "--json", stderr=messages).stdout)
         assert whole["total"]["units"] == {"paid": 15 * 44, "all": 15 * 44} and whole["worker"] == spare["node"]
         # Whether its few steps are claimed depends on the machine's speed: they may not pay the jurors.
         assert any("owner paused it" in one["detail"] for one in logged("contract"))
