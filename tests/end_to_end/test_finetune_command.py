@@ -1,4 +1,4 @@
-"""`cyxnode finetune` and `cyxnode.finetune` on a local network of real processes, paid and judged."""
+"""`cyxnode finetune`, `cyxnode.finetune` and `cyxnode.train` on a local network of real processes, paid and judged."""
 
 import json
 import shutil
@@ -6,13 +6,16 @@ from pathlib import Path
 
 import pytest
 import torch
+from torch.utils.data import DataLoader, WeightedRandomSampler
 
 import cyxnode
 from cyxnode.client.requester.job_index import open_job_index
 from cyxnode.protocol.errors import TransientError
 from cyxnode.protocol.evidence.receipt import verify_receipt
+from cyxnode.protocol.limits.data import WHOLE_MAX_BYTES
 from support.models.tiny_model import conversations, save_tiny_model
 from support.processes.commands import EXAMPLES, HANG_S, in_process, job_file, started
+from support.training.data_jobs import RATE, plain_loop
 
 peft = pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
 pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
@@ -93,6 +96,7 @@ def test_the_best_checkpoint_is_the_adapter_and_has_the_reported_loss(network, t
     options += f" --rpc {network.rpc} --faucet --json --output {adapter}" + " --detach" * detach
     command_result = in_process(network.home, "finetune", str(folder), str(data), *options.split())
     assert command_result.returncode == 0, command_result.stderr
+    assert any(adapter.glob("adapter_*")) != detach, "only `job result` writes the adapter of a detached job"
     ordered = json.loads(command_result.stdout)
     again = in_process(network.home, "job", "result", ordered["job_id"], "--rpc", network.rpc, "--json")
     job = json.loads(again.stdout)
@@ -110,6 +114,7 @@ def test_the_best_checkpoint_is_the_adapter_and_has_the_reported_loss(network, t
     assert curves["validation_loss"]["steps"] == [0, *curves["loss"]["steps"]] == list(range(8))
     initial_loss = AutoModelForCausalLM.from_pretrained(folder)(**batch).loss.item()
     assert job["start_comparison"]["initial_loss"] == pytest.approx(initial_loss, abs=1e-5)
+    assert peft.PeftConfig.from_pretrained(adapter).r == 2
     assert "learning_rate = 0.05" in (adapter / "run.toml").read_text()
     if detach:
         rerun_options = ("--lr", "0.01", "--rpc", network.rpc, "--json")
@@ -171,24 +176,32 @@ def test_a_module_comes_back_from_python_with_its_best_weights(network):
     assert (run.final_metrics["best_step"], run.final_metrics["final_loss"]) == (3, pytest.approx(loss, abs=1e-5))
 
 
-def test_job_result_writes_the_adapter_from_the_journal(network, tmp_path):
-    from transformers import AutoModelForCausalLM
+class MeanOverTime(torch.nn.Linear):
+    def forward(self, x):
+        return super().forward(x.mean(1))
 
-    folder = save_tiny_model(tmp_path / "tiny")
-    data = tmp_path / "chats.jsonl"
-    adapter = tmp_path / "adapter"
-    data.write_bytes(conversations(4))
-    options = f"--rank 3 --lr 0.01 --rpc {network.rpc} --faucet --json --output {adapter} --detach"
-    ordered = in_process(network.home, "finetune", str(folder), str(data), *options.split())
-    assert ordered.returncode == 0, ordered.stderr
-    assert not list(adapter.glob("adapter_*"))
-    command = ("job", "result", json.loads(ordered.stdout)["job_id"], "--rpc", network.rpc, "--json")
-    assert json.loads(in_process(network.home, *command).stdout)["adapter"] == str(adapter)
-    tokens = torch.arange(8)[None]
-    base = AutoModelForCausalLM.from_pretrained(folder)
-    before = base(tokens).logits
-    model = peft.PeftModel.from_pretrained(base, adapter)
-    assert model.peft_config["default"].r == 3 and not torch.allclose(model(tokens).logits, before, atol=1e-3)
+
+def pad_and_add_noise(examples):
+    x = torch.nn.utils.rnn.pad_sequence([x for x, _ in examples], batch_first=True)
+    return (x + torch.randn_like(x)) / 50, torch.tensor([y for _, y in examples])
+
+
+def test_a_sampled_padded_and_augmented_loader_is_verified_and_gives_the_loops_weights(network):
+    rows, features, epochs = 203, 4_096, 3
+    assert epochs * rows * 3 * features * 4 > WHOLE_MAX_BYTES, "more data than a juror fetches whole"
+    torch.manual_seed(0)
+    examples = [(torch.randn(1 + row % 3, features), row % 2) for row in range(rows)]
+    sampler = WeightedRandomSampler(torch.rand(rows), rows)
+    loader = DataLoader(examples, 4, sampler=sampler, collate_fn=pad_and_add_noise)
+    model = MeanOverTime(features, 2)
+    torch.manual_seed(1)
+    run = cyxnode.train(model, loader, epochs=epochs, optimizer="sgd", learning_rate=RATE, validation=0)
+    assert run.status == "settled" and verify_receipt(run.receipt)
+    signed = run.receipt["metrics"]
+    assert signed["compute_time_ms"] > 0
+    assert signed["final_metrics_micro"]["loss"] / 1e6 == run.final_metrics["final_loss"]
+    torch.manual_seed(1)
+    torch.testing.assert_close(run.state_dict(), dict(plain_loop(model, loader, epochs)))
 
 
 def test_commands_estimate_report_curves_watch_and_cancel(network, tmp_path, monkeypatch):
