@@ -27,7 +27,7 @@ from support.programs.ollama_server import environment
 pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
 pytestmark = pytest.mark.long
 GUIDE = Path(__file__).parents[2] / "docs/guides/open-network.md"
-PEERS = [f"peer{number}" for number in range(8)]
+PEERS = [f"peer{number}" for number in range(4)]  # a worker and its three possible jurors
 GUIDE_RPC = "https://api.devnet.solana.com"
 RPC = "http://127.0.0.1:9000"
 
@@ -92,7 +92,7 @@ def hosts(tmp_path, monkeypatch):
         stack.callback(world.close)
         for number, name in enumerate(["cluster", "founder", "second", *PEERS], start=1):
             world.public(name, f"11.0.0.{number}")
-        world.home("ninth", "11.0.0.100", "10.1.0", mapping="fully-random")
+        world.home("newcomer", "11.0.0.100", "10.1.0", mapping="fully-random")
         world.home("client", "11.0.0.101", "10.2.0", mapping="fully-random")
         world.share_loopback("11.0.0.1", "9000-9001")
         yield Hosts(world, tmp_path, stack)
@@ -127,18 +127,18 @@ def test_newcomers_join_and_jobs_are_paid_after_the_founder_has_left(hosts, tmp_
     founder.kill()
 
     address = nodes[0]["addresses"][0]
-    assert "this release's code" in hosts.run("ninth", *hosts.command("network show", PEER=address))
+    assert "this release's code" in hosts.run("newcomer", *hosts.command("network show", PEER=address))
     run = hosts.command("cyxnode run", PEER=address)
-    refusal = hosts.run("ninth", *run, code=2)
-    wallet = hosts.wallet("ninth", "node")
+    refusal = hosts.run("newcomer", *run, code=2)
+    wallet = hosts.wallet("newcomer", "node")
     assert wallet in refusal and "Post your address in our forum." in refusal and report["fingerprint"] in refusal
     for amount in ("300", "--sol"):
         hosts.run("client", *hosts.command(amount, WALLET=wallet))
-    hosts.serve_ollama("ninth", "smollm2:135m")
-    hosts.run("ninth", *hosts.command("models add"))
-    assert ready_line(hosts.start("ninth", *run, "--json"))["node"] == wallet
-    until(lambda: any(wallet in seen(log) for log in logs), "a peer sees the ninth")
-    until(lambda: wallet in hosts.run("client", *hosts.command("market nodes")), "the client sees the ninth peer")
+    hosts.serve_ollama("newcomer", "smollm2:135m")
+    hosts.run("newcomer", *hosts.command("models add"))
+    assert ready_line(hosts.start("newcomer", *run, "--json"))["node"] == wallet
+    until(lambda: any(wallet in seen(log) for log in logs), "a peer sees the newcomer")
+    until(lambda: wallet in hosts.run("client", *hosts.command("market nodes")), "the client sees the newcomer")
 
     model = str(save_tiny_model(tmp_path / "tiny"))
     finetune = [model if word == REPOSITORY else word for word in hosts.command("finetune")]
@@ -147,10 +147,10 @@ def test_newcomers_join_and_jobs_are_paid_after_the_founder_has_left(hosts, tmp_
     assert "jurors were selected and paid" in hosts.run("client", "receipt", "verify", result["receipt"], "--on-chain")
 
     # Both are behind a NAT, so they meet at the second bootstrap node, whose address nobody was given.
-    until(lambda: "a relay carries" in hosts.log("ninth", run).read_text(), "the ninth peer has a relay")
+    until(lambda: "a relay carries" in hosts.log("newcomer", run).read_text(), "the newcomer has a relay")
     response = hosts.run("client", *hosts.command("submit infer"), "--num-predict", "8", "--wait", "10m")
     assert "Paris" in response and "not verified" in response
-    [settlement] = until(lambda: events(hosts.log("ninth", run), "conversation settled"), "the provider's payment")
+    [settlement] = until(lambda: events(hosts.log("newcomer", run), "conversation settled"), "the provider's payment")
     [receipt] = (tmp_path / "client").rglob(f"{settlement['job']}*receipt*")
     assert "chain: " in hosts.run("client", "receipt", "verify", str(receipt), "--on-chain")
     assert json.loads(receipt.read_text())["units"]["paid"] == settlement["units"] > 0
