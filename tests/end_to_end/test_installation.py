@@ -1,4 +1,8 @@
-"""A wheel and a git URL, installed outside the checkout without extras or a compiler, run `cyxnode demo`."""
+"""`install.py` installs a wheel and a git URL outside the checkout, without extras or a compiler.
+
+A new installation must first compile its modules, which makes its demo costly. In CI, test_wheels.py runs the demo of
+an installed wheel, and `.ci/newest-python` runs it with the packages that `install.py` chooses.
+"""
 
 import json
 import os
@@ -77,12 +81,9 @@ def machine(tmp_path_factory):
     return BareMachine(tmp_path_factory.mktemp("bare"))
 
 
-def test_a_wheel_runs_the_demo_and_the_fixes_of_the_doctor_work(machine):
+def test_a_wheel_is_installed_and_the_fixes_of_the_doctor_work(machine):
     (wheel,) = WheelBuilder(str(ROOT)).build(directory=str(machine.folder), versions=["standard"])
     machine.install(wheel)
-    result = machine.demo()
-    assert result["status"] == "settled" and result["held_out"]["accuracy"] >= 0.95
-
     check = "from cyxnode.node.checks.machine import check_packages as c; print(*(one.fix for one in c()), sep='\\n')"
     machine.run(machine.python, "-m", "pip", "uninstall", "--yes", "varint", "libp2p")
     fixes = machine.run(machine.python, "-c", check).stdout.splitlines()
