@@ -1,4 +1,4 @@
-"""Script jobs of a laptop on a desktop's node, on real processes, from the command line and from Python."""
+"""Script jobs of a laptop on a desktop's node, on real processes, and the consent of the desktop's owner."""
 
 import json
 import random
@@ -40,6 +40,29 @@ import time
 while True:
     time.sleep(0.1)
 """
+CACHE_AND_WAIT = """
+import os, pathlib, signal
+pathlib.Path(os.environ["XDG_CACHE_HOME"], "download").touch()
+pathlib.Path("notes.txt").write_text("so far")
+print("the script runs", flush=True)
+signal.pause()
+"""
+
+
+def output_of(home, *arguments, code=0):
+    ended = in_process(home, *arguments)
+    assert ended.returncode == code, ended.stderr
+    return ended.stdout
+
+
+def answer(home, *arguments, code=0):
+    return json.loads(output_of(home, *arguments, "--json", code=code))
+
+
+def join(home, invite):
+    """Join the group, and return the home's name and fingerprint as `--scripts-from` takes them."""
+    output_of(home, "network", "join", invite)
+    return f"{home.name}:{answer(home, 'network', 'show')['home']['fingerprint']}"
 
 
 @pytest.fixture(scope="module")
@@ -51,13 +74,12 @@ def group(tmp_path_factory):
     with ExitStack() as stack:
         ports = "--peer-port", "0", "--rpc-port", "0"
         chain = stack.enter_context(started(desktop, *CREATE, *ports, "--json", log=root / "network.log"))
-        assert in_process(laptop, "network", "join", ready_line(chain)["invite"]).returncode == 0
-        fingerprint = json.loads(in_process(laptop, "network", "show", "--json").stdout)["home"]["fingerprint"]
-        consent = "--scripts-from", f"laptop:{fingerprint}"
+        invite = ready_line(chain)["invite"]
+        consent = "--scripts-from", join(laptop, invite)
         ready_line(
             stack.enter_context(started(desktop, *UP, *consent, "--device", "cpu", "--json", log=root / "up.log"))
         )
-        yield SimpleNamespace(desktop=desktop, laptop=laptop, chain=chain)
+        yield SimpleNamespace(desktop=desktop, laptop=laptop, chain=chain, invite=invite)
 
 
 @pytest.fixture(autouse=True)
@@ -67,12 +89,6 @@ def project(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HF_TOKEN", SECRET)
     return tmp_path
-
-
-def answer(home, *arguments, code=0):
-    ended = cyxnode(home, *arguments, "--json")
-    assert ended.returncode == code, ended.stderr
-    return json.loads(ended.stdout)
 
 
 def file_names(folder):
@@ -119,7 +135,7 @@ def test_a_failure_has_its_exit_code_and_unchanged_files_are_not_sent_again(grou
     assert "out/adapter_config.json" in file_names(result["folder"])
     ((name, status),) = stored_blobs().items()
     (project / "train.py").write_text("print('edited')")
-    ended = cyxnode(group.laptop, "submit", "script", "--", "sh", "-c", "python train.py; wc -c < data.bin")
+    ended = in_process(group.laptop, "submit", "script", "--", "sh", "-c", "python train.py; wc -c < data.bin")
     assert (ended.returncode, ended.stdout) == (0, "edited\n2000000\n")
     assert {name: new_status.st_ino for name, new_status in stored_blobs().items()} == {name: status.st_ino}
 
@@ -148,6 +164,50 @@ def test_the_python_program_of_the_guide_runs_a_script_and_a_notebook(group, pro
     assert summary.startswith("0 ") and summary.endswith(".files")
     executed_cell = json.loads(Path(folder, "notebook.ipynb").read_text())["cells"][0]
     assert executed_cell["outputs"][0]["data"]["text/plain"] == ["42"]
+
+
+def test_a_script_runs_from_the_consent_until_its_withdrawal(group, project, tmp_path_factory):
+    desktop, tablet = group.desktop, tmp_path_factory.mktemp("consent") / "tablet"
+    caches = desktop / "node" / "scripts" / "caches"
+
+    def files_about_homes():
+        return {*caches.glob("*"), *(desktop / "node" / "script-consent").iterdir()}
+
+    earlier_files = files_about_homes()
+    (project / "wait.py").write_text(CACHE_AND_WAIT)
+    tablet.mkdir()
+    grantee = join(tablet, group.invite)
+    refusal = in_process(tablet, "submit", "script", "wait.py")
+    assert refusal.returncode and "cyxnode up --scripts-from tablet" in refusal.stderr, refusal.stderr
+
+    assert "runs scripts from laptop, tablet" in output_of(desktop, "up", "--scripts-from", grantee)
+    log = tablet.with_name("buyer.log")
+    with started(tablet, "submit", "script", "wait.py", log=log) as buyer:
+        assert any(b"the script runs" in line for line in buyer.stdout), log.read_text()
+        status = output_of(desktop, "status")
+        assert "runs scripts from laptop, tablet (not verified)" in status
+        (row,) = (line for line in status.splitlines() if "tablet's script wait.py" in line)
+        assert "running, not verified" in row and "%" not in row
+
+        output_of(desktop, "up", "--no-scripts-from", "tablet")
+        assert buyer.wait(HANG_S) != 0
+    assert "no longer allows" in log.read_text()
+    assert [path.read_text() for path in tablet.rglob("notes.txt")] == ["so far"]
+
+    job_id = answer(tablet, "job", "list", "--limit", "1")["job_id"]
+
+    def paid_job():
+        jobs = answer(desktop, "status")["jobs"]
+        return [job for job in jobs if job["job_id"] == job_id and job["earned_micro_cyx"]]
+
+    (job,) = until(paid_job, "the node has booked its pay")
+    assert (job["kind"], job["progress"], job["verification"]["verdict"]) == ("script", None, "not verified")
+    earnings = answer(desktop, "status")["earnings"]["lifetime"]
+    assert earnings["work_micro_cyx"] == earnings["earned_micro_cyx"] > 0
+
+    assert list(caches.rglob("download"))
+    output_of(desktop, "network", "remove", "tablet")
+    until(lambda: files_about_homes() == earlier_files, "the tablet's cache and consent are erased")
 
 
 def test_a_detached_job_gives_its_log_and_files_while_the_chain_is_off(group):
