@@ -11,10 +11,11 @@ from typing import Any
 
 import pytest
 
+from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.protocol.evidence.receipt import load_receipt, verify_receipt
 from support.harness.patience import HANG_S
 from support.models.small_model import small_gguf
-from support.processes.commands import in_process, left_over, started, until
+from support.processes.commands import EXAMPLES, events, in_process, left_over, started, until
 
 pytestmark = pytest.mark.long
 PROMPT = "A harbour at "
@@ -31,10 +32,14 @@ class Network:
         self.home = Path(words[0])
         self.rpc = words[1].removeprefix("CYXNODE_RPC=")
 
+    def offers(self, model: str) -> list[dict[str, Any]]:
+        """Return the market's rows for the models of this name."""
+        lines = in_process(self.home, "market", "models", "--rpc", self.rpc, "--json").stdout.splitlines()
+        return [row for row in map(json.loads, lines) if row["name"] == model]
+
     def loaded_copies(self, model: str) -> int:
         """Return how many nodes announce that they have loaded a model."""
-        lines = in_process(self.home, "market", "models", "--rpc", self.rpc, "--json").stdout.splitlines()
-        return sum(row["warm"] for row in map(json.loads, lines) if row["name"] == model)
+        return sum(row["warm"] for row in self.offers(model))
 
     def ask(self, *arguments: str, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
         command = ("submit", "infer", "--model", "tiny-lm", "--rpc", self.rpc, *arguments)
@@ -92,6 +97,25 @@ def test_an_estimate_prints_prices_and_submits_nothing(network: Network) -> None
 def test_the_error_for_an_unserved_model_lists_the_served_ones(network: Network) -> None:
     result = network.ask("--model", "other", "--prompt", "?")
     assert result.returncode == 2 and "no node serves other" in result.stderr and "tiny-lm" in result.stderr
+
+
+def test_adding_and_removing_a_model_updates_the_market(network: Network, tmp_path: Path) -> None:
+    def is_logged(event: str) -> bool:
+        return any(record["model"] == "untrained" for record in events(network.home / "node1.log", event))
+
+    weights = tmp_path / "weights"
+    weights.write_bytes(write_tensors({}))  # The model keeps its initial weights.
+    source = ("--torch", str(EXAMPLES / "tiny_lm.py"), str(weights))
+    added = in_process(network.home, "models", "add", "untrained", *source, "--price", "0.002", "--no-try", "--json")
+    assert added.returncode == 0, added.stderr
+    until(lambda: is_logged("model_offered"), "the node offers the model")
+    (row,) = until(lambda: network.offers("untrained"), "others hear of it")
+    assert (row["model"], row["kind"]) == (json.loads(added.stdout)["model"], "torch")
+    assert row["price_micro_cyx"] == [2_000, 2_000]
+    removed = in_process(network.home, "models", "remove", "untrained")
+    assert removed.returncode == 0, removed.stderr
+    until(lambda: is_logged("model_withdrawn"), "the node does not offer it any more")
+    until(lambda: not network.offers("untrained"), "others hear of that, too")
 
 
 def test_a_real_model_in_llama_cpp_knows_the_capital_of_france(network: Network) -> None:

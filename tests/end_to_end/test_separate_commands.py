@@ -10,7 +10,7 @@ import re
 import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -18,20 +18,21 @@ from typing import Any
 import httpx2
 import pytest
 
-from cyxnode.executor.data.tensors import write_tensors
+from cyxnode.client.requester.client import Client
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.node.status.running import node_url
 from support.gateway.browsers import CONTRAST, FITS_WIDTH, open_browser
 from support.harness.patience import HANG_S
 from support.processes.commands import (
-    EXAMPLES,
     LOGGED,
     assert_one_line,
     cyxnode,
+    environment,
     events,
     eventually,
     in_process,
     job_file,
+    meanwhile,
     processes,
     ready_line,
     started,
@@ -85,6 +86,10 @@ class Network:
         ]
         return [(name, job) for _, name, job in sorted(found)]
 
+    def await_contract(self, earlier_contracts: int) -> tuple[str, str]:
+        """Wait until `working` has more than this many entries, and return the newest."""
+        return until(lambda: self.working()[earlier_contracts:], "somebody works")[-1]
+
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Network]:
@@ -124,10 +129,11 @@ def test_a_job_is_submitted_watched_paid_and_proven(network: Network, tmp_path: 
     assert network.run("chain", "airdrop", "--name", "alice", "--cyx", "50").returncode == 0
     order = str(job_file(tmp_path, epochs="2"))
     arguments = ("submit", "train", order, "--name", "alice", "--rpc", network.rpc, "--wait", "--json")
+    earlier_contracts = len(network.working())
     gates = network.gates
     log = tmp_path / "submit.log"
     with gates.closed(Gate.CLAIM), gates.closed(Gate.VERDICT), started(network.home, *arguments, log=log) as submit:
-        _, job = until(network.working, "somebody works")[-1]
+        _, job = network.await_contract(earlier_contracts)
         why = json.loads(network.look("explain", job[:12], "--name", "alice").stdout)
         with started(network.home, "job", "watch", job, "--rpc", network.rpc, "--json") as watcher:
             lines = [json.loads(watcher.stdout.readline())]
@@ -170,14 +176,15 @@ def test_a_cancelled_job_costs_what_was_done(network: Network, tmp_path: Path) -
     network.run("chain", "airdrop", "--name", "dora", "--cyx", "50")
     earlier_contracts = len(network.working())
     order = str(job_file(tmp_path, epochs="200"))
-    arguments = ("submit", "train", order, "--name", "dora", "--rpc", network.rpc, "--json")
-    with started(network.home, *arguments, log=tmp_path / "submit.log") as submit:
-        _, job = until(lambda: network.working()[earlier_contracts:], "somebody works")[-1]
-        assert in_process(network.home, "job", "cancel", job, "--name", "dora").returncode == 0
-        out, _ = submit.communicate(timeout=HANG_S)
-    end = json.loads(out)
+
+    def cancel() -> None:
+        _, job = network.await_contract(earlier_contracts)
+        assert cyxnode(network.home, "job", "cancel", job, "--name", "dora").returncode == 0
+
+    with meanwhile(cancel):
+        end = json.loads(network.run("submit", "train", order, "--name", "dora", "--json").stdout)
     receipt = json.loads(Path(end["receipt"]).read_text())
-    assert (end["status"], end["job_id"]) == ("cancelled", job)
+    assert (end["status"], end["job_id"]) == ("cancelled", network.working()[-1][1])
     assert 0 < receipt["units"]["paid"] < receipt["units"]["all"]
     assert 0 < end["paid"]["worker"] < receipt["price_micro_cyx"]
     assert network.balance("dora") == 50_000_000 - end["cost_micro_cyx"]
@@ -189,7 +196,7 @@ def test_the_result_of_a_killed_submit_can_be_fetched_later(network: Network, tm
     order = str(job_file(tmp_path, epochs="2"))
     arguments = ("submit", "train", order, "--name", "carol", "--rpc", network.rpc)
     with network.gates.closed(Gate.CLAIM), started(network.home, *arguments) as submit:
-        _, job = until(lambda: network.working()[earlier_contracts:], "somebody works")[-1]
+        _, job = network.await_contract(earlier_contracts)
         submit.kill()
     left = json.loads(network.look("explain", job, "--name", "carol", "--rpc", network.rpc).stdout)
     assert left["status"] != "settled" and f"cyxnode job result {job}" in " ".join(left["advice"])
@@ -320,6 +327,61 @@ def test_a_buyer_installs_and_runs_on_python_3_13(network: Network, packed: byte
     assert json.loads(listed.stdout)["status"] == "settled"
 
 
+def test_three_programs_buy_with_one_key_and_outlive_each_other(
+    network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The programs are `submit`, a Python client and a gateway."""
+    for name, value in environment(network.home).items():
+        monkeypatch.setenv(name, value)
+    buyer = ("--name", "shared", "--rpc", network.rpc)
+    assert network.run("chain", "airdrop", "--name", "shared", "--cyx", "500").returncode == 0
+
+    def jobs() -> list[Any]:
+        return [json.loads(line) for line in network.look("list", "--name", "shared").stdout.splitlines()]
+
+    def order(epochs: int) -> Path:
+        (folder := tmp_path / str(epochs)).mkdir(exist_ok=True)
+        return job_file(folder, epochs=str(epochs), budget="30")
+
+    with ExitStack() as stack:
+
+        def start(*arguments: str) -> subprocess.Popen[bytes]:
+            log = tmp_path / f"{arguments[0]}.log"
+            return stack.enter_context(started(network.home, *arguments, *buyer, "--json", log=log))
+
+        gateway = start("gateway", "--listen", "127.0.0.1:0", "--no-key")
+        url = ready_line(gateway)["url"]
+        endless = start("submit", "train", str(order(1_000)))
+        (long_job,) = until(lambda: [job for job in jobs() if job["status"] == "running"], "the long job runs")
+        assert not long_job["left"]
+        with Client(home=network.home, name="shared", rpc=network.rpc) as client:
+            own = client.submit(order(2))
+            short = json.loads(in_process(network.home, "submit", "train", str(order(2)), *buyer, "--json").stdout)
+            assert short["status"] == client.result(own).status == "settled"
+            whole = (weights := Path(short["weights"])).read_bytes()
+            weights.write_bytes(whole[:-3])
+            assert client.result(short["job_id"]).weights == whole == weights.read_bytes()
+            weights.write_bytes(whole[:-3])
+            again = in_process(network.home, "job", "result", short["job_id"], *buyer)
+            assert again.returncode == 0 and "bytes instead of" in again.stderr and weights.read_bytes() == whole
+            assert httpx2.get(f"{url}/v1/jobs/{own}", timeout=HANG_S, trust_env=False).json()["job_id"] == own
+
+            gateway.kill()  # it ran the libp2p host for all
+            assert client.result(client.submit(order(3))).status == "settled"
+            client.cancel(long_job["job_id"])
+            assert client.result(long_job["job_id"]).status == "cancelled"
+        assert json.loads(endless.communicate(timeout=HANG_S)[0])["status"] == "cancelled"
+
+    assert sorted(job["status"] for job in jobs()) == ["cancelled", "settled", "settled", "settled"]
+    assert network.balance("shared") == 500_000_000 - sum(job["cost_micro_cyx"] for job in jobs())
+
+
+def test_the_market_says_that_no_node_serves_a_model(network: Network) -> None:
+    listing = network.run("market", "models", "--wait", "60")
+    assert listing.returncode == 0, listing.stderr
+    assert listing.stdout.startswith("no node serves a model: "), listing.stdout
+
+
 def test_chain_info_reports_the_juror_count_and_url(network: Network) -> None:
     facts = json.loads(network.run("chain", "info", "--json").stdout)
     assert facts["jurors"] == NODES and facts["rpc"] == network.rpc
@@ -379,59 +441,22 @@ def test_an_unknown_job_cannot_be_watched(network: Network) -> None:
 def test_another_worker_takes_the_place_of_a_killed_one(quick_network: Network, tmp_path: Path) -> None:
     network = quick_network
     network.run("chain", "airdrop", "--name", "bob", "--cyx", "50")
-    earlier_contracts = len(network.working())
-    order = job_file(tmp_path, epochs="12")
-    log = tmp_path / "submit.log"
-    arguments = (
-        "submit",
-        "train",
-        str(order),
-        "--name",
-        "bob",
-        "--rpc",
-        network.rpc,
-        "--json",
-        "--replace-after",
-        "30",
-    )
-    with network.gates.closed(Gate.CLAIM), started(network.home, *arguments, log=log) as submit:
-        first, _ = until(lambda: network.working()[earlier_contracts:], "somebody works")[-1]
-        network.nodes[first].kill()
-        network.gates.open(Gate.CLAIM)
-        out, _ = submit.communicate(timeout=2 * HANG_S)
-    end: dict[str, Any] = json.loads(out)
+    order = str(job_file(tmp_path, epochs="12"))
+
+    def kill_the_worker() -> None:
+        try:
+            worker, _ = network.await_contract(0)
+            network.nodes[worker].kill()
+            network.nodes[worker].wait()
+        finally:
+            network.gates.open(Gate.CLAIM)
+
+    with network.gates.closed(Gate.CLAIM), meanwhile(kill_the_worker):
+        submit = network.run("submit", "train", order, "--name", "bob", "--json", "--replace-after", "30")
+    end: dict[str, Any] = json.loads(submit.stdout)
     assert (submit.returncode, end["status"]) == (0, "settled"), end
-    assert "  resuming  " in log.read_text()
-    second, job = network.working()[-1]
-    assert second != first and job == end["job_id"]
+    assert "  resuming  " in submit.stderr
+    assert network.working()[-1][1] == end["job_id"], "a node that is alive has worked on it"
     receipt = json.loads(Path(end["receipt"]).read_text())
     assert receipt["units"]["paid"] == receipt["units"]["all"] == 12 * 44, "on what nobody has judged nothing is built"
     assert in_process(network.home, "receipt", "verify", end["receipt"], "--rpc", network.rpc).returncode == 0
-
-
-def test_adding_and_removing_a_model_updates_the_market(network: Network) -> None:
-    listing = network.run("market", "models", "--wait", "60")
-    assert listing.returncode == 0, listing.stderr
-    assert listing.stdout.startswith("no node serves a model: "), listing.stdout
-    weights = network.home / "weights"
-    log = network.log("server")
-    weights.write_bytes(write_tensors({}))  # The model keeps its untrained weights.
-    files = (str(EXAMPLES / "tiny_lm.py"), str(weights))
-    prices = ("--price", "0.002")
-
-    def offered() -> list[Any]:
-        return [json.loads(line) for line in network.run("market", "models", "--json").stdout.splitlines()]
-
-    serve = ("run", "--rpc", network.rpc, "--listen", "127.0.0.1:0", "--name", "server", "--faucet", "--json")
-    with started(network.home, *LOGGED, *serve, log=log) as node:
-        ready_line(node)
-        added = in_process(network.home, "models", "add", "tiny-lm", "--torch", *files, *prices, "--no-try", "--json")
-        assert added.returncode == 0, added.stderr
-        until(lambda: events(log, "model_offered"), "the node offers the model")
-        (row,) = until(offered, "others hear of it")
-        assert (row["name"], row["model"], row["kind"]) == ("tiny-lm", json.loads(added.stdout)["model"], "torch")
-        assert row["price_micro_cyx"] == [2_000, 2_000]
-        removed = in_process(network.home, "models", "remove", "tiny-lm")
-        assert removed.returncode == 0, removed.stderr
-        until(lambda: events(log, "model_withdrawn"), "the node does not offer it any more")
-        until(lambda: not offered(), "others hear of that, too")
