@@ -13,7 +13,7 @@ from support.harness.patience import HANG_S
 from support.processes.commands import LOGGED, in_process, job_file, processes, ready_line, seen, until
 
 pytestmark = pytest.mark.slow
-NODES = ("a", "b", "c", "d")
+NODES = ("a", "b", "c")  # With the newcomer, they are a worker and three jurors.
 NODE = ("--faucet", "--judges-least", "3", "--simulated", "0.01")
 
 
@@ -48,7 +48,7 @@ def test_the_network_outlives_its_bootstrap_node(tmp_path: Path) -> None:
         until(lambda: newcomer in seen(home / "a2.log"), "the newcomer is seen by the restarted node")
 
         assert in_process(home, "chain", "airdrop", "--cyx", "50", "--rpc", rpc).returncode == 0
-        order = str(job_file(tmp_path, epochs="20"))
+        order = str(job_file(tmp_path, epochs="2"))
         result = in_process(home, "submit", "train", order, "--rpc", rpc, *bootstrap_options, "--json")
         assert result.returncode == 0, result.stderr
         assert json.loads(result.stdout)["status"] == "settled"

@@ -51,7 +51,8 @@ def test_a_host_behind_a_nat_works_and_is_judged_and_paid(world, tmp_path):
         shutil.copy(created["invite"], invite)
 
         up = ("up", invite, "--yes", "--json")
-        providers = {name: start(name, *up, "--judge-only") for name in JURORS} | {"worker": start("worker", *up)}
+        juror_options = ("--judge-only", "--rate", "0.02")  # Without a rate, `up` measures the CPU to propose one.
+        providers = {name: start(name, *up, *juror_options) for name in JURORS} | {"worker": start("worker", *up)}
         nodes = {name: ready_line(process)["node"] for name, process in providers.items()}
         until(lambda: "a relay carries" in (tmp_path / "worker" / "up.log").read_text(), "the worker has a relay")
 

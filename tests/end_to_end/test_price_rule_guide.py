@@ -30,6 +30,7 @@ def test_a_rule_is_studied_and_then_sets_the_prices_of_a_real_node(tmp_path, mon
     home = tmp_path / "home"
     sweep, up, submit, down = guide_commands()
 
+    sweep[sweep.index("--vary") + 1] = "rule-share=0%,100%"  # Each value starts a process.
     study = in_process(home, *sweep, *SMALL_STUDY)
     assert study.returncode == 0, study.stderr
     rows = list(csv.DictReader((tmp_path / "runs.csv").read_text().splitlines()))

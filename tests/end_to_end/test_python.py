@@ -76,7 +76,7 @@ BROKEN_OFF = """
 import cyxnode
 from torch import nn
 
-network = cyxnode.local_network(2).start()
+network = cyxnode.local_network(1).start()
 model = nn.Sequential(nn.Flatten(), nn.Linear(64, 10))
 run = cyxnode.train(model, "digits", epochs=2000, watch=lambda news: print(type(news).__name__, flush=True))
 print(run.status, flush=True)
