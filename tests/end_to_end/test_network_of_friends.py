@@ -53,7 +53,8 @@ def test_a_host_behind_a_nat_works_and_is_judged_and_paid(world, tmp_path):
         up = ("up", invite, "--yes", "--json")
         juror_options = ("--judge-only", "--rate", "0.02")  # Without a rate, `up` measures the CPU to propose one.
         providers = {name: start(name, *up, *juror_options) for name in JURORS} | {"worker": start("worker", *up)}
-        nodes = {name: ready_line(process)["node"] for name, process in providers.items()}
+        nodes = {name: ready_line(process) for name, process in providers.items()}
+        assert nodes["worker"]["scripts_from"] == []
         until(lambda: "a relay carries" in (tmp_path / "worker" / "up.log").read_text(), "the worker has a relay")
 
         order = str(job_file(tmp_path, epochs="3"))
@@ -61,7 +62,7 @@ def test_a_host_behind_a_nat_works_and_is_judged_and_paid(world, tmp_path):
         assert end["status"] == "settled", end
         verified = run("buyer", "receipt", "verify", end["receipt"], "--on-chain")
         assert "these 2 jurors were selected and paid" in verified
-        purse = json.loads(run("buyer", "wallet", "balance", nodes["worker"], "--json"))["purse"]
+        purse = json.loads(run("buyer", "wallet", "balance", nodes["worker"]["node"], "--json"))["purse"]
         assert purse["done_micro_cyx"] > 0
 
         run("buyer", "chain", "airdrop", "--name", "second", "--cyx", "900000")
