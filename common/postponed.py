@@ -5,7 +5,7 @@ command that joins a network, and adds 35 MB to an idle node. A postponed module
 code runs only when one of its names is used. Its submodules load normally. `importlib.util.LazyLoader` is not enough,
 because looking up a submodule or a traceback's source line already loads its modules.
 
-This affects every importer in the process, so it is off by default. Only the `cyxnode` command turns it on, and it is
+This affects every importer in the process, so it is off by default. Only cyxnode's own programs turn it on, and it is
 turned off again before a user's job file runs.
 """
 

@@ -50,7 +50,7 @@ def routes_of(url: str) -> Routes:
     try:
         if parts.scheme != "https" or (match := _FRAGMENT.fullmatch(fragment)) is None:
             raise ValueError
-        pinned_context(match[1])
+        _check_certificate(match[1])
     except (ValueError, ssl.SSLError):
         fix = "join with the invite file, or copy the whole URL from it"
         raise LocalError("the certificate or the addresses after # are damaged", field="rpc", fix=fix) from None
@@ -86,7 +86,11 @@ def with_token(url: str, token: str) -> str:
     return parts._replace(path=proxy_prefix + PRIVATE_CHAIN_PATH + token).geturl()
 
 
-@lru_cache(maxsize=16)  # Each read of an invite checks its certificate.
+@lru_cache(maxsize=16)  # Each read of an invite checks its certificate, and building a context is slow.
+def _check_certificate(certificate: str) -> None:
+    pinned_context(certificate)
+
+
 def pinned_context(certificate: str) -> ssl.SSLContext:
     """Return a TLS client context that trusts one certificate. Host names are unchecked, since addresses change."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
