@@ -47,9 +47,13 @@ def test_the_network_outlives_its_bootstrap_node(tmp_path: Path) -> None:
         newcomer = ready_line(start("e", "run", *common, *bootstrap_options, "--name", "e", *NODE))["node"]
         until(lambda: newcomer in seen(home / "a2.log"), "the newcomer is seen by the restarted node")
 
+        def juror_count() -> int:
+            return json.loads(in_process(home, "chain", "info", "--rpc", rpc, "--json").stdout)["jurors"]
+
+        until(lambda: juror_count() == len(NODES) + 1, "all are jurors")  # A node registers after its ready line.
         assert in_process(home, "chain", "airdrop", "--cyx", "50", "--rpc", rpc).returncode == 0
         order = str(job_file(tmp_path, epochs="2"))
-        result = in_process(home, "submit", "train", order, "--rpc", rpc, *bootstrap_options, "--json")
+        result = in_process(home, "submit", "train", order, "--rpc", rpc, *bootstrap_options, "--wait", "10m", "--json")
         assert result.returncode == 0, result.stderr
         assert json.loads(result.stdout)["status"] == "settled"
 

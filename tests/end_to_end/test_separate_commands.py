@@ -175,7 +175,7 @@ def test_a_job_is_submitted_watched_paid_and_proven(network: Network, tmp_path: 
 def test_a_cancelled_job_costs_what_was_done(network: Network, tmp_path: Path) -> None:
     network.run("chain", "airdrop", "--name", "dora", "--cyx", "50")
     earlier_contracts = len(network.working())
-    order = str(job_file(tmp_path, epochs="200"))
+    order = str(job_file(tmp_path, epochs="1_000", budget="30"))
 
     def cancel() -> None:
         _, job = network.await_contract(earlier_contracts)
