@@ -1,4 +1,4 @@
-"""One provider on a simulated members' network, and buyers that detach their jobs."""
+"""One provider on a simulated network with a member list, and buyers that detach their jobs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A members' network of bare transports, in memory or over libp2p."""
+"""Bare transports with a member list, in memory or over libp2p."""
 
 from __future__ import annotations
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -16,6 +18,7 @@ from cyxnode.executor.sandbox.capacity import SlotCapacity
 from cyxnode.executor.sandbox.wire import Ready
 from cyxnode.node import qualification as hardware
 from cyxnode.protocol.errors import DeviceFailed, LocalError
+from cyxnode.protocol.ports.compute import TrialResult
 from cyxnode.protocol.slots import DeviceSlot
 from support.harness.patience import HANG_S
 
@@ -55,6 +58,16 @@ async def test_a_starting_node_measures_its_cpu_in_a_worker_of_the_slot(monkeypa
         assert await hardware.measure_throughput(compute, slot, DEFAULT_CPU_SETTINGS) > 1
         with pytest.raises(DeviceFailed, match="the slot is gone"):
             await hardware.measure_throughput(compute, replace(slot, name="cpu9"), DEFAULT_CPU_SETTINGS)
+
+
+async def test_the_fastest_trial_gives_the_throughput():
+    durations_ms = [40, 20, 30]
+
+    async def attempt():
+        return TrialResult(durations_ms.pop(), state_bytes=0, work_mflop=2_000, objection="")
+
+    compute = SimpleNamespace(work=lambda order: nullcontext(SimpleNamespace(attempt=attempt)))
+    assert await hardware.measure_throughput(compute, CPU, DEFAULT_CPU_SETTINGS) == 100_000
 
 
 @pytest.mark.parametrize(("busy", "load"), [(True, 0.0), (False, 10_000.0)], ids=["by a job", "by other programs"])

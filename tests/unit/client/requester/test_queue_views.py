@@ -1,4 +1,4 @@
-"""The queue and the list of jobs follow detached jobs on a simulated members' network."""
+"""The queue and the list of jobs follow detached jobs on a simulated network with a member list."""
 
 from contextlib import aclosing
 from types import SimpleNamespace

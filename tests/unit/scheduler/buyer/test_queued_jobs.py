@@ -1,4 +1,4 @@
-"""A buyer on a members' network, whose providers are busy, paused or switched off."""
+"""A buyer on a network with a member list, whose providers are busy, paused or switched off."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ def slow_juror():
 
 
 async def start_private(world, order=None, **terms):
-    """Start a contract among members, whose buyer is away."""
+    """Start a contract on a network with a member list, whose buyer is away."""
     make_private(world)
     return await world.start(order, follow=False, **terms)
 

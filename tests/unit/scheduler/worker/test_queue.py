@@ -1,4 +1,4 @@
-"""A provider's queue on a members' network, with real buyers and the real program, in virtual time."""
+"""A provider's queue on a network with a member list, with real buyers and the real program, in virtual time."""
 
 from __future__ import annotations
 
