@@ -1,7 +1,7 @@
 """A cache of verified envelopes that all simulated nodes share.
 
-Every node that receives a gossip message decodes it and verifies its signature. The result depends only on the bytes
-and the network, so a simulation computes it once. Real nodes share no such cache.
+Every node that receives a message decodes it and verifies its signature, and gossip reaches many nodes. The result
+depends only on the bytes and the network, so a simulation computes it once. Real nodes share no such cache.
 """
 
 from __future__ import annotations
