@@ -28,7 +28,6 @@ from ..protocol.precision import parse_precision
 from ..protocol.slots import DeviceSlot, Placement, device_text, judging_mb
 from ..scheduler.worker.bidding.bidding import Bidder
 from .expected_gpu import CHECKED_FOLDER
-from .hardware.reference import CPU_SHAPE, ROUNDS, one_step_order, reference_document
 
 MEASURED_AFTER_S = 60.0
 """The delay before the CPU is measured, since the machine is busy while a node or a network starts."""
@@ -181,6 +180,8 @@ async def _measure_by_trial(compute: Compute, slot: DeviceSlot) -> int:
 
     Raises DeviceFailed if the trial fails, and TransientError if it times out.
     """
+    from .hardware.reference import CPU_SHAPE, ROUNDS, one_step_order, reference_document  # It loads NumPy.
+
     train_order, blobs = one_step_order(reference_document(*CPU_SHAPE), "float32")
     order = Order(encode_order(train_order), blobs, placement=Placement((slot.name,)), has_jury=False)
     with trio.move_on_after(TIMEOUTS_S["throughput"]):

@@ -1,4 +1,4 @@
-"""Builds the order by which throughput is measured, without PyTorch and NumPy, which a node never imports.
+"""Builds the order by which throughput is measured, without PyTorch, which a node never imports.
 
 The order has one step of an embedding, LAYERS linear layers with layer norm and GELU, and a classifier. Its graph is
 written out here, because capturing it would run its GPU-sized layers on the CPU.
@@ -6,12 +6,12 @@ written out here, because capturing it would run its GPU-sized layers on the CPU
 
 from __future__ import annotations
 
-import json
 import math
-import struct
-from random import Random
 from typing import Any
 
+import numpy as np
+
+from ...executor.data.tensors import write_tensors
 from ...executor.program.document import (
     Graph,
     GraphNode,
@@ -33,7 +33,6 @@ TOKENS = 256
 ROUNDS = 3
 """How often the step is timed. The fastest round counts, so that a brief load does not lower the result."""
 _TORCH_VERSION = "2.0"  # Nothing depends on it, since no PyTorch has captured this graph.
-_DISTINCT_WEIGHTS = 8_191  # They repeat. With a prime, no two rows of a matrix are equal.
 
 
 def reference_document(rows: int, width: int) -> ProgramDocument:
@@ -49,7 +48,7 @@ def one_step_order(document: ProgramDocument, precision: Precision) -> tuple[Tra
     (rows,) = document.evaluation.inputs[0].shape
     program = encode_document(document)
     weights = _weights_blob(document)
-    tokens = _tokens_blob(rows)
+    tokens = write_tensors({"tokens": np.arange(rows, dtype=np.int64) % TOKENS})
     order = TrainOrder(
         program=cid_of(program),
         train=cid_of(tokens),
@@ -68,18 +67,8 @@ def one_step_order(document: ProgramDocument, precision: Precision) -> tuple[Tra
 def _weights_blob(document: ProgramDocument) -> bytes:
     count = sum(math.prod(tensor.shape) for tensor in document.tensors)
     deviation = 1 / math.sqrt(document.tensors[0].shape[-1])
-    random = Random(0)
-    block = b"".join(struct.pack("<f", random.gauss(0, deviation)) for _ in range(_DISTINCT_WEIGHTS))
-    repeats, remainder = divmod(count, _DISTINCT_WEIGHTS)
-    return block * repeats + block[: remainder * struct.calcsize("<f")]
-
-
-def _tokens_blob(rows: int) -> bytes:
-    """Return a safetensors file with the column `tokens`."""
-    data = struct.pack(f"<{rows}q", *(row % TOKENS for row in range(rows)))
-    header = json.dumps({"tokens": {"dtype": "I64", "shape": [rows], "data_offsets": [0, len(data)]}}).encode()
-    header += b" " * (-len(header) % 8)
-    return struct.pack("<Q", len(header)) + header + data
+    weights = np.random.default_rng(0).standard_normal(count, dtype=np.float32) * deviation
+    return weights.astype("<f4").tobytes()
 
 
 def _graph(weights: int, rows: int, width: int) -> Graph:
