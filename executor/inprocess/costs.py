@@ -18,10 +18,11 @@ from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import STATES_JUDGED, STEPS_CHECKED, UNITS_COMPUTED
 from ...protocol.limits.verification import CHECKPOINTS_MAX, REBUILT_KEPT, SLICE_SHARE, SLICED_FROM_BYTES
 from ...protocol.slots import DeviceSlot, SlotKind
+from ...protocol.tree import Part
 from ...protocol.units import Precision
 from ..steps.checkpoints import CPU_INTERVAL_S_PER_GB, GPU_INTERVAL_S_PER_GB
 
-STATES_SHOWN = 2 * STEPS_CHECKED + 1  # a simulated juror's requests, over which a real download is spread
+STATES_SHOWN = 2 * STEPS_CHECKED + 2  # the weights before and after each checked step, and the first and last state
 BF16_VARIANTS = 3  # ways in which a juror computes a bf16 step, besides float32
 # The rates at which one CPU core receives, decrypts and hashes data.
 PEER_MB_PER_CORE_S = 20
@@ -29,6 +30,14 @@ HUB_MB_PER_CORE_S = 200
 JUROR_START_CORE_S: Mapping[SlotKind, float] = {"cpu": 0.5, "cuda": 3.0}
 TURN_S = 2.0  # the time slice of one transfer on a shared uplink
 _PREFIX = b"workload "
+
+
+def carries_upload(leaf: int, part: Part) -> bool:
+    """Return whether showing a part costs a share of a real juror's download.
+
+    The shares go to the weights and to the first state, which a juror gets once each, however it groups its requests.
+    """
+    return part is Part.WEIGHTS or not leaf
 
 
 class Workload(msgspec.Struct, frozen=True):

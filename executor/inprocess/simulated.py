@@ -39,7 +39,7 @@ from ...protocol.slots import SLOT_MEMORY_MIN_MB, DeviceSlot
 from ...protocol.tree import Part, PartHashes, ShownState, Tree, leaf_hash
 from ...protocol.units import Buffer
 from ..data.mapped import bytes_of
-from .costs import STATES_SHOWN, Hardware, StoredStates, Uplink, Workload, workload_in
+from .costs import STATES_SHOWN, Hardware, StoredStates, Uplink, Workload, carries_upload, workload_in
 from .device import DEVICE_ERROR, Device, Process
 from .hash_chain import (
     HONEST,
@@ -279,7 +279,7 @@ class SimulatedWork:
 
     async def show(self, leaf: int, part: Part, slices: bytes = b"") -> ShownState:
         state = await self.copy(leaf, part)
-        if part is Part.WEIGHTS or not leaf:  # The upload time of the weights includes that of the other parts.
+        if carries_upload(leaf, part):
             await self._upload()
         return state
 

@@ -4,12 +4,11 @@ import pytest
 import trio
 from msgspec.structs import replace as altered
 
-from cyxnode.executor.inprocess.costs import STATES_SHOWN, Hardware
+from cyxnode.executor.inprocess.costs import STATES_SHOWN, Hardware, carries_upload
 from cyxnode.executor.inprocess.simulated import SimulatedCompute
 from cyxnode.protocol.contract.footprint import upload_s
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
-from cyxnode.protocol.tree import Part
 from cyxnode.scheduler.worker.claims.evidence import ClaimEvidence
 from cyxnode.simulation.workloads import CPU_WORKLOADS, workload_request
 from support.market.deal_world import open_deals
@@ -24,7 +23,7 @@ def copies_share_the_uplink(monkeypatch):
     show_to = ClaimEvidence.show_to
 
     async def upload(self, asker, leaf, part, slices):
-        if self._copies.has(leaf, part) and (part is Part.WEIGHTS or not leaf):
+        if self._copies.has(leaf, part) and carries_upload(leaf, part):
             compute = self._runner.compute
             await compute.uplink.send(RESNET18.juror_states_mb / STATES_SHOWN, compute.hardware.uplink_bytes_per_s)
         return await show_to(self, asker, leaf, part, slices)
