@@ -24,6 +24,7 @@ from ..options.settings import home_option, program_option
 
 if TYPE_CHECKING:
     from ...client.network.roster import DeviceRow
+    from ...node.network.homes import MembershipStatus
     from ...node.status.status import MemberRow, NetworkStatus
 
 
@@ -49,7 +50,7 @@ def status(home: Path, rpc: str | None, program: str | None, bootstrap: SeedSour
     if as_json:
         click.echo(json.dumps(msgspec.to_builtins(network) | {"membership": msgspec.to_builtins(membership)}))
     else:
-        click.echo("\n".join(network_lines(network) + home_lines))
+        click.echo("\n".join(network_lines(with_home_names(network, membership)) + home_lines))
     if network.problems:
         raise click.exceptions.Exit(TransientError.exit_code)
 
@@ -81,6 +82,13 @@ async def _survey(home: Path, rpc: str | None, program: str | None, bootstrap: S
     network = (await reader.status()).network
     assert network is not None, "the reader has a watcher"
     return network
+
+
+def with_home_names(network: NetworkStatus, membership: MembershipStatus | None) -> NetworkStatus:
+    """Give each member without a display name the name of its home, by which the other commands call it."""
+    names = {node: home.name for home in (membership.homes if membership else ()) for node in home.nodes}
+    members = (msgspec.structs.replace(row, name=row.name or names.get(row.node, "")) for row in network.members)
+    return msgspec.structs.replace(network, members=tuple(members))
 
 
 def network_lines(network: NetworkStatus) -> list[str]:

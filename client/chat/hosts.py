@@ -306,7 +306,8 @@ class Hosts:
 
     def _name_of(self, node: NodeId) -> str:
         offer = self.service.presence.alive().get(node)
-        return plain(offer.display_name) if offer is not None and offer.display_name else base58(node)[:8]
+        display_name = "" if offer is None else offer.display_name
+        return plain(self.service.party.wire.members.home_of(node) or display_name or base58(node)[:8])
 
     def _kept_until_ms(self) -> int:
         return self.service.party.wire.clock.unix_ms() + round(1_000 * limits.ADAPTER_STORED_S)

@@ -171,9 +171,9 @@ def waits_for(job_log: JobLog, *, running: bool) -> str:
     """Return what an open job is waiting for, or ''. `running` says whether its `submit` process is alive."""
     if job_log.ended or not (running or job_log.bound):
         return ""
-    if not running:
+    if not (running or traits(job_log.kind).is_interactive):  # Nobody can resume a conversation.
         return "you to resume it"
-    explanation = explain(job_log, job_log.last_ms, running=True)
+    explanation = explain(job_log, job_log.last_ms, running=running)
     declines = "; ".join(map(str, explanation.causes)) if job_log.phase is JobPhase.QUEUED else ""
     return f"{explanation.waits_for} ({declines})" if declines else explanation.waits_for
 

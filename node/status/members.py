@@ -99,11 +99,12 @@ def waiting_job(job: JobRow, contract: Contract | None, members: Mapping[str, Me
     The contract takes precedence over the journal: it names the jurors, and stays current after `submit` has exited.
     """
     counts_seconds = traits(job.kind).counts_seconds
+    is_interactive = traits(job.kind).is_interactive
+    can_resume = job.status == "detached" and not is_interactive
     waits_for = job.waits_for or ("its script to end" if counts_seconds else "its next instalment to be computed")
     nodes = [job.peer] if job.role == "bought" else []
     if contract is not None and contract.closed:
         if job.role == "bought":
-            is_interactive = traits(job.kind).is_interactive
             waits_for = "its contract to be released" if is_interactive else "its result to be downloaded"
         nodes = []
     elif job.activity is not None and job.activity.state in DELAYS:
@@ -111,14 +112,10 @@ def waiting_job(job: JobRow, contract: Contract | None, members: Mapping[str, Me
     elif contract is not None and contract.claim is not None and contract.claim.jury:
         waits_for = "a majority of its jurors to approve an instalment"
         nodes = [*map(base58, contract.claim.jury)]
-    elif contract is not None and job.status == "detached":
+    elif contract is not None and can_resume:
         waits_for = "its script to end" if counts_seconds else "the worker's next instalment"
     awaited = tuple(members[node] for node in nodes if node in members)
-    fix = (
-        f"`cyxnode job result {job.job_id[:10]}` waits for it and fetches its result."
-        if job.status == "detached"
-        else ""
-    )
+    fix = f"`cyxnode job result {job.job_id[:10]}` waits for it and fetches its result." if can_resume else ""
     return WaitingJob(
         job_id=job.job_id,
         role=job.role,

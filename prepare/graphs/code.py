@@ -38,7 +38,7 @@ To use the weights of a training:
     from safetensors.torch import load_file
 
     model = Model()
-    model.load_state_dict(load_file("weights.safetensors"))
+    model.load_state_dict(load_file("weights.safetensors"))  # Give the path of your result.
     model.eval()
 """'''
 PREDICTOR_DOCSTRING = '''"""A model with {parameters:,} parameters, exported from a cyxnode graph.
@@ -47,7 +47,7 @@ To use the weights of a training with auto_preprocess:
 
     from safetensors.torch import load_file
 
-    predict = Predictor(Model(), load_file("weights.safetensors"))
+    predict = Predictor(Model(), load_file("weights.safetensors"))  # Give the path of your result.
     print(predict.columns, predict.classes)
     print(predict(examples))  # a list of raw rows as dicts, or of image paths
 """'''

@@ -10,6 +10,8 @@ from typing import Any
 import trio
 
 from ...protocol.errors import CyxError, LocalError
+from ..contract.decline_text import decline_text
+from .auction.declines import QUEUEING_REASONS, TEMPORARY_REASONS
 from .log.job_log import JobLog
 from .log.phases import Outcome
 from .plan import CANCELLED, JobPlan, Stop, end_plan, read_stages, write_plan
@@ -17,15 +19,24 @@ from .quote import Quote
 from .recorder import JobRecorder
 from .request import JobRequest
 
+_PASSING_DECLINES = frozenset(reason.name for reason in QUEUEING_REASONS | TEMPORARY_REASONS)
+
 
 class CannotResume(CyxError):
     """The rest of a job can never be bought. The message gives the reason."""
 
 
-def timeout_error(message: str) -> LocalError:
-    return LocalError(
-        message, field="wait", fix="give a longer wait, or see who is online and busy with `cyxnode queue`"
-    )
+def timeout_error(message: str, fix: str = "") -> LocalError:
+    fix = fix or "give a longer wait, or see who is online and busy with `cyxnode queue`"
+    return LocalError(message, field="wait", fix=fix)
+
+
+def lasting_decline_fix(job_log: JobLog) -> str:
+    """Return the advice for a job that all nodes have declined for reasons that time does not end, or else ""."""
+    declines = [(event.code or event.reason, event.hint) for event in job_log.declines.values()]
+    if job_log.bound is not None or not declines or any(code in _PASSING_DECLINES for code, _ in declines):
+        return ""
+    return f"{decline_text(*declines[-1]).buyer}; a longer wait helps only if another provider comes online"
 
 
 @dataclass(slots=True)
@@ -70,9 +81,9 @@ class Job:
     @property
     def timeout(self) -> LocalError | None:
         """The error for a job that is stopped because it has not started within its `wait`."""
-        return (
-            timeout_error(self.stop.reason) if self.stop is not None and self.stop.outcome is Outcome.UNSOLD else None
-        )
+        if self.stop is None or self.stop.outcome is not Outcome.UNSOLD:
+            return None
+        return timeout_error(self.stop.reason, lasting_decline_fix(self.log))
 
     def adopt(self, plan: JobPlan, *, is_resumable: bool = True) -> None:
         """Take a new or stored plan. A cancellation that came before it still holds."""

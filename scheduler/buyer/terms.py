@@ -190,7 +190,13 @@ class JobTerms:
         "unless --eval-steps is given.",
         int,
     )
-    name: str = _term("", "run_name", _parse_label, "The job's name in the dashboard and in `status`. No node sees it.")
+    name: str = _term(
+        "",
+        "run_name",
+        _parse_label,
+        "The job's name in the dashboard and in `status`. No node sees it. "
+        "While no other job has the name, commands take it for the job's id.",
+    )
     nodes: int | None = _term(
         None, "nodes", partial(_parse_int, 1, NODES_MAX), "Number of nodes that train concurrently, by DiLoCo.", int
     )

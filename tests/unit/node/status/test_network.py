@@ -11,22 +11,23 @@ import pytest
 import trio
 from msgspec import structs
 
-from cyxnode.cli.network.status import network_lines
+from cyxnode.cli.network.status import network_lines, with_home_names
 from cyxnode.client.limits import MEMBERS_MAX, UNSTAKED_KEPT_MS
 from cyxnode.client.network.roster import ROSTER_FILE, KnownMember, load_roster, remember
 from cyxnode.common.text import plain_name
+from cyxnode.node.network.homes import HomeRow, MembershipStatus
 from cyxnode.node.status.bought import waits_for
 from cyxnode.node.status.home import HomeReader
 from cyxnode.node.status.limits import SURVEY_FRESH_S
-from cyxnode.node.status.members import member_rows
+from cyxnode.node.status.members import member_rows, waiting_job
 from cyxnode.node.status.network import NetworkWatcher
-from cyxnode.node.status.status import IdentityStatus, JobRow, Status
+from cyxnode.node.status.status import IdentityStatus, JobRow, NetworkStatus, Status
 from cyxnode.protocol.errors import ChainUnreachable
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.peers.service import PresenceService
 from cyxnode.scheduler.wire.wire import Wire
 from cyxnode.simulation.world.world import BALANCE, STAKE, open_world
-from support.market.chronicles import QUEUED, STATES, job_log_of
+from support.market.chronicles import CONTRACT, PLACED, QUEUED, RUNNING, STATES, job_log_of
 from support.market.node_world import MACHINE, PLAN, sample_request
 from support.market.observed_nodes import inline
 from support.processes.commands import in_process
@@ -155,6 +156,34 @@ def test_a_bought_job_says_what_it_waits_for():
     assert waits_for(job_log_of(STATES["running"]), running=True) == "the worker's next claim"
     assert waits_for(job_log_of(STATES["running"]), running=False) == "you to resume it"
     assert waits_for(job_log_of(QUEUED), running=False) == "", "it has no contract"
+
+
+def test_a_conversation_whose_process_has_exited_waits_for_its_worker():
+    """`job explain` says the same. Unlike a training, a conversation has no result for `job result` to fetch."""
+    job_log = job_log_of((structs.replace(PLACED, kind="converse"), *RUNNING[1:]))
+    awaited = waits_for(job_log, running=False)
+    assert awaited == "the worker to close the contract"
+    row = JobRow(
+        job_id="job",
+        role="bought",
+        kind="converse",
+        what="a chat",
+        status="detached",
+        started_at_ms=0,
+        waits_for=awaited,
+    )
+    job = waiting_job(row, CONTRACT, {})
+    assert (job.waits_for, job.fix) == (awaited, "")
+    assert "cyxnode job result" in waiting_job(structs.replace(row, kind="train"), CONTRACT, {}).fix
+
+
+def test_a_member_without_a_display_name_is_shown_under_the_name_of_its_home():
+    members = [KnownMember(node=bytes([key]) * 32, last_seen_ms=0, name=name) for key, name in ((1, ""), (2, "Ada"))]
+    rows = member_rows(members, (), (), is_connected=True)
+    home = HomeRow(name="lab", key="", enrolled_at_s=0, nodes=tuple(row.node for row in rows))
+    membership = MembershipStatus(closed=True, homes=(home,), removed=(), not_enrolled=())
+    network = with_home_names(NetworkStatus(members=rows), membership)
+    assert sorted(row.name for row in network.members) == ["Ada", "lab"]
 
 
 def test_free_keys_neither_grow_the_roster_nor_displace_a_member(tmp_path):

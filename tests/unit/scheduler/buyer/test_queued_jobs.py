@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -16,15 +17,19 @@ from cyxnode.protocol.contract.accounts import JurorRegistry, Registration
 from cyxnode.protocol.errors import LocalError, RpcRefused
 from cyxnode.protocol.evidence.ranking import audit
 from cyxnode.protocol.messages.queue import QueueBid
-from cyxnode.protocol.messages.trade import Bid
+from cyxnode.protocol.messages.trade import Bid, Reason
 from cyxnode.scheduler.buyer import replacement
 from cyxnode.scheduler.buyer.capacity import NoNodeFits
+from cyxnode.scheduler.buyer.job import Job
 from cyxnode.scheduler.buyer.log.delays import PREFIX as DELAY_PREFIX
 from cyxnode.scheduler.buyer.log.job_log import read_job_log, read_job_logs
-from cyxnode.scheduler.buyer.log.phases import JobPhase
+from cyxnode.scheduler.buyer.log.phases import JobPhase, Outcome
+from cyxnode.scheduler.buyer.plan import Stop
+from cyxnode.scheduler.contract.events import Declined
 from cyxnode.scheduler.wire.wire import Wire
 from cyxnode.scheduler.worker.bidding.throughput import Throughput
 from cyxnode.scheduler.worker.queue_bids import QueueBidder
+from support.market.chronicles import NAMED_ONLY, job_log_of
 from support.market.laptop_world import MACHINE, open_laptop
 from support.market.node_world import add_nodes, sample_request
 
@@ -217,6 +222,15 @@ async def test_wait_cancels_a_queued_job_and_spares_one_that_runs(autojump_clock
         assert (await detach(laptop, job(60, wait_s=50))).delay is None
         laptop.resume()
         assert (await laptop.result()).phase is JobPhase.SETTLED
+
+
+@pytest.mark.parametrize(
+    ("reason", "advice"), [(Reason.CONSENT, "ask the node's owner"), (Reason.BUSY, "give a longer wait")]
+)
+def test_a_job_that_times_out_is_told_to_wait_longer_only_if_that_can_help(reason, advice):
+    job_log = job_log_of((*NAMED_ONLY, Declined(node=b"1" * 32, reason=reason.name, hint="")))
+    stopped_job = Job(SimpleNamespace(job_log=job_log), stop=Stop(Outcome.UNSOLD, "it did not start"))
+    assert stopped_job.timeout.fix.startswith(advice)
 
 
 async def test_a_provider_that_appears_during_the_last_wait_for_a_price_gets_the_job(autojump_clock, monkeypatch):
