@@ -16,7 +16,7 @@ def record_lines(record: RunRecord | None, job: str) -> list[str]:
     if record is None or settings is None:
         return [f"run           {NOT_RECORDED}"]
     lines = [f"{kind:13} {path}" for kind, path in record.files().items() if kind in ("adapter", "config")]
-    if (weights := record.files().get("weights", "")).endswith(".combined.safetensors"):
+    if weights := record.combined_weights():
         lines.append(f"run weights   {weights}")
     sources = settings.data | ({"script": settings.script} if settings.script else {})
     for name, source in sources.items():

@@ -84,6 +84,8 @@ def result(
     else:
         job_result = _stored_result(job_index, job_log, profile, running=running, pin=pin)
     code = print_result(job_result, as_json=as_json)
+    if run_weights := job_index.run_weights(job_log):
+        click.echo(f"note: this job is one node's share of a run, whose model is {plain(run_weights)}", err=True)
     if not as_json and "adapter" in job_result.files:
         for label, text in loss_lines(job_result.training_loss):
             click.echo(f"{label:13} {text}")

@@ -47,7 +47,7 @@ def _start_service(folder: NetworkFolder, options: NetworkOptions) -> None:
         async with _open(folder, state, options) as report:
             return report
 
-    require_systemd("cyxnode network create")
+    require_systemd("cyxnode network create" if folder.load() is None else "cyxnode network run")
     service = NetworkService(options.home, options.metrics)
     with service.paused(), folder.locked():
         report = trio.run(start_once)

@@ -58,6 +58,11 @@ class RunRecord(RecordedRun):
         """Store how a run on several nodes has ended, which none of its jobs knows."""
         self.set_documents({"outcome": outcome})
 
+    def combined_weights(self) -> str:
+        """Return the path of a multi-node run's model, or "" if the run has saved none."""
+        weights = self.files().get("weights", "")
+        return weights if weights.endswith(".combined.safetensors") else ""
+
     def outcome(self) -> Outcome | None:
         return self.document("outcome", Outcome)
 

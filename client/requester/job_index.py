@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -84,6 +84,9 @@ class JobIndex:
                 candidates.append(f"{job_log.name[:ID_SHOWN]} of {utc_text(job_log.placed_at_ms // 1_000)}")
         suffix = f" and {len(numbers) - len(candidates)} more" if len(numbers) > len(candidates) else ""
         fix = f"give {'the id' if run_numbers else 'a longer prefix'} of one of them: {', '.join(candidates)}{suffix}"
+        last_share = read_job_log(self.journal, numbers[0]) if is_one_run else None
+        if last_share is not None and (run_weights := self.run_weights(last_share)):
+            fix = f"the run's model is {run_weights}; for one node's share, {fix}"
         message = f"{plain(text)!r} matches {len(numbers)} jobs{' of one run' if is_one_run else ''}"
         raise LocalError(message, field="job_id", fix=fix)
 
@@ -100,6 +103,14 @@ class JobIndex:
             return None
         record = RunRecord.open(self.folder, RunLink.decode(job_log.placed.run).id)
         return record if record.folder.is_dir() else None
+
+    def run_weights(self, job_log: JobLog) -> str:
+        """Return the path of the combined model if the job is one node's share of a finished run, or else ""."""
+        with suppress(LocalError):  # A damaged record must not keep anybody from the job's own files.
+            if (record := self.record(job_log)) is not None:
+                with closing(record):
+                    return record.combined_weights()
+        return ""
 
     def record_writer(self, job_log: JobLog) -> JobWriter | None:
         if job_log.placed is None or self.record(job_log) is None:

@@ -135,7 +135,10 @@ class Proxy:
         if target not in self._noted_hosts and len(self._noted_hosts) < limits.PROXY_NOTES_MAX:
             self._noted_hosts.add(target)
             option = f"{cyxnode_command('up')} --script-host {target}"
-            fix = f"The node's owner can allow it with `{option}`, beside any such options that the node has already."
+            fix = (
+                f"To allow it, the node's owner runs `{cyxnode_command('down')}` and then `{option}`, "
+                "with any such options that the node has already."
+            )
             self._note(f"A connection was refused: {target} {problem}. {fix}")
         return _Refused(f"403 {target} {problem}")
 

@@ -121,7 +121,11 @@ def _error_result(error: BaseException) -> CheckResult:
     if isinstance(error, LocalError):
         return failure(f"{error.field}: {error.message}", error.fix or "correct it")
     if isinstance(error, ChainUnreachable):
-        return failure(str(error), f"start `{cyxnode_command('chain run')}`, or give --rpc URL")
+        fix = (
+            f"join a network with `{cyxnode_command('up')} INVITE`, or ask the founder of yours to start it; "
+            f"otherwise start `{cyxnode_command('chain run')}`, or give --rpc URL"
+        )
+        return failure(str(error), fix)
     if isinstance(error, CyxError):
         return failure(str(error), "check that the service it names is running and reachable")
     # Report an unexpected error as a failure, so that the other checks can finish.

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from cyxnode.cli.job.job import job
 from cyxnode.client.record.entries import RunLink, RunSettings
+from cyxnode.client.record.store import RunRecord
 from cyxnode.client.requester.job_index import JobIndex
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.ledger.journal import MemoryJournal
@@ -87,3 +88,20 @@ def test_the_name_of_a_multi_node_run_works_where_the_whole_run_is_meant(command
     else:
         assert "matches 2 jobs of one run" in run("team").err
     assert "matches 2 jobs (fix" in run("sweep").err
+
+
+def test_the_result_of_one_share_names_the_model_of_the_whole_run(command, home):
+    """A share's weights load like the run's model, so nothing else would tell the user that they are the wrong ones."""
+    with closing(RunRecord.create(home / "requester")) as record:
+        model = home / "last.combined.safetensors"
+        model.touch()
+        record.finish({"weights": str(model)})
+    with closing(open_buyer_journal(home / "requester" / "journal")) as journal:
+        for node, job_id in enumerate((b"a" * 32, JOB)):
+            write_run(journal, "team", job_id, RunLink(record.id, 1, node=node, round_index=0).encode())
+    assert f"the run's model is {model}" in command("job", "result", "team").err
+    assert f"one node's share of a run, whose model is {model}" in command("job", "result", ID).err
+
+    for path in record.folder.iterdir():
+        path.write_bytes(b"damaged" * 1_000)
+    assert ID in command("job", "result", ID).out

@@ -63,6 +63,7 @@ async def test_no_check_hides_another(autojump_clock: object) -> None:
     assert "timed out after 60 s" in found[0][1].text
     assert found[1][1] == CheckResult(FAILURE, "thing: is broken", "mend it")
     assert found[2][1].text == "nobody answers"
+    assert found[2][1].fix.startswith("join a network with"), "a new installation has no chain of its own to start"
 
 
 async def _raise(error: Exception) -> None:
