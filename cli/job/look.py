@@ -85,9 +85,8 @@ def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None,
 @endpoint_options
 def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, program: str | None) -> None:
     """Show a job's status, result, receipt, cost and settings. JOB_ID may be a prefix or a run's name."""
-    from ...client.record.entries import RunLink
     from ...client.record.views import record_json
-    from ...client.requester.job_index import RESULT_FILES
+    from ...client.requester.job_index import RESULT_FILES, is_share
     from ...client.requester.result import logged_result
     from ...client.requester.summary import summarise
     from ..submit.script_view import script_fields
@@ -107,7 +106,7 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
         click.echo(f"warning: {error}", err=True)
         record = None
         run_fields = record_json(None)
-    if job_log.placed is not None and job_log.placed.run and RunLink.decode(job_log.placed.run).round_index is not None:
+    if is_share(job_log):
         click.echo("note: the state, cost, weights and metrics are those of one job of a multi-node run", err=True)
     summary = summarise(job_log, running=running, record=record, report=report)
     if as_json:

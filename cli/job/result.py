@@ -48,6 +48,7 @@ def result(
     """Print the paths of the result and receipt of JOB_ID, and download them if needed. If the job is
     detached or its `submit` has exited, wait for it to end first; Ctrl-C leaves it running."""
     from ...client.requester.integrity import set_aside_damaged
+    from ...client.requester.job_index import is_share
     from ...client.requester.pinning import check_pin
     from ...client.requester.progress import comparison_lines, loss_lines
     from ...client.requester.saved_checkpoints import read_index
@@ -84,8 +85,9 @@ def result(
     else:
         job_result = _stored_result(job_index, job_log, profile, running=running, pin=pin)
     code = print_result(job_result, as_json=as_json)
-    if run_weights := job_index.run_weights(job_log):
-        click.echo(f"note: this job is one node's share of a run, whose model is {plain(run_weights)}", err=True)
+    if is_share(job_log):
+        model = plain(job_index.run_weights(job_log)) or "not in this file"
+        click.echo(f"note: this job is one node's share of a run, whose model is {model}", err=True)
     if not as_json and "adapter" in job_result.files:
         for label, text in loss_lines(job_result.training_loss):
             click.echo(f"{label:13} {text}")

@@ -47,7 +47,7 @@ def _start_service(folder: NetworkFolder, options: NetworkOptions) -> None:
         async with _open(folder, state, options) as report:
             return report
 
-    require_systemd("cyxnode network create" if folder.load() is None else "cyxnode network run")
+    require_systemd(f"cyxnode network {click.get_current_context().info_name}")
     service = NetworkService(options.home, options.metrics)
     with service.paused(), folder.locked():
         report = trio.run(start_once)

@@ -131,6 +131,12 @@ class JobIndex:
         return StoredScript(job_log, self.results_folder(job_log))
 
 
+def is_share(job_log: JobLog) -> bool:
+    """Return whether a job is one node's share of one round of a multi-node run."""
+    link = "" if job_log.placed is None else job_log.placed.run
+    return bool(link) and RunLink.decode(link).round_index is not None
+
+
 def _names_one_run(journal: Journal, name: str) -> bool:
     """Return whether all jobs of this name share one run's record."""
     links = [submission.run for _, submission in read_submissions(journal) if submission.name == name]

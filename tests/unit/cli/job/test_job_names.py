@@ -104,4 +104,5 @@ def test_the_result_of_one_share_names_the_model_of_the_whole_run(command, home)
 
     for path in record.folder.iterdir():
         path.write_bytes(b"damaged" * 1_000)
-    assert ID in command("job", "result", ID).out
+    result = command("job", "result", ID)
+    assert ID in result.out and "one node's share" in result.err

@@ -227,7 +227,7 @@ async def test_wait_cancels_a_queued_job_and_spares_one_that_runs(autojump_clock
 @pytest.mark.parametrize(
     ("reason", "advice"), [(Reason.CONSENT, "ask the node's owner"), (Reason.BUSY, "give a longer wait")]
 )
-def test_a_job_that_times_out_is_told_to_wait_longer_only_if_that_can_help(reason, advice):
+def test_a_job_that_times_out_gets_the_advice_for_a_lasting_decline_first(reason, advice):
     job_log = job_log_of((*NAMED_ONLY, Declined(node=b"1" * 32, reason=reason.name, hint="")))
     stopped_job = Job(SimpleNamespace(job_log=job_log), stop=Stop(Outcome.UNSOLD, "it did not start"))
     assert stopped_job.timeout.fix.startswith(advice)
