@@ -271,24 +271,32 @@ class Purchase:
                 if str(error) != last_error:
                     last_error = str(error)
                     self.chain.warn(self.job, last_error)
-            elapsed_s = min(self.link.awake.awake_s, trio.current_time() - started_s)
-            if contract.closed and trio.current_time() - started_s >= SILENCE_SHOWN_S:
+            elapsed_s = trio.current_time() - started_s
+            if contract.closed and elapsed_s >= SILENCE_SHOWN_S:
                 detail = "the result is paid; waiting for a node that holds it, with no answer so far"
                 self.chain.emit(self.job, blocker_event(Blocker.of(BlockerCause.WORKER_SILENT, detail)))
-            if contract.closed and elapsed_s >= limits.RESULT_SEARCH_S:
-                if not any(map(self.chain.party.wire.members.admits, holders(contract))):
-                    raise ResultUnavailable("the result is paid, but no node that holds it is still a member", self.job)
-                if await self.link.is_online():
-                    missing = await self._missing_result_error(last_error)
-                    is_silent = isinstance(missing, ResultUnavailable)
-                    may_wait = self._options.waits_for_holders and not self.is_cancelled
-                    if not (may_wait and (is_silent or was_silent)):  # A node that has just come back gets another try.
-                        raise missing
-                    was_silent = is_silent
+            if contract.closed and await self._has_searched_enough(elapsed_s):
+                missing = await self._missing_result_error(last_error)
+                is_silent = isinstance(missing, ResultUnavailable)
+                may_wait = self._options.waits_for_holders and not self.is_cancelled
+                if not (may_wait and (is_silent or was_silent)):  # A node that has just come back gets another try.
+                    raise missing
+                was_silent = is_silent
             await trio.sleep(min(delay_s, limits.REDIAL_S))
             with trio.move_on_after(max(0.0, delay_s - limits.REDIAL_S)):
                 await self.followed.until(contract.__ne__)
         return None
+
+    async def _has_searched_enough(self, elapsed_s: float) -> bool:
+        """Return whether the holders of a closed contract's result have had RESULT_SEARCH_S to deliver it.
+
+        The time starts again after any outage, since a holder must see the payment on the chain before it delivers.
+        Raises ResultUnavailable if no holder is still a member.
+        """
+        is_overdue = elapsed_s >= limits.RESULT_SEARCH_S
+        if is_overdue and not any(map(self.chain.party.wire.members.admits, holders(self.contract))):
+            raise ResultUnavailable("the result is paid, but no node that holds it is still a member", self.job)
+        return await self.link.is_online() and is_overdue and self.link.awake.awake_s >= limits.RESULT_SEARCH_S
 
     async def _missing_result_error(self, cause: str) -> CyxError:
         contract = self.contract
