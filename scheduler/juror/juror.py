@@ -140,7 +140,8 @@ class Juror:
             return Opinion(job=job, number=number, status="valid", signature=signature, probe=stored_claim.probes[0])
         opinion, tries = self._opinions.get((job, number), (None, 0))
         may_differ = opinion is not None and opinion.status == "unavailable" and tries < limits.VERIFICATION_TRIES
-        return None if may_differ else opinion
+        # A full disk would fail every try, and none would be left once there is room again.
+        return None if may_differ and self.records.data.store.room() >= limits.JUROR_DISK_MIN_BYTES else opinion
 
     def _ensure_verification(self, contract: Contract, summons: Summons) -> Verification:
         """Return the running verification of a claim, starting one if necessary."""

@@ -138,3 +138,14 @@ async def test_a_worker_and_its_juror_take_turns_on_one_device(autojump_clock, l
         job = await group.detach(sample_request(1_000).with_terms(min_jurors=1))
         assert (await job.assert_ends_by_itself()).verification.verdict == VERIFIED
         assert worker.compute.device.loads <= 2
+
+
+async def test_a_juror_whose_disk_is_full_for_ten_minutes_verifies_the_claim_afterwards(autojump_clock):
+    """The worker asks again many times meanwhile, which must not use up the juror's tries for that claim."""
+    async with open_group(MACHINE, WEAK_MACHINE) as (group, _, juror):
+        job = await group.detach(sample_request(400))
+        await until(lambda: juror.node.juror.verifications)
+        await inject_fault(group.world, juror, "full disk", 600)
+        result = await job.assert_ends_by_itself()
+        assert result.verification.verdict == VERIFIED
+        assert job.contract.claims == 1
