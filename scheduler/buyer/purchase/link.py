@@ -57,10 +57,15 @@ class WorkerLink:
         offset = self.chain.party.randomness.bytes(1)[0] % max(1, len(peers))
         for node in (peers[offset:] + peers[:offset])[:CONNECTIVITY_PEERS]:
             if await self._ping(node):
-                with trio.move_on_after(limits.REDIAL_S), suppress(CyxError):
-                    await self.chain.party.ledger.slot()
-                    return True
-                break
+                return await self.reaches_chain()
+        self.awake.interrupt()
+        return False
+
+    async def reaches_chain(self) -> bool:
+        """Return whether the chain responds. If it does not, restart the awake clock."""
+        with trio.move_on_after(limits.REDIAL_S), suppress(CyxError):
+            await self.chain.party.ledger.slot()
+            return True
         self.awake.interrupt()
         return False
 

@@ -290,13 +290,16 @@ class Purchase:
     async def _has_searched_enough(self, elapsed_s: float) -> bool:
         """Return whether the holders of a closed contract's result have had RESULT_SEARCH_S to deliver it.
 
-        The time starts again after any outage, since a holder must see the payment on the chain before it delivers.
+        The time starts again after an outage of the chain, since a holder must see the payment before it delivers.
         Raises ResultUnavailable if no holder is still a member.
         """
         is_overdue = elapsed_s >= limits.RESULT_SEARCH_S
         if is_overdue and not any(map(self.chain.party.wire.members.admits, holders(self.contract))):
             raise ResultUnavailable("the result is paid, but no node that holds it is still a member", self.job)
-        return await self.link.is_online() and is_overdue and self.link.awake.awake_s >= limits.RESULT_SEARCH_S
+        if is_overdue and self.link.awake.awake_s >= limits.RESULT_SEARCH_S:
+            return await self.link.is_online()
+        await self.link.reaches_chain()  # Peers are not asked yet, or those that ignore us could prolong the search.
+        return False
 
     async def _missing_result_error(self, cause: str) -> CyxError:
         contract = self.contract
