@@ -114,9 +114,7 @@ def explain(
 
 
 def _causes(job_log: JobLog) -> tuple[Cause, ...]:
-    declines = [
-        (decline, decline_text(decline.code or decline.reason, decline.hint)) for decline in job_log.declines.values()
-    ]
+    declines = [(decline, decline_text(decline.reason_name, decline.hint)) for decline in job_log.declines.values()]
     counts = Counter((decline.reason, text) for decline, text in declines).most_common()
     hints = {(decline.reason, text): decline.hint for decline, text in declines}
     return tuple(Cause(count, reason, hints[reason, text], text.buyer, text.label) for (reason, text), count in counts)

@@ -108,6 +108,11 @@ class Declined(BaseEvent, frozen=True, tag="declined"):
     hint: Text
     code: Word = ""
 
+    @property
+    def reason_name(self) -> str:
+        """The name of the Reason that the node gave, or PASSED_OVER for a winner that gave none."""
+        return self.code or self.reason
+
 
 class Kept(BaseEvent, frozen=True, tag="kept"):
     """A signed envelope, stored as evidence. The latest of each kind is used, and the latest opinion of each juror."""

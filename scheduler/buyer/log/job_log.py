@@ -209,7 +209,7 @@ class JobLog:
         """The codes with which nodes declined the job, if it ended unsold."""
         if self.phase is not JobPhase.UNSOLD:
             return ()
-        return tuple(sorted({_code(decline) for decline in self.declines.values()}))
+        return tuple(sorted({decline.reason_name for decline in self.declines.values()}))
 
     @property
     def cost(self) -> int | None:
@@ -285,7 +285,7 @@ class JobLog:
 
     def _has_new_code(self, event: JobEvent) -> bool:
         """Return whether this is the first decline with its code, which `unsold_reasons` must not miss."""
-        return isinstance(event, Declined) and _code(event) not in self._decline_codes
+        return isinstance(event, Declined) and event.reason_name not in self._decline_codes
 
     def add(self, at_ms: int, event: JobEvent, position: int | None = None) -> None:
         """Apply an event to the state in memory."""
@@ -327,7 +327,7 @@ class JobLog:
                 return
             case Declined():
                 self.declines[event.node] = event
-                self._decline_codes.add(_code(event))
+                self._decline_codes.add(event.reason_name)
             case Kept(what="opinion"):
                 self.opinions[event.by] = event.raw
             case Kept():
@@ -536,10 +536,6 @@ def _overdue_key(number: int) -> bytes:
 
 def _submission_key(number: int) -> bytes:
     return _prefix(number) + (1).to_bytes(PLACE_BYTES, "big")
-
-
-def _code(decline: Declined) -> str:
-    return decline.code or decline.reason
 
 
 def _number(value: bytes | None) -> int:
