@@ -11,7 +11,7 @@ from ...protocol.contract.draw import SIGNERS_MAX
 from ...protocol.contract.footprint import computing_ms, juror_states_mb
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
-from ...protocol.limits.trade import FETCH_MB_PER_S, UPLINK_DEFAULT_BYTES_PER_S
+from ...protocol.limits.trade import FETCH_MB_PER_S, STEPS_CHECKED, UPLINK_DEFAULT_BYTES_PER_S
 from ...protocol.messages.presence import Capability
 from ...protocol.order import ProgramOrder
 from ...scheduler.buyer.request import JobRequest, in_mb
@@ -19,12 +19,12 @@ from ...scheduler.buyer.request import JobRequest, in_mb
 SLOW_FETCH_MB_PER_S = 12.5  # a home connection of 100 Mbit/s
 LAN_UPLOAD_MB_PER_S = 25
 TRADE_S = 2  # for the auction and the transactions
-# These costs are counted in steps of the job.
+# These costs are counted in steps of the job. They matter only for short jobs, on which they are measured.
 TRIAL_STEPS_MIN = 3
 TRIAL_STEPS_MAX = 26
-GROUP_TRIAL_STEPS_MAX = 6
-CLAIM_STEPS = 10
-JUROR_STEPS = 10
+GROUP_TRIAL_STEPS_MAX = 4
+CLAIM_STEPS = 7  # The worker replays the four drawn steps, and computes their probes.
+JUROR_STEPS = STEPS_CHECKED
 _computed_shares = BoundedDict[str, float](16)  # by the CID of a captured graph
 
 

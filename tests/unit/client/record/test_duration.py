@@ -45,6 +45,14 @@ def test_the_readme_job_is_quoted_within_a_factor_of_one_and_a_half():
     assert 108 / 1.5 < low_s <= high_s < 108 * 1.5
 
 
+def test_the_fixed_costs_of_a_short_job_in_a_group_are_quoted_within_a_tenth():
+    """On two cores with one local juror, the README's job took 118 s, of which its 45 steps took 87."""
+    job = sample_request(45).with_terms(min_jury=1)
+    job = job.with_size(work_mflop=87 * 500_000, state_bytes=29_306_880, judged_bytes=548 * 10**6)
+    low_s, _ = duration_range_s(job, gpu_offer(uplink_kb_per_s=25_000), 2, is_group=True)
+    assert low_s == pytest.approx(118, rel=0.1)
+
+
 def test_the_time_left_falls_steadily_across_claims():
     times_s = [remaining_s(step, 500, 13, 1_800) for step in range(500)]
     assert all(12 < times_s[step] - times_s[step + 1] < 14 for step in range(499))

@@ -101,7 +101,7 @@ def test_the_duration_covers_trial_claims_and_the_jurors_download():
         work_mflop=360 * 10 * 500_000, judged_bytes=1_000 * 10**6
     )  # an hour, in two claims
     assert duration_range_s(job.with_terms(min_jury=0), gpu_offer(), 1) == pytest.approx((3_630, 3_630), abs=5)
-    assert duration_range_s(job, gpu_offer(), 4) == pytest.approx((4_160 + 10, 4_160 + 80), abs=5)
+    assert duration_range_s(job, gpu_offer(), 4) == pytest.approx((4_040 + 10, 4_040 + 80), abs=5)
 
 
 def offloadable():
