@@ -1,7 +1,8 @@
 """`step_of_trl`: the CPU time of a worker's steps on SmolLM2-135M, hashing and checkpoints included, over TRL's.
 
 Both get the same batches of about 512 tokens, TRL without our padding, in float32 on one thread. The worker has its own
-environment variables. The two processes take turns after each step, and the first step does not count.
+environment variables, and like TRL the CPU's fastest instruction set. `avx2_step_of_trl` is for a second worker, which
+keeps to AVX2. The processes take turns after each step, and the first step does not count.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ import torch
 from cyxnode.client.requester.packed import read_packed
 from cyxnode.common.files import read_or_map
 from cyxnode.executor.device.description import CPU
-from cyxnode.executor.device.determinism import DEFAULT_CPU_SETTINGS, pin_torch
+from cyxnode.executor.device.determinism import CpuSettings, choose_instructions, pin_torch
 from cyxnode.executor.steps.batches import TrainingBatches
 from cyxnode.executor.steps.computation import Computation, StepGradient
 from cyxnode.executor.steps.order import CheckedOrder, check_order
@@ -34,13 +35,18 @@ _TURN = "CPU seconds:"
 
 
 def measure() -> dict[str, float]:
-    """Return the CPU seconds of a step for the worker and for TRL, and their ratio."""
+    """Return the CPU seconds of a step for each worker and for TRL, and their ratios."""
+    sides = {
+        "worker": CpuSettings(choose_instructions("auto")).environment,
+        "avx2_worker": CpuSettings("avx2").environment,
+        "trl": {},
+    }
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
         data = write_arithmetic_chats(Path(folder, "chats.jsonl"), 64)
         order = f"{folder}/job.order"
         cpu_seconds(["-m", "cyxnode.cli.main", "finetune", MODEL, str(data), "--pack", order, "--home", folder])
         processes = {}
-        for name, variables in {"worker": DEFAULT_CPU_SETTINGS.environment, "trl": {}}.items():
+        for name, variables in sides.items():
             command = [sys.executable, "-P", "-m", __name__, name, order]
             environment = os.environ | ENVIRONMENT | variables
             process = subprocess.Popen(
@@ -49,7 +55,11 @@ def measure() -> dict[str, float]:
             processes[name] = stack.enter_context(process)
         turns = [{name: _take_turn(process) for name, process in processes.items()} for _ in range(STEPS + 2)]
     seconds = {f"{name}_step_s": (turns[-1][name] - turns[1][name]) / STEPS for name in processes}
-    return {"step_of_trl": seconds["worker_step_s"] / seconds["trl_step_s"], **seconds}
+    return {
+        "step_of_trl": seconds["worker_step_s"] / seconds["trl_step_s"],
+        "avx2_step_of_trl": seconds["avx2_worker_step_s"] / seconds["trl_step_s"],
+        **seconds,
+    }
 
 
 def _take_turn(process: subprocess.Popen[str]) -> float:
@@ -115,10 +125,10 @@ def _main(name: str, path: Path) -> None:
     job = read_packed(path)
     weights = read_or_map(Path(hf_hub_download(MODEL, "model.safetensors")))
     checked = check_order(job.order, {**job.blobs, job.order.hub_files[0].cid: weights})
-    if name == "worker":
-        _train_as_worker(checked)
-    else:
+    if name == "trl":
         _train_with_trl(checked, path.parent)
+    else:
+        _train_as_worker(checked)
 
 
 if __name__ == "__main__":
