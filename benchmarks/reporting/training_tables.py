@@ -74,6 +74,7 @@ TABLES = {
             at_most=1.5,
         ),
         STEP_TIME,
+        Figure("The same step on a node that keeps to AVX2", "end_to_end", "avx2_step_of_trl", TIMES),
         Figure("Factor between the quoted and the real duration of the README's job", "quote", "factor", at_most=1.5),
         Figure("The worker's CPU time for one claim", "end_to_end", "claim_in_steps", "{:.1f} steps", at_most=10),
         Figure(
