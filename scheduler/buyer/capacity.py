@@ -159,6 +159,20 @@ def shortfall(needs: Collection[Requirement], nodes: Collection[Capability]) -> 
     return None
 
 
+def misplacement(device: str, region: str, nodes: Collection[Capability]) -> LocalError | None:
+    """Return an error if none of the nodes has a job's device and region, or None if one has or there are none."""
+    in_region = [node for node in nodes if region in ("", node.region)]
+    if nodes and not in_region:
+        fix = "leave out --region, or choose one that `cyxnode market nodes` shows"
+        return LocalError(f"no provider that is online is in the region {region!r}", field="region", fix=fix)
+    if nodes and not any(device in ("", node.device) for node in in_region):
+        place = f" in the region {region!r}" if region else ""
+        options = "--required-device, and a script's --vram and --gpus" if device == "cuda" else "--required-device"
+        message = f"no provider that is online{place} sells a {'GPU' if device == 'cuda' else 'CPU'}"
+        return LocalError(message, field="required_device", fix=f"start one with `cyxnode up`, or leave out {options}")
+    return None
+
+
 def gpu_precision(nodes: Collection[Capability], min_jury: int) -> Precision:
     """Return the default precision of a GPU-sized job: bf16, unless only float32 has a worker or enough jurors."""
 

@@ -39,7 +39,7 @@ from ..wire.party import Party
 from .auction.auction import Unsold
 from .auction.declines import QUEUEING_REASONS, TEMPORARY_REASONS
 from .auction.sellers import Sellers
-from .capacity import NoNodeFits, gpu_precision, shortfall
+from .capacity import NoNodeFits, gpu_precision, misplacement, shortfall
 from .jury import JuryChoice, JuryFinder
 from .log.blocker import Blocker, BlockerCause
 from .log.job_log import number_of, read_job_log
@@ -356,6 +356,10 @@ class Pricing:
         if request.terms.sellers.only:
             fix = "compare the job's device, region and memory with `cyxnode market nodes`, or name another node"
             raise LocalError("no named node that is online meets the job's requirements", field="node", fix=fix)
+        if is_program and self.party.policy.knows_members:  # In a market, a budget can reach nodes that we do not know.
+            offers = [offer for offer in self.presence.alive(FLOAT32).values() if not offer.judge_only]
+            if (error := misplacement(request.terms.device, request.terms.region, offers)) is not None:
+                raise error
         if isinstance(request.order, ScriptOrder):
             fix = "compare --vram, --gpus, --memory-mb and --region with `cyxnode market nodes`"
             raise LocalError("no provider that is online has what the script asks for", field="job", fix=fix)
