@@ -101,7 +101,7 @@ def explain(
     if is_detached and chain_problem:
         explanation = replace(explanation, why=f"{explanation.why}; the chain could not be reached: {chain_problem}")
     advice = explanation.advice
-    if lacks_worker and not is_detached:
+    if lacks_worker and not is_detached and not _timed_out_at_worker(job_log):
         advice += tuple(hint for hint in dict.fromkeys(cause.advice for cause in causes) if hint not in advice)
     state = job_log.phase.value
     notes = _notes(job_log, now_ms, explanation.why)
@@ -111,6 +111,11 @@ def explain(
         explanation, fix=fix, worker=worker, money=job_log.account.money, verification=job_log.verification, view=view
     )
     return replace(explanation, state=state, since_ms=job_log.since_ms, causes=causes, advice=advice, notes=notes)
+
+
+def _timed_out_at_worker(job_log: JobLog) -> bool:
+    """Return whether a node had taken the job when its `wait` ended, so that other nodes' declines did not matter."""
+    return job_log.outcome is Outcome.UNSOLD and job_log.bound is not None and job_log.phase is not JobPhase.UNSOLD
 
 
 def _causes(job_log: JobLog) -> tuple[Cause, ...]:
@@ -323,6 +328,8 @@ def _explain_ended(job_log: JobLog, shows_prices: bool) -> Explanation:
             return Explanation(why, advice=(*result_advice, *retry_advice))
         case Outcome.CANCELLED if steps_done:
             return Explanation(f"it was cancelled, and {delivery}{cost}", advice=result_advice)
+        case Outcome.UNSOLD if _timed_out_at_worker(job_log) and job_log.cause_facts.fix:
+            return Explanation(f"no node started it: {cause}{cost}", advice=(job_log.cause_facts.fix,))
         case Outcome.UNSOLD:
             return Explanation(f"no node started it: {cause}{cost}", advice=() if job_log.declines else retry_advice)
         case Outcome.FAILED:

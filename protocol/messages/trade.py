@@ -122,6 +122,8 @@ class DeclineCause(Enum):
     DOWNLOAD_LIMIT = auto()
     STAKE_LIMIT = auto()
     OLD_RELEASE = auto()
+    SCRIPTS_NOT_ALLOWED = auto()
+    SCRIPT_TIME_LIMIT = auto()
 
 
 class NoBid(JobMessage, frozen=True):

@@ -23,6 +23,8 @@ PHRASES = {
     DeclineCause.DOWNLOAD_LIMIT: (Reason.MODEL, "its limit for unpaid downloads"),
     DeclineCause.STAKE_LIMIT: (Reason.BUSY, "stake is the limit"),
     DeclineCause.OLD_RELEASE: (Reason.ORDER, "needs an update to"),
+    DeclineCause.SCRIPTS_NOT_ALLOWED: (Reason.CONSENT, "has not allowed your scripts"),
+    DeclineCause.SCRIPT_TIME_LIMIT: (Reason.CONSENT, "its owner limits a script to"),
 }
 
 

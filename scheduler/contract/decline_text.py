@@ -106,7 +106,7 @@ DECLINES: Mapping[Reason, DeclineText] = {
     Reason.CONSENT: DeclineText(
         "not running this script",
         "ask the node's owner, or use a job that is captured and verified",
-        "If you trust this member with your machine, run `cyxnode up --scripts-from HOME`.",
+        "If this node should run scripts, `cyxnode doctor` checks what they need.",
     ),
 }
 CAUSE_TEXTS: Mapping[DeclineCause, Mapping[str, str]] = {
@@ -153,6 +153,15 @@ CAUSE_TEXTS: Mapping[DeclineCause, Mapping[str, str]] = {
     },
     DeclineCause.STAKE_LIMIT: {"owner": MORE_STAKE},
     DeclineCause.OLD_RELEASE: {"label": "on an old release", "buyer": "ask the node's owner to update cyxnode"},
+    DeclineCause.SCRIPTS_NOT_ALLOWED: {
+        "label": "not allowing your scripts",
+        "owner": "If you trust this member with your machine, run `cyxnode up --scripts-from HOME`.",
+    },
+    DeclineCause.SCRIPT_TIME_LIMIT: {
+        "label": "with a shorter time limit",
+        "buyer": "lower --timeout, or ask the node's owner",
+        "owner": "To run longer scripts, raise --script-time-limit.",
+    },
 }
 """The texts that a cause replaces in those of its reason."""
 SILENT_WINNER = DeclineText("silent after the award", "check your connection with `cyxnode doctor`, and submit again")

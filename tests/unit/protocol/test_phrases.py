@@ -1,4 +1,4 @@
-"""The readers in `legacy/` understand the sentences that today's source builds."""
+"""The readers in `protocol/phrases/` understand the sentences that today's source builds."""
 
 import ast
 from pathlib import Path
@@ -48,6 +48,10 @@ class Source:
                     if name in Reason.__members__:
                         yield Reason[name], self.text(hint)
 
+    def sentences(self):
+        """Yield the text of each value that is returned or assigned."""
+        return (self.text(node.value) for node in self.nodes if isinstance(node, ast.Return | ast.Assign))
+
     def errors(self):
         for node in self.nodes:
             match node:
@@ -66,6 +70,8 @@ def test_every_cause_and_wait_is_read_from_a_decline_that_workers_send():
     )
     declines = [decline for module in modules for decline in Source(f"scheduler/worker/{module}").declines()]
     declines.append((Reason.ORDER, too_old_text("the provider", "0.5.0")))  # in place of an outdated node's bid
+    for module in ("node/scripts/consent", "scheduler/worker/scripts/service"):
+        declines += [(Reason.CONSENT, sentence) for sentence in Source(module).sentences()]
     assert {decline_cause(*decline) for decline in declines} == {None, *DeclineCause}
     assert ("another job is running", 420) in [split_wait(hint) for _, hint in declines]
     assert [split_wait(with_wait("busy", wait_ms)) for wait_ms in (1, 60_001)] == [("busy", 60), ("busy", 120)]

@@ -224,6 +224,29 @@ async def test_wait_cancels_a_queued_job_and_spares_one_that_runs(autojump_clock
         assert (await laptop.result()).phase is JobPhase.SETTLED
 
 
+@pytest.mark.slow
+async def test_a_job_that_times_out_in_a_queue_is_told_to_wait_longer_whatever_other_nodes_said(autojump_clock):
+    async with open_laptop(1, private=True) as laptop:
+        await detach(laptop, job(60))
+        await detach(laptop, job(wait_s=20))
+        job_log = laptop.job_log
+        job_log.add(0, Declined(node=b"1" * 32, reason=Reason.REGION.name, hint=""))
+        (advice,) = explain(job_log, 0, running=False).advice
+        assert advice.startswith("give a longer wait")
+
+
+@pytest.mark.parametrize(
+    ("terms", "field", "cause"),
+    [({"device": "cuda"}, "required_device", "sells a GPU"), ({"region": "eu"}, "region", "is in the region 'eu'")],
+)
+async def test_a_job_for_a_device_or_region_that_the_group_lacks_is_refused_by_that_setting(
+    autojump_clock, terms, field, cause
+):
+    async with open_laptop(1, private=True) as laptop:
+        error = await detach(laptop, job(wait_s=30, **terms))
+        assert (error.field, error.message) == (field, f"no provider that is online {cause}")
+
+
 @pytest.mark.parametrize(
     ("reason", "advice"), [(Reason.CONSENT, "ask the node's owner"), (Reason.BUSY, "give a longer wait")]
 )

@@ -112,7 +112,8 @@ async def test_a_listed_key_without_its_homes_voucher_uploads_nothing(autojump_c
 async def test_the_owners_time_limit_caps_the_default_and_declines_a_longer_timeout(autojump_clock):
     async with open_script_group() as (group, peer):
         peer.scripts.consent.time_limit_s = 60
-        assert "limits a script to 60 s" in (await submit(group, sleeping_script(5, time_limit_s=61))).reason
+        reason = (await submit(group, sleeping_script(5, time_limit_s=61))).reason
+        assert "limits a script to 60 s" in reason and "(fix: lower --timeout" in reason
         result = read_script_result((await submit(group, sleeping_script(100))).result)
         assert (result.exit.cause, result.seconds) == ("timeout", 60)
 
