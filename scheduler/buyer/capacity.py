@@ -167,7 +167,7 @@ def misplacement(device: str, region: str, nodes: Collection[Capability]) -> Loc
         return LocalError(f"no provider that is online is in the region {region!r}", field="region", fix=fix)
     if nodes and not any(device in ("", node.device) for node in in_region):
         place = f" in the region {region!r}" if region else ""
-        options = "--required-device, and a script's --vram and --gpus" if device == "cuda" else "--required-device"
+        options = "--required-device" + " (for a script, also --vram and --gpus)" * (device == "cuda")
         message = f"no provider that is online{place} sells a {'GPU' if device == 'cuda' else 'CPU'}"
         return LocalError(message, field="required_device", fix=f"start one with `cyxnode up`, or leave out {options}")
     return None

@@ -181,6 +181,15 @@ class Pricing:
             refusal.min_jury = request.terms.min_jury
         return refusal
 
+    def misplacement(self, request: JobRequest) -> LocalError | None:
+        """Return the error for a job whose device or region no member has. In a market, an unknown node may have it."""
+        terms = request.terms
+        if not isinstance(request.order, SlotOrder) or not self.party.policy.knows_members or terms.sellers.only:
+            return None
+        alive = self.presence.alive(FLOAT32).items()
+        offers = [offer for node, offer in alive if terms.sellers.admit(node) and not offer.judge_only]
+        return misplacement(terms.device, terms.region, offers)
+
     async def gpu_precision(self, terms: JobTerms) -> Precision:
         """Ask who is online, and return the default precision of a GPU-sized job with these terms."""
         terms = replace(terms, sellers=await self.resolve(terms.sellers))
@@ -356,10 +365,8 @@ class Pricing:
         if request.terms.sellers.only:
             fix = "compare the job's device, region and memory with `cyxnode market nodes`, or name another node"
             raise LocalError("no named node that is online meets the job's requirements", field="node", fix=fix)
-        if is_program and self.party.policy.knows_members:  # In a market, a budget can reach nodes that we do not know.
-            offers = [offer for offer in self.presence.alive(FLOAT32).values() if not offer.judge_only]
-            if (error := misplacement(request.terms.device, request.terms.region, offers)) is not None:
-                raise error
+        if (error := self.misplacement(request)) is not None:
+            raise error
         if isinstance(request.order, ScriptOrder):
             fix = "compare --vram, --gpus, --memory-mb and --region with `cyxnode market nodes`"
             raise LocalError("no provider that is online has what the script asks for", field="job", fix=fix)

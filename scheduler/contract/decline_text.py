@@ -106,7 +106,7 @@ DECLINES: Mapping[Reason, DeclineText] = {
     Reason.CONSENT: DeclineText(
         "not running this script",
         "ask the node's owner, or use a job that is captured and verified",
-        "If this node should run scripts, `cyxnode doctor` checks what they need.",
+        "If this node should run such scripts, remove that cause. `cyxnode doctor` checks its sandbox.",
     ),
 }
 CAUSE_TEXTS: Mapping[DeclineCause, Mapping[str, str]] = {

@@ -63,6 +63,7 @@ async def test_a_whole_job_names_its_worker_and_no_money(autojump_clock, has_jur
         estimate = str(estimate_of(service, quote))
         assert estimate.startswith("runs on ann's CPU") and estimate.endswith("; verified") == has_jury
         assert "CYX" in str(estimate_of(service, quote.with_terms(budget=10**7)))
+        assert "online sells a GPU (fix: " in str(estimate_of(service, quote.with_terms(device="cuda")))
         await run.run(await service.priced(request))
         display = Display(service.party.wire.policy)
         view = JobView(Console(file=(log := io.StringIO()), width=200), display)
