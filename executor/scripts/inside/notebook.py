@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import html
 import os
 import re
@@ -12,12 +13,16 @@ from pathlib import Path
 from typing import Any
 
 import nbformat
+from jupyter_core.utils import run_sync
 from nbclient import NotebookClient
 from nbclient.exceptions import CellExecutionError, DeadKernelError
 
 SAVE_INTERVAL_S = 5.0  # between saves while it runs, since a notebook with many images is large
 PROGRESS_INTERVAL_S = 10.0  # between the log's lines for a progress bar in HTML
 KERNEL_START_TIMEOUT_S = 600
+KERNEL_EXIT_TIMEOUT_S = 30.0  # for exit handlers, and for threads and processes that a cell has left running
+_EXIT_POLL_S = 0.1
+_EXIT_SOURCE = "__import__('IPython').get_ipython().ask_exit()"
 _DISPLAYS = ("execute_result", "display_data", "update_display_data")
 _HTML_OBJECT = "<IPython.core.display.HTML object>"  # the plain text of an output that has only HTML
 _KERNEL_OPTIONS = [
@@ -64,6 +69,21 @@ def _text_lines(markup: str) -> list[str]:
     blocks = re.split(r"</(?:div|p|tr|li|h\d)>|<br\W*>", re.sub(r"(?s)<(style|script)\b.*?</\1>", "", markup))
     lines = (" ".join(html.unescape(re.sub(r"<[^<>]*>", " ", block)).split()) for block in blocks)
     return [line for line in lines if line]
+
+
+async def end_kernel(manager: Any, connection: Any) -> None:
+    """Let the kernel exit from its main thread, as `exit()` in a cell does. Shut it down if that takes too long.
+
+    After a shutdown request, another thread of ipykernel 7 closes sockets that the main thread may still use. libzmq
+    then aborts the kernel, before it has flushed the files that the notebook has left open.
+    """
+    deadline_s = time.monotonic() + KERNEL_EXIT_TIMEOUT_S
+    while await manager.is_alive() and time.monotonic() < deadline_s:
+        connection.execute(_EXIT_SOURCE, silent=True)  # A kernel discards the requests that closely follow an error.
+        await asyncio.sleep(_EXIT_POLL_S)
+    if await manager.is_alive():
+        await manager.shutdown_kernel()
+    connection.stop_channels()
 
 
 def read_notebook(path: Path) -> Any:
@@ -117,13 +137,15 @@ def main() -> None:
     client.km.transport = "ipc"
     client.km.ip = "/tmp/kernel"
     try:
-        client.execute()
+        client.execute(cleanup_kc=False)
     except CellExecutionError:
         sys.exit(1)
     except DeadKernelError:
         sys.exit("cyxnode: the notebook's kernel has died")
     finally:
         save()
+        if client.kc is not None:
+            run_sync(end_kernel)(client.km, client.kc)
 
 
 if __name__ == "__main__":

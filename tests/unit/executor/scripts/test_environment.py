@@ -184,6 +184,33 @@ for step in (1, 2):
     assert job.log.splitlines() == ["[0/2]", "Step Loss", "[1/2]", "1 0.9", "[2/2]", "2 <0.1"]
 
 
+@pytest.mark.parametrize("last_cell", ["pass", "1 / 0", "subprocess.Popen(['sleep', '3600'])"])
+async def test_a_kernel_that_is_busy_when_its_notebook_ends_exits_cleanly(node, last_cell) -> None:
+    """The kernel's main thread still reads its request socket after the last cell, as it may on a busy machine."""
+    source = """
+import subprocess, sys, time
+notes = open("notes.txt", "w")
+notes.write("unflushed")
+kernel = get_ipython().kernel
+requests = kernel.shell_channel_thread.manager.get_shell_channel_to_subshell_pair(None).to_stream
+
+def poll_requests():
+    deadline = time.monotonic() + 0.2
+    try:
+        while time.monotonic() < deadline:
+            requests.flush()
+        kernel.io_loop.add_callback(poll_requests)
+    except Exception:
+        print("its socket was closed", file=sys.__stdout__, flush=True)
+
+kernel.io_loop.add_callback(poll_requests)
+"""
+    job = await node.job(**notebook(source, last_cell))
+    assert (await job.run()).code == (last_cell == "1 / 0")
+    assert "its socket was closed" not in job.log and "Assertion failed" not in job.log
+    assert (await job.collect())["in/notes.txt"] == b"unflushed"
+
+
 async def test_a_node_without_nbclient_asks_the_index_for_it(node, tiny_packages) -> None:
     job = await node.job(**notebook("1"))
     assert (await job.run()).cause == "setup"
