@@ -35,6 +35,7 @@ from .awake import keep_awake
 from .bootstrap_node import open_bootstrap_node
 from .deployment import deployment_plan
 from .interfaces import read_interfaces, usable_addresses
+from .ports import held_port
 from .publishing import AddressPublisher, has_only_moved, with_token_of
 from .start_report import StartReport
 from .state import CURRENT_INVITE, NetworkFolder, NetworkState
@@ -49,7 +50,7 @@ async def prepare(
     """Check the bootstrap node's port and the invite's path. On a cluster, call `deploy` if that is still due."""
     _check_invite_path(folder, state)
     state = with_host_noted(state, usable_addresses(read_interfaces()))
-    listeners = await open_listeners(state.listen, state.peer_port, field="peer-port")
+    listeners = await open_listeners(state.listen, state.peer_port or held_port(state.listen), field="peer-port")
     state = replace(state, peer_port=listeners[0].socket.getsockname()[1])
     for listener in listeners:
         await listener.aclose()

@@ -1,11 +1,14 @@
-"""Chooses the TCP port on which `cyxnode up` listens."""
+"""Chooses TCP ports for nodes, which bind them only seconds later."""
 
 from __future__ import annotations
 
+import atexit
 import errno
 import socket
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+
+from ...common.platforms import is_linux
 
 
 def can_bind(host: str, port: int) -> bool:
@@ -15,6 +18,21 @@ def can_bind(host: str, port: int) -> bool:
     except OSError:
         return False
     return True
+
+
+def held_port(host: str) -> int:
+    """Return a free port that the kernel gives to no other socket while this process lives, or 0 if none can be held.
+
+    It is bound without listening, so on Linux a server that names it can still listen on it.
+    """
+    if is_linux():
+        with suppress(OSError), ExitStack() as stack:
+            holder = stack.enter_context(socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET))
+            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            holder.bind((host, 0))
+            atexit.register(stack.pop_all().close)
+            return int(holder.getsockname()[1])
+    return 0
 
 
 @contextmanager
