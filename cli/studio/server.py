@@ -109,15 +109,20 @@ class _Server:
 
     async def _follow_home(self, setup: HomeSetup) -> None:
         """Serve on the home's network, and go offline again when the home leaves it or is removed from it."""
-        account = self.options.account
+        home = _HomeAccount(self.options.account, setup.home)
         setup.resume()
         while True:
-            account = await self._wait_for_network(account, setup)
+            await self._wait_for_network(home, setup)
+            # The page may have begun to end the trial during the last check. From here until the next gateway
+            # serves, it can begin nothing.
+            if setup.is_unsettled or home.has_changed():
+                home.reload()
+                continue
             setup.has_network = True
             setup.is_removed = False
             setup.network_left = trio.Event()
             try:
-                await self._serve_connected(account, setup.network_left)
+                await self._serve_connected(home.account, setup.network_left)
             except (CyxError, ExceptionGroup) as error:
                 if not isinstance(first_error(error), NotAMember):
                     raise
@@ -125,7 +130,7 @@ class _Server:
             if self._is_stopping:
                 return
             self.stop_scope = self.nursery.cancel_scope
-            account = _with_joined_network(self.options.account)
+            home.reload()
 
     async def _serve_connected(self, account: Account, network_left: trio.Event) -> None:
         async with open_session(account) as session:
@@ -134,27 +139,24 @@ class _Server:
             await network_left.wait()
             self.stop_scope.cancel()
 
-    async def _wait_for_network(self, account: Account, setup: HomeSetup) -> Account:
-        """Serve the stored runs until the network answers, and return the account with which to join it."""
-        membership = _membership(setup.home)
+    async def _wait_for_network(self, home: _HomeAccount, setup: HomeSetup) -> None:
+        """Serve the stored runs until the home's network answers."""
         obstacle = "the network's chain does not answer"
         with trio.move_on_after(FIRST_CHECK_TIMEOUT_S):
-            obstacle = REMOVED if setup.is_removed else await _find_obstacle(account, setup)
+            obstacle = REMOVED if setup.is_removed else await _find_obstacle(home.account, setup)
         if not obstacle:
-            return account
+            return
         _report(f"warning: {obstacle}. The studio shows what is stored, and connects as soon as it can.")
-        async with open_offline_session(account, obstacle) as session:
+        async with open_offline_session(home.account, obstacle) as session:
             await self._start_gateway(session)
             while obstacle:
                 with trio.move_on_after(RECONNECT_INTERVAL_S):
-                    while _membership(setup.home) == membership:  # noqa: ASYNC110 -- other processes write the files
+                    while not home.has_changed():  # noqa: ASYNC110 -- other processes write the files
                         await trio.sleep(MEMBERSHIP_POLL_S)
-                if (new_membership := _membership(setup.home)) != membership:
-                    membership = new_membership
-                    account = _with_joined_network(self.options.account)
+                if home.has_changed():
+                    home.reload()
                     setup.is_removed = False
-                obstacle = await _find_obstacle(account, setup)
-        return account
+                obstacle = await _find_obstacle(home.account, setup)
 
     async def _start_gateway(self, session: JobSession) -> None:
         """Serve for as long as a session lasts. It gets copies of the sockets, so the port stays open for the next."""
@@ -183,9 +185,28 @@ class _Server:
             await sign_in(link, open_in_browser)
 
 
-def _membership(home: Path) -> object:
-    """Return a value that changes when the home joins or leaves a network, or gets a new invite."""
-    return load_config(home).network, joined_invite(home)
+class _HomeAccount:
+    """The account of the command's options, on whichever network its home has joined since the start."""
+
+    def __init__(self, account: Account, home: Path) -> None:
+        self.account = account
+        self._first_account = account
+        self._home = home
+        self._membership = self._read_membership()
+
+    def has_changed(self) -> bool:
+        """Return whether the home has joined or left a network, or got a new invite, since `account` was read."""
+        return self._read_membership() != self._membership
+
+    def reload(self) -> None:
+        self._membership = self._read_membership()  # first, so that a change during the next lines is noticed
+        first = self._first_account
+        member = find_account(home=first.profile.home)
+        profile = replace(first.profile, rpc=member.profile.rpc, program=member.profile.program)
+        self.account = replace(first, profile=profile, bootstrap=member.bootstrap, faucet=first.faucet or member.faucet)
+
+    def _read_membership(self) -> object:
+        return load_config(self._home).network, joined_invite(self._home)
 
 
 async def _find_obstacle(account: Account, setup: HomeSetup) -> str:
@@ -206,10 +227,3 @@ async def _find_obstacle(account: Account, setup: HomeSetup) -> str:
             raise
         return NO_NETWORK
     return ""
-
-
-def _with_joined_network(account: Account) -> Account:
-    """Return `account` with the addresses of the network that its home has joined since the start."""
-    member = find_account(home=account.profile.home)
-    profile = replace(account.profile, rpc=member.profile.rpc, program=member.profile.program)
-    return replace(account, profile=profile, bootstrap=member.bootstrap, faucet=account.faucet or member.faucet)

@@ -39,6 +39,8 @@ def joined_invite(home: Path) -> Invite | None:
     try:
         return read_invite(path) if path.exists() else None
     except LocalError as error:
+        if not path.exists():  # Another process has just left the network.
+            return None
         fix = f"run `{cyxnode_command('network')} leave`, then join again"
         raise LocalError(error.message, field="invite", fix=fix) from None
 
@@ -81,6 +83,8 @@ def save_settings(home: Path, invite: Invite, record: AddressRecord | None = Non
     view = current_view(home, invite)
     settings = {key: getattr(view, key) for key in ("rpc", "program", "bootstrap", "faucet", "min_jurors")}
     _write(home, SETTINGS_FILE, (_HEADER + toml_lines(settings)).encode())
+    if not (home / JOINED_INVITE_FILE).exists():  # Another process has left the network since the invite was read.
+        forget_membership(home)
 
 
 def save_chain_token(home: Path, invite: Invite, token: str) -> None:
@@ -161,5 +165,7 @@ def forget_membership(home: Path) -> bool:
     paths = [path for name in MEMBERSHIP_FILES if (path := home / name).exists()]
     with file_errors(home, field="home", fix="check its owner and mode"):
         for path in paths:
-            path.unlink()
+            path.unlink(missing_ok=True)
+        if paths:  # A running process may have written the settings again before the invite was removed.
+            (home / SETTINGS_FILE).unlink(missing_ok=True)
     return bool(paths)

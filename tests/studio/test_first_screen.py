@@ -6,7 +6,7 @@ import pytest
 from support.gateway.browsers import assert_readable
 from support.gateway.studio_world import Studio
 from support.harness.patience import HANG_S
-from support.processes.commands import left_over, until
+from support.processes.commands import eventually, left_over, until
 
 pytestmark = pytest.mark.long
 ON_LOOPBACK = """
@@ -39,6 +39,11 @@ def has_finished(studio):
     return not setup["activity"]
 
 
+def assert_stage(studio, stage):
+    assert has_finished(studio), studio.log.read_text()
+    assert studio.http.get("/v1/studio/setup").json()["stage"] == stage, studio.log.read_text()
+
+
 def test_a_home_tries_it_and_starts_a_group_which_a_friend_joins_and_shares_with(tmp_path, page):
     (tmp_path / "ann").mkdir()
     (tmp_path / "ann" / "config.toml").write_text(ON_LOOPBACK)
@@ -49,6 +54,8 @@ def test_a_home_tries_it_and_starts_a_group_which_a_friend_joins_and_shares_with
         badge.get_by_text("Live").wait_for()
         page.get_by_text("Local worker").first.wait_for()
         choose(page, founder, "End the trial")
+        assert not (founder.home / "network.toml").exists()
+        eventually(lambda: assert_stage(founder, "new"))
 
         page.get_by_label("Name of the group").fill("Ann's lab")
         page.get_by_label("Address of this machine").fill("127.0.0.1")

@@ -10,8 +10,13 @@ import trio
 from cyxnode.cli.gateway.keys import keys_of
 from cyxnode.cli.gateway.session_keys import create_session_key
 from cyxnode.cli.studio import server
+from cyxnode.client.account import find_account
+from cyxnode.client.network.membership import save_membership
 from cyxnode.gateway.studio.setup import home_setup
+from cyxnode.gateway.studio.setup.routes import _stage
+from cyxnode.node.network import local
 from cyxnode.node.process import NodeProcess
+from support.network.invite_world import SAMPLE, write_invite
 
 
 async def start_and_quit(home, monkeypatch, roles=()):
@@ -35,6 +40,57 @@ async def test_it_revokes_the_keys_of_killed_gateways(tmp_path, monkeypatch):
         create_session_key(keys, name)
     await start_and_quit(tmp_path, monkeypatch)
     assert [key.name for key in keys.all()] == ["session.pid1", "studio-owner"]
+
+
+@pytest.mark.parametrize("stop_s", [0.5, 5])
+async def test_a_trial_that_ends_while_the_studio_checks_its_network_is_not_joined(
+    tmp_path, monkeypatch, autojump_clock, stop_s
+):
+    """The trial's process stops within `stop_s`, which is before or after the offline gateway has closed."""
+    (tmp_path / "buyer").mkdir()
+    joined_accounts = []
+
+    async def start_trial():
+        await trio.sleep(1)
+        for home in (tmp_path / local.FOLDER, tmp_path):
+            save_membership(home, SAMPLE, write_invite(tmp_path / "trial.invite", SAMPLE).read_bytes())
+        (tmp_path / "studio-trial").mkdir()
+
+    async def stop_trial(_):
+        await trio.sleep(stop_s)
+        local.forget_local_settings(tmp_path)
+
+    async def check_network(_):
+        setup.begin("Ending the trial", setup.end_trial)
+        await trio.sleep(0.1)
+
+    @asynccontextmanager
+    async def open_offline_session(*_):
+        yield
+        await trio.sleep(1)
+
+    async def start_gateway(*_):
+        pass
+
+    async def serve_connected(_, account, network_left):
+        joined_accounts.append(account)
+        await network_left.wait()
+
+    monkeypatch.setattr(server, "check_network", check_network)
+    monkeypatch.setattr(server, "open_offline_session", open_offline_session)
+    monkeypatch.setattr(server._Server, "_start_gateway", start_gateway)
+    monkeypatch.setattr(server._Server, "_serve_connected", serve_connected)
+    async with trio.open_nursery() as nursery:
+        setup = home_setup.HomeSetup(tmp_path / "buyer", nursery, trio.Event())
+        monkeypatch.setattr(setup, "_end_child", stop_trial)
+        setup.begin("Starting a network on this machine", start_trial)
+        options = SimpleNamespace(account=find_account(home=tmp_path))
+        studio = server._Server(options, 0, setup.folder, nursery, nursery.cancel_scope)
+        nursery.start_soon(studio._follow_home, setup)
+        await trio.sleep(60)
+        nursery.cancel_scope.cancel()
+    assert setup.has_ended_trial
+    assert (joined_accounts, _stage(setup)) == ([], "new")
 
 
 class SlowProcess:

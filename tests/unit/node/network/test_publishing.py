@@ -2,6 +2,7 @@
 
 import tomllib
 from contextlib import AsyncExitStack
+from pathlib import Path
 
 import pytest
 import trio
@@ -192,6 +193,30 @@ def test_a_follower_takes_up_a_new_invite_and_respects_the_users_choices(founder
     assert (current_url(rpc), current_url(tunnel)) == (renewed, tunnel) and renewed != rpc
     forget_membership(home)
     followers[0].refresh()
+    assert list(home.iterdir()) == []
+
+
+def test_a_follower_does_not_restore_the_settings_of_a_home_that_leaves_while_it_refreshes(
+    founder, tmp_path, monkeypatch
+):
+    founder.start()
+    follower = AddressFollower.of(home := tmp_path / "a", founder.invite(home), PROGRAM)
+    monkeypatch.setattr(follower.exchange, "keep", lambda _: forget_membership(home))
+    follower.refresh()
+    assert list(home.iterdir()) == []
+
+
+def test_a_home_that_leaves_removes_the_settings_that_a_follower_writes_meanwhile(founder, tmp_path, monkeypatch):
+    founder.start()
+    follower = AddressFollower.of(home := tmp_path / "a", founder.invite(home), PROGRAM)
+    unlink = Path.unlink
+
+    def unlink_and_refresh(path, **options):
+        unlink(path, **options)
+        follower.refresh()
+
+    monkeypatch.setattr(Path, "unlink", unlink_and_refresh)
+    forget_membership(home)
     assert list(home.iterdir()) == []
 
 
