@@ -20,9 +20,13 @@ from nbclient.exceptions import CellExecutionError, DeadKernelError
 SAVE_INTERVAL_S = 5.0  # between saves while it runs, since a notebook with many images is large
 PROGRESS_INTERVAL_S = 10.0  # between the log's lines for a progress bar in HTML
 KERNEL_START_TIMEOUT_S = 600
-KERNEL_EXIT_TIMEOUT_S = 30.0  # for exit handlers, and for threads and processes that a cell has left running
+KERNEL_EXIT_TIMEOUT_S = 30.0  # for exit handlers, and for threads that a cell has left running
 _EXIT_POLL_S = 0.1
-_EXIT_SOURCE = "__import__('IPython').get_ipython().ask_exit()"
+_EXIT_SOURCE = """
+__import__("IPython").get_ipython().ask_exit()
+# Python would wait for these children.
+[child.terminate() for child in __import__("multiprocessing").active_children() if not child.daemon]
+"""
 _DISPLAYS = ("execute_result", "display_data", "update_display_data")
 _HTML_OBJECT = "<IPython.core.display.HTML object>"  # the plain text of an output that has only HTML
 _KERNEL_OPTIONS = [

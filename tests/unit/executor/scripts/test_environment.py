@@ -184,11 +184,11 @@ for step in (1, 2):
     assert job.log.splitlines() == ["[0/2]", "Step Loss", "[1/2]", "1 0.9", "[2/2]", "2 <0.1"]
 
 
-@pytest.mark.parametrize("last_cell", ["pass", "1 / 0", "subprocess.Popen(['sleep', '3600'])"])
+@pytest.mark.parametrize("last_cell", ["pass", "1 / 0", "multiprocessing.Process(target=signal.pause).start()"])
 async def test_a_kernel_that_is_busy_when_its_notebook_ends_exits_cleanly(node, last_cell) -> None:
     """The kernel's main thread still reads its request socket after the last cell, as it may on a busy machine."""
     source = """
-import subprocess, sys, time
+import multiprocessing, signal, sys, time
 notes = open("notes.txt", "w")
 notes.write("unflushed")
 kernel = get_ipython().kernel
