@@ -195,7 +195,7 @@ class _HomeAccount:
         self._membership = self._read_membership()
 
     def has_changed(self) -> bool:
-        """Return whether the home has joined or left a network, or got a new invite, since `account` was read."""
+        """Return whether the home has joined or left a network, or got a new invite, since it was last read."""
         return self._read_membership() != self._membership
 
     def reload(self) -> None:

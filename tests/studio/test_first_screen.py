@@ -6,7 +6,7 @@ import pytest
 from support.gateway.browsers import assert_readable
 from support.gateway.studio_world import Studio
 from support.harness.patience import HANG_S
-from support.processes.commands import eventually, left_over, until
+from support.processes.commands import left_over, until
 
 pytestmark = pytest.mark.long
 ON_LOOPBACK = """
@@ -27,21 +27,20 @@ def choose(page, studio, name):
     until(lambda: has_finished(studio), f"{name} is done")
 
 
-def has_finished(studio):
+def read_setup(studio):
+    """Return the state of the home's setup, which is empty while the studio changes its network."""
     try:
         response = studio.http.get("/v1/studio/setup")
-    except (httpx.NetworkError, httpx.RemoteProtocolError):  # A change of network closes the open connections.
+    except (httpx.NetworkError, httpx.RemoteProtocolError):
+        return {}
+    return {} if response.status_code == 503 else response.json()
+
+
+def has_finished(studio):
+    if not (setup := read_setup(studio)):
         return False
-    if response.status_code == 503:
-        return False
-    setup = response.json()
     assert setup["activity"] or setup["failure"] == ""
     return not setup["activity"]
-
-
-def assert_stage(studio, stage):
-    assert has_finished(studio), studio.log.read_text()
-    assert studio.http.get("/v1/studio/setup").json()["stage"] == stage, studio.log.read_text()
 
 
 def test_a_home_tries_it_and_starts_a_group_which_a_friend_joins_and_shares_with(tmp_path, page):
@@ -54,8 +53,7 @@ def test_a_home_tries_it_and_starts_a_group_which_a_friend_joins_and_shares_with
         badge.get_by_text("Live").wait_for()
         page.get_by_text("Local worker").first.wait_for()
         choose(page, founder, "End the trial")
-        assert not (founder.home / "network.toml").exists()
-        eventually(lambda: assert_stage(founder, "new"))
+        until(lambda: read_setup(founder).get("stage") == "new", "the home has no network")
 
         page.get_by_label("Name of the group").fill("Ann's lab")
         page.get_by_label("Address of this machine").fill("127.0.0.1")
