@@ -63,6 +63,13 @@ def test_the_phrases_that_select_a_fix_occur_in_the_workers_source():
     assert "download limit" in text.label and "--hub" not in text.buyer + text.owner
 
 
+def test_an_owner_who_declined_a_long_script_is_told_to_raise_the_limit_and_not_to_give_consent():
+    hint = "its owner limits a script to 5 min: lower --timeout, or ask for a --script-time-limit"
+    outcome = BidOutcome(AT_MS, NODE, "declined", reason=Reason.CONSENT, hint=hint)
+    (finding,) = diagnose(NodeFacts(name="node", now_ms=AT_MS, started_at_ms=0, outcomes=[outcome]))
+    assert finding.fix == "To run longer scripts, raise --script-time-limit."
+
+
 def test_every_flag_and_command_in_a_fix_is_documented():
     manual = (Path(__file__).parents[4] / "docs/reference/cli.md").read_text()
     steps = " ".join(f"{(text := decline_text(reason.name, hint)).buyer} {text.owner}" for reason, hint in CASES)
