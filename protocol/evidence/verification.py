@@ -78,7 +78,7 @@ def verification_of(
     verdict: Verdict
     if jury is False and len(unverified) == len(ranges):
         verdict = NOT_VERIFIED
-        detail = "the job was sold without a jury"
+        detail = "the job was sold without a jury" if ranges else "the job has no jury"  # It may still be unsold.
     elif unverified:
         verdict = NOT_VERIFIED
         detail = _ranges_text(kind, unverified)
