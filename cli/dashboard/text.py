@@ -85,6 +85,8 @@ def _earnings_lines(earnings: Earnings) -> list[str]:
 
 def _job_lines(status: Status) -> list[str]:
     if not status.jobs:
+        if any(identity.running is not None for identity in status.identities):
+            return ["No jobs are listed yet. A job appears only after its downloads, once its contract has started."]
         return ["No jobs yet."]
     heading = "Jobs"
     spending = status.spending

@@ -7,6 +7,7 @@ import json
 import httpx2
 import pytest
 
+from cyxnode.cli.dashboard.text import status_lines
 from cyxnode.client.profile import identity
 from cyxnode.client.requester.summary import summarise
 from cyxnode.executor.device.gpus import GpuReading
@@ -17,7 +18,7 @@ from cyxnode.node.status.page.web import dashboard_routes, loopback_app
 from cyxnode.node.status.record import Booking, EarningsRecord
 from cyxnode.node.status.running import node_url, publish_url
 from cyxnode.node.status.slots import gpus_by_id, slot_rows
-from cyxnode.node.status.status import Balances, JobRow
+from cyxnode.node.status.status import Balances, JobRow, NodeReport
 from cyxnode.protocol.slots import SlotStatus
 from cyxnode.scheduler.buyer.log.job_log import _submission_key, begin_job_log
 from cyxnode.scheduler.contract.events import Bound, Kept, Named, Placed, Reached
@@ -82,6 +83,15 @@ def test_the_terminal_shows_the_same_without_a_chain_and_prints_no_escape(home, 
     assert "0.950000" in text and "not running" in text and "figures are the last known: no answer" in text
     assert json.loads(as_json)["jobs"][0]["name"] == f"29{HOSTILE}"
     assert (text + as_json).replace("\n", "").isprintable()
+
+
+async def test_a_running_node_without_job_rows_is_not_said_to_have_no_jobs(tmp_path):
+    async def report():
+        return NodeReport(node="node", state="idle")  # as while it downloads the files of its first job
+
+    identity(tmp_path, "node", None)
+    lines = status_lines(await HomeReader(tmp_path, own={"node": report}).status())
+    assert lines[-1].startswith("No jobs are listed yet. A job appears only after its downloads")
 
 
 def test_a_url_counts_only_while_its_node_lives(tmp_path):
