@@ -6,6 +6,7 @@ import math
 import shlex
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from http import HTTPStatus
 from pathlib import Path
 
 import structlog
@@ -18,8 +19,9 @@ from ...client.network.membership import current_rpc
 from ...client.profile import DEFAULT_RPC, load_key, program_id
 from ...ledger.client.http import open_http_rpc
 from ...ledger.client.ledger import LedgerClient
+from ...ledger.client.routes import token_of
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import CyxError
+from ...protocol.errors import CyxError, RpcRefused
 from ...protocol.evidence.verification import NOT_VERIFIED, Verification
 from ...protocol.job_kinds import traits
 from ...protocol.units import NodeId, base58
@@ -43,6 +45,7 @@ class _Identity:
     folder: Path
     bought: BoughtJobs
     chain_error: str = ""
+    is_removed: bool = False  # The group's private chain, which answers only its members, refused the last read.
     last_rpc: str = field(default="", repr=False)
 
     @property
@@ -120,17 +123,21 @@ class HomeReader:
             for identity in self._by_name.values():
                 if node_url(identity.folder):
                     identity.chain_error = ""
+                    identity.is_removed = False
                 else:
                     nursery.start_soon(self._read_chain, identity, timeout_s)
 
     async def _read_chain(self, identity: _Identity, timeout_s: float) -> None:
         error = f"it did not finish within {timeout_s:.0f} s"
+        is_unauthorized = False
         with trio.move_on_after(timeout_s):
             try:
                 error = await self._update(identity)
             except CyxError as failure:
                 error = str(failure)
+                is_unauthorized = isinstance(failure, RpcRefused) and failure.code == HTTPStatus.UNAUTHORIZED
         identity.chain_error = error
+        identity.is_removed = is_unauthorized and bool(token_of(self.rpc or identity.last_rpc))
 
     async def _update(self, identity: _Identity) -> str:
         """Update an identity through the endpoint that it last used, falling back on the home's.
@@ -280,7 +287,7 @@ class HomeReader:
         if isinstance(report, NodeReport):
             findings = report.findings
         else:
-            findings = (report or _not_running(name),) if is_node else ()
+            findings = (report or _not_running(name, is_removed=identity.is_removed),) if is_node else ()
         script_homes, damage = script_consent(identity.folder) if is_node else ((), ())
         findings += tuple(
             Diagnosis("script_consent", f"{error.message}.", f"To repair it, {error.fix}.") for error in damage
@@ -297,8 +304,11 @@ class HomeReader:
         )
 
 
-def _not_running(name: str) -> Diagnosis:
+def _not_running(name: str, *, is_removed: bool) -> Diagnosis:
     option = "" if name == "node" else f" --name {shlex.quote(name)}"
+    if is_removed:
+        fix = f"Ask the network's operator for a new invite, and run `cyxnode up FILE{option}`."
+        return Diagnosis("not_running", "The node is not running, and this home is no longer a member.", fix)
     return Diagnosis("not_running", "The node is not running.", f"Start it with `cyxnode up{option}`.")
 
 

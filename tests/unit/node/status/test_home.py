@@ -19,6 +19,7 @@ from cyxnode.node.status.record import Booking, EarningsRecord
 from cyxnode.node.status.running import node_url, publish_url
 from cyxnode.node.status.slots import gpus_by_id, slot_rows
 from cyxnode.node.status.status import Balances, JobRow, NodeReport
+from cyxnode.protocol.errors import RpcRefused
 from cyxnode.protocol.slots import SlotStatus
 from cyxnode.scheduler.buyer.log.job_log import _submission_key, begin_job_log
 from cyxnode.scheduler.contract.events import Bound, Kept, Named, Placed, Reached
@@ -92,6 +93,21 @@ async def test_a_running_node_without_job_rows_is_not_said_to_have_no_jobs(tmp_p
     identity(tmp_path, "node", None)
     lines = status_lines(await HomeReader(tmp_path, own={"node": report}).status())
     assert lines[-1].startswith("No jobs are listed yet. A job appears only after its downloads")
+
+
+@pytest.mark.parametrize(
+    ("path", "code", "is_removed"), [("/invite/token", 401, True), ("/invite/token", 403, False), ("/key", 401, False)]
+)
+def test_a_home_that_its_group_refuses_is_told_to_get_a_new_invite(home, monkeypatch, path, code, is_removed):
+    async def refuse(*_):
+        raise RpcRefused("refused", code=code)
+
+    record = EarningsRecord(home / "node")
+    record.update(record.latest().id, 2, rpc=f"https://127.0.0.1:1{path}")
+    monkeypatch.setattr(HomeReader, "_update", refuse)
+    (finding,) = json.loads(in_process(home, "status", "--json").stdout)["identities"][0]["findings"]
+    assert finding["code"] == "not_running"
+    assert ("new invite" in finding["fix"], "`cyxnode up`" in finding["fix"]) == (is_removed, not is_removed)
 
 
 def test_a_url_counts_only_while_its_node_lives(tmp_path):
