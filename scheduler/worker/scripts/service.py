@@ -80,8 +80,7 @@ class ScriptService:
         if refusal := consent.why_refused(buyer) or self.host.sandbox.obstacle:
             return refusal
         if consent.time_limit_s < announce.units != limits.TIME_LIMIT_DEFAULT_S:
-            time_limit = duration_text(consent.time_limit_s)
-            return f"its owner limits a script to {time_limit}: lower --timeout, or ask for a --script-time-limit"
+            return f"its owner limits a script to {duration_text(consent.time_limit_s)}"
         return ""
 
     def watch(self, job: JobId, buyer: NodeId, script: StoredScript) -> None:

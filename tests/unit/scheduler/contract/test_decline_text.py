@@ -64,7 +64,7 @@ def test_the_phrases_that_select_a_fix_occur_in_the_workers_source():
 
 
 def test_an_owner_who_declined_a_long_script_is_told_to_raise_the_limit_and_not_to_give_consent():
-    hint = "its owner limits a script to 5 min: lower --timeout, or ask for a --script-time-limit"
+    hint = "its owner limits a script to 5 min"
     outcome = BidOutcome(AT_MS, NODE, "declined", reason=Reason.CONSENT, hint=hint)
     (finding,) = diagnose(NodeFacts(name="node", now_ms=AT_MS, started_at_ms=0, outcomes=[outcome]))
     assert finding.fix == "To run longer scripts, raise --script-time-limit."
