@@ -124,9 +124,14 @@ class _Server:
             try:
                 await self._serve_connected(home.account, setup.network_left)
             except (CyxError, ExceptionGroup) as error:
-                if not isinstance(first_error(error), NotAMember):
+                was_connected = self.stop_scope is not self.nursery.cancel_scope
+                if isinstance(first_error(error), NotAMember):
+                    setup.is_removed = True
+                elif not was_connected and (setup.activity or home.has_changed()):
+                    # A home that joins gets its settings a moment before its own token, which the faucet needs.
+                    await trio.sleep(MEMBERSHIP_POLL_S)
+                else:
                     raise
-                setup.is_removed = True
             if self._is_stopping:
                 return
             self.stop_scope = self.nursery.cancel_scope

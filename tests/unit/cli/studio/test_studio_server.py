@@ -11,11 +11,13 @@ from cyxnode.cli.gateway.keys import keys_of
 from cyxnode.cli.gateway.session_keys import create_session_key
 from cyxnode.cli.studio import server
 from cyxnode.client.account import find_account
-from cyxnode.client.network.membership import save_membership
+from cyxnode.client.network.membership import save_chain_token, save_membership
 from cyxnode.gateway.studio.setup import home_setup
 from cyxnode.gateway.studio.setup.routes import _stage
+from cyxnode.ledger.client.routes import token_of
 from cyxnode.node.network import local
 from cyxnode.node.process import NodeProcess
+from cyxnode.protocol.errors import LocalError
 from support.network.invite_world import SAMPLE, write_invite
 
 
@@ -91,6 +93,42 @@ async def test_a_trial_that_ends_while_the_studio_checks_its_network_is_not_join
         nursery.cancel_scope.cancel()
     assert setup.has_ended_trial
     assert (joined_accounts, _stage(setup)) == ([], "new")
+
+
+@pytest.mark.parametrize(("is_from_page", "token_delay_s"), [(True, 1), (True, 10), (False, 1)])
+async def test_a_studio_that_connects_before_a_joining_home_has_its_token_tries_again(
+    tmp_path, monkeypatch, autojump_clock, is_from_page, token_delay_s
+):
+    """Connecting takes two seconds, and fails with the invite's token, which has no access to the faucet."""
+    (tmp_path / "buyer").mkdir()
+    save_membership(tmp_path, SAMPLE, write_invite(tmp_path / "lab.invite", SAMPLE).read_bytes())
+
+    async def finish_joining():
+        await trio.sleep(token_delay_s)
+        save_chain_token(tmp_path, SAMPLE, "own")
+
+    async def check_network(_):
+        pass
+
+    async def serve_connected(_, account, network_left):
+        await trio.sleep(2)
+        if token_of(account.profile.rpc) != "own":
+            raise LocalError("has no CYX faucet", field="cyx", fix="request only SOL")
+        nursery.cancel_scope.cancel()
+        await network_left.wait()
+
+    monkeypatch.setattr(server, "check_network", check_network)
+    monkeypatch.setattr(server._Server, "_serve_connected", serve_connected)
+    with trio.fail_after(60):
+        async with trio.open_nursery() as nursery:
+            setup = home_setup.HomeSetup(tmp_path / "buyer", nursery, trio.Event())
+            if is_from_page:
+                setup.begin("Joining the group", finish_joining)
+            else:
+                nursery.start_soon(finish_joining)
+            options = SimpleNamespace(account=find_account(home=tmp_path))
+            await server._Server(options, 0, setup.folder, nursery, nursery.cancel_scope)._follow_home(setup)
+    assert _stage(setup) == "member"
 
 
 class SlowProcess:
