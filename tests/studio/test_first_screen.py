@@ -9,6 +9,7 @@ from support.harness.patience import HANG_S
 from support.processes.commands import left_over, until
 
 pytestmark = pytest.mark.long
+CONNECTED = "connected to the network"
 ON_LOOPBACK = """
 [network.create]
 listen = "127.0.0.1"
@@ -27,6 +28,18 @@ def choose(page, studio, name):
     until(lambda: has_finished(studio), f"{name} is done")
 
 
+def choose_network(page, studio, name):
+    """Choose a network, and wait until the studio has connected to it, which cuts off the requests in progress."""
+    earlier_count = studio.log.read_text().count(CONNECTED)
+    choose(page, studio, name)
+
+    def has_connected():
+        assert studio.process.poll() is None, studio.log.read_text()
+        return studio.log.read_text().count(CONNECTED) > earlier_count
+
+    until(has_connected, "the studio has connected")
+
+
 def read_setup(studio):
     """Return the state of the home's setup, which is empty while the studio changes its network."""
     try:
@@ -37,6 +50,7 @@ def read_setup(studio):
 
 
 def has_finished(studio):
+    assert studio.process.poll() is None, studio.log.read_text()
     if not (setup := read_setup(studio)):
         return False
     assert setup["activity"] or setup["failure"] == ""
@@ -49,7 +63,7 @@ def test_a_home_tries_it_and_starts_a_group_which_a_friend_joins_and_shares_with
     with Studio(tmp_path / "ann") as founder, Studio(tmp_path / "bob") as friend:
         badge = page.get_by_role("status", name="Connection")
         page.goto(founder.link("/group"))
-        choose(page, founder, "Try it here")
+        choose_network(page, founder, "Try it here")
         badge.get_by_text("Live").wait_for()
         page.get_by_text("Local worker").first.wait_for()
         choose(page, founder, "End the trial")
@@ -57,7 +71,7 @@ def test_a_home_tries_it_and_starts_a_group_which_a_friend_joins_and_shares_with
 
         page.get_by_label("Name of the group").fill("Ann's lab")
         page.get_by_label("Address of this machine").fill("127.0.0.1")
-        choose(page, founder, "Start the group")
+        choose_network(page, founder, "Start the group")
         press(page, "Invite")
         with page.expect_download() as download:
             press(page, "Save the invite")
@@ -69,7 +83,7 @@ def test_a_home_tries_it_and_starts_a_group_which_a_friend_joins_and_shares_with
 
         page.goto(friend.link("/group"))
         page.get_by_role("textbox", name="Invite").fill(f"Here it is:\n> {mangled}\nSee you!")
-        choose(page, friend, "Join")
+        choose_network(page, friend, "Join")
         page.get_by_text("You may close your laptop").wait_for()
         press(page, "Show prices")
         page.get_by_text("CYX is test money in this group").wait_for()
