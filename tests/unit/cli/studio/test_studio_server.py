@@ -14,11 +14,18 @@ from cyxnode.client.account import find_account
 from cyxnode.client.network.membership import save_chain_token, save_membership
 from cyxnode.gateway.studio.setup import home_setup
 from cyxnode.gateway.studio.setup.routes import _stage
+from cyxnode.ledger.client import locators
 from cyxnode.ledger.client.routes import token_of
 from cyxnode.node.network import local
 from cyxnode.node.process import NodeProcess
 from cyxnode.protocol.errors import LocalError
 from support.network.invite_world import SAMPLE, write_invite
+
+
+@pytest.fixture(autouse=True)
+def own_locators(monkeypatch):
+    """Reading an account registers a search for its chain, which would affect later tests with the same token."""
+    monkeypatch.setattr(locators, "_locators", {})
 
 
 async def start_and_quit(home, monkeypatch, roles=()):
