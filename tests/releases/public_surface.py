@@ -27,8 +27,11 @@ from cyxnode.prepare.jobs.aliases import SYNONYMS
 Parameter = inspect.Parameter
 PUBLIC_DUNDERS = {f"__{name}__" for name in ("enter", "exit", "aenter", "aexit", "iter", "aiter", "call", "getitem")}
 INTERNAL = {"python cyxnode.PredictJob > wish", "python Money > of_sum"}
-CONSTRUCTED_IN_0_6_0 = {"EvaluatedRow", "Evaluation", "JobState", "Outcome", "Score", "StageFacts"}
-"""The returned types whose constructors that release's record has too."""
+RECORDED_CONSTRUCTORS = {
+    *("EvaluatedRow", "Evaluation", "JobState", "Outcome", "Score", "StageFacts"),  # since 0.6.0
+    *("Blocker", "BlockerCause", "Study"),  # since 0.7.0
+}
+"""The returned types whose constructors are in a release's record too."""
 
 
 class Surface(dict):
@@ -52,7 +55,7 @@ class Surface(dict):
         for name in cyxnode._RETURNED:
             self[f"import cyxnode.{name}"] = {}
             self._add_result(getattr(cyxnode, name))
-            if name in CONSTRUCTED_IN_0_6_0:
+            if name in RECORDED_CONSTRUCTORS:
                 self._add_callable(f"python cyxnode.{name}", getattr(cyxnode, name))
                 self._add_members(f"python cyxnode.{name}", getattr(cyxnode, name))
         self.update({f"job setting {alias}": {"stands for": setting} for alias, setting in SYNONYMS.items()})

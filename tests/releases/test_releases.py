@@ -18,6 +18,7 @@ from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION
 from releases.public_surface import Surface, breaking_changes
 from releases.stored_home import expected_outputs, outcomes, without_new_keys
 from support.network.protocol_vectors import current_vectors, message_types_digest
+from support.processes.script_sandbox import needs_bubblewrap
 
 RELEASES = Path(__file__).parent
 DEFAULTS_THAT_0_2_0_CHANGED = (
@@ -28,11 +29,15 @@ DEFAULTS_THAT_0_2_0_CHANGED = (
 """An option has one default. test_first_release_commands.py shows where that of 0.1.0 is taken instead."""
 LIMITS_THAT_0_6_0_LIFTED = ("command cyxnode chat > --num-predict", "python cyxnode.chat > (max_tokens)")
 """A chat's response has no default limit any more. One that ended within the former limit is unchanged."""
+HOME_MARKS = {"6433ccb1": [needs_bubblewrap]}  # Its nodes resume script jobs.
 
 
-def each_release_with(file):
-    releases = sorted(path.parent for path in Path(__file__).parent.glob(f"*/{file}"))
-    return pytest.mark.parametrize("release", releases, ids=lambda path: path.name)
+def each_release_with(file, marks=None):
+    """Parametrize a test by the releases that have `file`. `marks` has pytest marks by a release's name."""
+    marks = marks or {}
+    releases = sorted(path.parent for path in RELEASES.glob(f"*/{file}"))
+    cases = [pytest.param(release, id=release.name, marks=marks.get(release.name, ())) for release in releases]
+    return pytest.mark.parametrize("release", cases)
 
 
 each_release = each_release_with("release.json")  # 0.1.0 has none: its protocol and its program are gone
@@ -40,7 +45,7 @@ each_release = each_release_with("release.json")  # 0.1.0 has none: its protocol
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*verification.k")  # settings of an old order file that no longer apply
-@each_release_with("checks.json")
+@each_release_with("checks.json", HOME_MARKS)
 @pytest.mark.long
 def test_the_stored_home_of_each_release_opens_completely(release, tmp_path, all_cores):
     found = outcomes(release, json.loads((release / "checks.json").read_text()), tmp_path.resolve())

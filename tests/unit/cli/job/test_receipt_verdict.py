@@ -126,7 +126,7 @@ def test_saved_answers_are_hashed(verify, tmp_path, parts):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", ["145b2eb", "156f1690", "85a2388e", "a2ee86f7", "23177151", "c2572b63"])
+@pytest.mark.parametrize("release", ["145b2eb", "156f1690", "85a2388e", "a2ee86f7", "23177151", "c2572b63", "6433ccb1"])
 def test_the_receipts_of_every_release_get_a_verdict_and_match_their_weights(release, tmp_path):
     with tarfile.open(Path(__file__).parents[3] / "releases" / release / "stored.tar.gz") as archive:
         for member in archive:
@@ -144,6 +144,7 @@ def test_the_receipts_of_every_release_get_a_verdict_and_match_their_weights(rel
         assert report["verification"]["verdict"] == (expected if document["paid"]["worker"] else "nothing paid")
         hashed_results += report["result_checked"]
     delivered_files = [path for path in tmp_path.glob("*.safetensors") if ".combined" not in path.name]
-    if release in ("23177151", "c2572b63"):  # These save completions with the token ids that the hash covers.
+    delivered_files += tmp_path.glob("*.manifest")  # A script's result is the list of its files.
+    if release in ("23177151", "c2572b63", "6433ccb1"):  # These save completions with the hashed token ids.
         delivered_files += tmp_path.glob("*.answers.json")
     assert hashed_results == len(delivered_files) > 0
