@@ -5,55 +5,64 @@ PYTHON ?= python3
 TORCH ?= auto
 VENV := .venv
 BIN := $(VENV)/bin
-# Each of these files marks a finished installation: of cyxnode alone, with the developer tools, and with further extras.
+# Each of these files marks a finished installation: of cyxnode alone, with pytest, with all developer tools, and with
+# further extras.
 RUNTIME_READY := $(VENV)/.runtime-ready
+PYTEST_READY := $(VENV)/.pytest-ready
 READY := $(VENV)/.ready
 FINETUNE_READY := $(VENV)/.finetune-ready
 LLAMA_READY := $(VENV)/.llama-ready
 STUDIO_READY := $(VENV)/.studio-ready
 MODELS_READY := $(VENV)/.models-ready
 RAY_READY := $(VENV)/.ray-ready
-# Third-party programs that the long tests run, and the list of their conda-forge packages.
+# Third-party programs that some suites run, and the list of their conda-forge packages.
 PROGRAMS := $(VENV)/programs
 PROGRAM_PACKAGES := tests/conda_packages.txt
 # --staged leaves out the closing hints, which the installation of cyxnode itself has printed.
 ADD_EXTRAS := $(BIN)/python -P -m cyxnode.install --staged --exact --torch none --extras
+# Tests import few modules of their tools, so pip need not compile them all.
+ADD_TEST_EXTRAS := PIP_COMPILE=0 $(ADD_EXTRAS)
 # The linters and type definitions of the web app. Building the page does not need them.
 WEB_READY := web/node_modules/.ready
 DENO := cd web && DENO_NO_UPDATE_CHECK=1 DENO_TLS_CA_STORE=$${DENO_TLS_CA_STORE:-mozilla,system} "$(abspath $(BIN))/deno"
 ARGS ?=
-# Test files that run side by side. The long ones wait for processes or timers most of their time.
-JOBS ?= $(if $(filter test,$@),2,3)
-GPU_JOBS ?= 2
+# The number of test processes. Each suite has a default of its own.
+JOBS ?=
 # A simulated run follows from its seed only if string hashing is fixed, too.
+TEST_VARIABLES := PYTHONHASHSEED=0
+PYTEST_OPTIONS := --dist loadfile --no-loadscope-reorder
 # Workers lower their priority, so the tests beside them take the lowest too, or they would starve them.
-PYTEST = PYTHONHASHSEED=0 nice -n 19 $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
-# The files that use a marker. Collecting all files takes each process half a minute.
-marked = $(sort $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests))
+PYTEST := $(TEST_VARIABLES) nice -n 19 $(BIN)/python -m pytest -n $(or $(JOBS),2) $(PYTEST_OPTIONS)
+# In a suite, a skip for something that can be installed is a failure. An empty value allows such skips.
+REQUIRE_ALL_TESTS ?= 1
+RUN_SUITES := $(TEST_VARIABLES) REQUIRE_ALL_TESTS=$(REQUIRE_ALL_TESTS) $(BIN)/python scripts/run_suites.py \
+	$(if $(JOBS),--processes $(JOBS)) --pytest-options='$(PYTEST_OPTIONS) $(subst ','\'',$(ARGS))'
 
 # Tests start many processes, and without cached bytecode each would compile every module again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup setup-tests page demo studio test test-long test-soak test-gpu test-machines test-bounds mock-cuda test-cluster check static formatted linted typed layered program-rebuilt format bench gpu sim-soak program \
-	web-formatted web-linted web-typed mutate-program fuzz clean distclean
+.PHONY: help setup setup-core setup-suite setup-programs setup-machines setup-tests page demo studio test test-quick suite test-all \
+	test-long test-soak test-gpu test-machines test-bounds mock-cuda test-cluster check static formatted linted typed layered \
+	program-rebuilt format bench gpu sim-soak program web-formatted web-linted web-typed mutate-program fuzz clean distclean
 
 help:
 	@echo 'make demo       install cyxnode into .venv, then run a whole network and one paid job on this machine'
 	@echo 'make studio     install cyxnode with fine-tuning and serving, then open the studio on a network on this machine'
 	@echo 'make setup      install cyxnode and the developer tools (TORCH=cpu or TORCH=cuda overrides the build of PyTorch that it chooses)'
-	@echo 'make test       the quick tests (PACKAGE=scheduler runs the unit tests of one package, with its slow ones)'
-	@echo 'make test-long  the slow and long tests: real trainings, networks of real processes, third-party programs, and larger sweeps'
-	@echo 'make test-soak  the costly repetitions that CI leaves out: more seeds, models and real networks; run them before a release'
-	@echo 'make test-gpu   the GPU tests, on the CUDA build of PyTorch and a mock driver (make mock-cuda only builds .venv/cuda: 5 GB)'
-	@echo 'make test-machines  real systemd, a Windows buyer under Wine, and miniupnpd; needs root (see docs/internals/testing.md)'
+	@echo 'make test       the quick tests of the core, and one real, paid job (PACKAGE=scheduler: the unit tests of one package instead)'
+	@echo 'make test-quick the quick tests of all packages, with the extras and two small models'
+	@echo 'make suite NAME=market  set up and run one suite of longer tests (CONTRIBUTING.md lists them)'
+	@echo 'make test-all   every test and the static checks, as a release needs them'
+	@echo 'make mock-cuda  build .venv/cuda, the CUDA build of PyTorch on a mock driver (5 GB)'
 	@echo 'make test-bounds  a short real test with the oldest and the newest allowed dependencies (13 GB)'
 	@echo 'make test-cluster RPC=URL  deploy to a Solana test cluster and run real nodes on it (KEY=FILE pays instead of the faucet)'
-	@echo 'make check      format, lint, types, import contracts, program rebuild, tests; CI also runs the long ones'
+	@echo 'make check      format, lint, types, import contracts, program rebuild, and make test-quick'
+	@echo 'bash .ci/run    the gate that each change must pass: make test, the static checks, and the tests of make suite NAME=gate'
 	@echo 'make format     rewrite the code in the checked format'
 	@echo 'make page       build the web page from web/, if its sources have changed'
 	@echo 'make bench      run every script of benchmarks/ that needs no data file'
 	@echo 'make gpu        check the GPU of this machine, with a real fine-tuning beside PEFT and a completion; writes build/gpu-report.md'
-	@echo 'make sim-soak   make test-soak, then new seeds until one fails (SOAK="--peers 50 --faults harsh" sets the options)'
+	@echo 'make sim-soak   all soak tests, then new seeds until one fails (SOAK="--peers 50 --faults harsh" sets the options)'
 	@echo 'make fuzz       fuzz the decoders of untrusted input and the operators of captured graphs (FUZZ_SECONDS=60 for each TARGETS="message dns")'
 	@echo 'make program    rebuild the Solana escrow program'
 	@echo 'make mutate-program  mutation-test the escrow program: removing any of its checks must fail a test'
@@ -70,8 +79,12 @@ $(RUNTIME_READY): pyproject.toml constraints.txt
 		--torch $(TORCH)
 	@touch $@
 
+$(PYTEST_READY): $(RUNTIME_READY)
+	$(ADD_TEST_EXTRAS) test
+	@touch $@
+
 $(READY): $(RUNTIME_READY)
-	$(ADD_EXTRAS) dev,data,ollama
+	$(ADD_TEST_EXTRAS) dev,data,ollama
 	@touch $@
 
 $(FINETUNE_READY): $(RUNTIME_READY)
@@ -89,12 +102,12 @@ $(STUDIO_READY): $(RUNTIME_READY)
 # Only tests need these: llama.cpp, transformers, references, a real small model from the hub (tests that need it are
 # skipped where there is none).
 $(MODELS_READY): $(READY)
-	$(ADD_EXTRAS) finetune,llama,references,tensorboard,wandb
+	$(ADD_TEST_EXTRAS) finetune,llama,references,tensorboard,wandb
 	PYTHONPATH=tests $(BIN)/python tests/support/models/small_model.py
 	@touch $@
 
 $(RAY_READY): $(READY)
-	$(ADD_EXTRAS) ray
+	$(ADD_TEST_EXTRAS) ray
 	@touch $@
 
 # Without micromamba, or where conda-forge has no build for this machine, the tests that need a program are skipped.
@@ -117,34 +130,64 @@ studio: $(STUDIO_READY)
 demo: $(RUNTIME_READY)
 	@$(BIN)/cyxnode demo $(ARGS)
 
-test: $(READY) $(MODELS_READY) page
-	$(PYTEST) $(if $(PACKAGE),-m 'not long and not soak' tests/unit/$(PACKAGE),-m 'not slow and not long') $(ARGS)
+ifdef PACKAGE
+test: $(MODELS_READY) page
+	$(PYTEST) -m 'not long and not soak' tests/unit/$(PACKAGE) $(ARGS)
+else
+test: setup-core
+	$(PYTEST) --suite core $(ARGS)
+	@echo 'These were the quick tests of the core, and one paid job. To run the rest:'
+	@echo '  make test-quick        the quick tests of all packages'
+	@echo '  bash .ci/run           the gate that each change must pass'
+	@echo '  make suite NAME=...    one suite of longer tests; CONTRIBUTING.md lists them'
+	@echo '  make test-all          everything'
+endif
+
+test-quick: $(MODELS_READY) page
+	$(PYTEST) -m 'not slow and not long and not soak' $(ARGS)
+
+suite: $(RUNTIME_READY)
+	@$(RUN_SUITES) $(NAME)
+
+test-all: $(RUNTIME_READY)
+	@$(RUN_SUITES) --all
+
+# The targets that tests/suites.toml names as the set-up of a suite.
+setup-core: $(PYTEST_READY)
 
 # A sandbox cannot write bytecode, so it would compile the modules that only workers import at each start.
-setup-tests: $(MODELS_READY) $(RAY_READY) $(PROGRAMS)/.ready page
+setup-suite: $(MODELS_READY) page
+	scripts/install_system_packages.sh
 	$(BIN)/python -m compileall -q executor
+
+setup-programs: setup-suite $(RAY_READY) $(PROGRAMS)/.ready
 	PYTHONPATH=tests $(BIN)/python tests/support/programs/vulkan.py
 
-test-long: setup-tests
-	$(PYTEST) -m '(slow or long) and not soak' $(ARGS)
-
-test-soak: setup-tests
-	$(PYTEST) -m 'soak and not gpu' $(ARGS) $(call marked,soak)
-	$(MAKE) test-gpu ARGS="-m 'gpu and (long or soak)'"
+setup-machines:
+	scripts/install_system_packages.sh machines
 
 mock-cuda: $(READY)
 	$(BIN)/python -P tests/mock_cuda/build.py
 
-test-gpu: $(READY) $(MODELS_READY)
+# Scripts may still call these targets, which select tests by their markers or name suites.
+setup-tests: setup-programs
+
+test-long: setup-programs
+	$(PYTEST) -m '(slow or long) and not soak' $(ARGS)
+
+test-soak: setup-programs
+	$(PYTEST) -m soak --ignore tests/network/test_upnp.py $(ARGS)
+	$(MAKE) test-gpu ARGS="-m 'long or soak'"
+
+test-gpu:
 ifeq ($(shell uname -sm),Linux x86_64)
-	$(MAKE) mock-cuda
-	nice -n 19 $(VENV)/cuda/bin/python -m pytest -n $(GPU_JOBS) -m 'gpu and not long and not soak' $(ARGS) $(call marked,gpu)
+	$(MAKE) suite NAME='gpu gpu-nodes' $(if $(GPU_JOBS),JOBS=$(GPU_JOBS))
 else
 	@echo 'skipped: the mock GPU needs Linux on x86_64'
 endif
 
-test-machines: $(READY) $(FINETUNE_READY)
-	$(BIN)/python -m pytest $(ARGS) tests/machines tests/network/test_upnp.py
+test-machines:
+	$(MAKE) suite NAME=machines
 
 test-bounds: $(READY)
 	$(BIN)/python scripts/check_bounds.py $(ARGS)
@@ -179,7 +222,7 @@ web-formatted web-linted web-typed: web-%: $(WEB_READY)
 program-rebuilt: $(READY)
 	$(BIN)/python -m cyxnode.ledger.program.build --check
 
-check: static test
+check: static test-quick
 
 format: $(READY) $(WEB_READY)
 	$(BIN)/ruff format .
@@ -200,7 +243,7 @@ gpu: $(FINETUNE_READY) $(LLAMA_READY)
 # A new range of seeds every time.
 SOAK ?= --faults default --fault-rate 3 --cheaters 25%
 sim-soak: test-soak
-	$(PYTEST) -m 'not long and not soak' --task-seed $(shell date +%s) $(shell grep -rl --include='test_*.py' autojump_clock tests)
+	$(PYTEST) -m 'not long and not soak' --hypothesis-profile random --task-seed $(shell date +%s) $(shell grep -rl --include='test_*.py' autojump_clock tests)
 	@$(BIN)/cyxnode sim sweep --seeds 1000000 --from $$(($$(date +%s) * 1000)) $(SOAK)
 
 # TARGETS=operations fuzzes the operators of captured graphs instead; see `tests/fuzz/operations_run.py`.

@@ -136,7 +136,6 @@ def check_mutant(mutant: Mutant, tests: Sequence[str] = ()) -> MutantOutcome:
 
 def check_mutants(selection: Iterable[Mutant], workers: int, tests: Sequence[str]) -> Iterator[MutantOutcome]:
     """Yield each mutant's outcome in order. Forked processes inherit all imports, which saves most of the time."""
-    os.environ["CI"] = "1"
     if "-Werror" in program_build.FLAGS:  # a check left out may leave a parameter unused
         program_build.FLAGS.remove("-Werror")
     sys.path.insert(0, str(ROOT / "tests"))

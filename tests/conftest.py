@@ -1,4 +1,4 @@
-"""Profiles of hypothesis: no deadline, since the machine may be busy; the same examples every time in CI."""
+"""Loads the plugins of the test harness, and gives each test the same process state wherever it runs."""
 
 from __future__ import annotations
 
@@ -13,23 +13,33 @@ from pathlib import Path
 
 import pytest
 import structlog
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 import cyxnode.p2p  # noqa: F401 -- lets tests import libp2p without the packages that the installer skips
 from cyxnode.common.frame_stack import reserves_frames
 from cyxnode.ledger.contracts import layout
 
-collect_ignore = ["machines"]  # `make test-machines` names this folder explicitly
-pytest_plugins = ["support.harness.clocks", "mock_cuda.fixtures", "support.harness.skips", "support.harness.durations"]
+pytest_plugins = [
+    "support.harness.clocks",
+    "mock_cuda.fixtures",
+    "support.harness.skips",
+    "support.harness.durations",
+    "support.harness.suites",
+    "support.harness.shuffling",
+    "support.harness.late_imports",
+]
 os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # as in a worker: the threads of a recheck must not spin
 os.environ.setdefault("OMP_NUM_THREADS", "1")  # Many nodes share the cores, so threads would wait for each other.
 os.environ["CYXNODE_UPNP"] = "0"  # no test may search the real LAN for a router, or open its ports
 # No node of a test may keep the real machine awake, or be paused when it sleeps.
 os.environ["DBUS_SYSTEM_BUS_ADDRESS"] = os.environ["DBUS_SESSION_BUS_ADDRESS"] = "unix:path=/nonexistent"
 
-settings.register_profile("local", deadline=None)
-settings.register_profile("ci", deadline=None, derandomize=True, print_blob=True)
-settings.load_profile("ci" if os.environ.get("CI") else "local")
+# The machine may be busy, so hypothesis does not time anything. It tries the same examples in each run, unless
+# `--hypothesis-profile random` is given.
+UNTIMED = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
+settings.register_profile("random", UNTIMED, derandomize=False)
+settings.register_profile("fixed", UNTIMED, derandomize=True, database=None)
+settings.load_profile("fixed")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -97,6 +107,14 @@ def pytest_stop_trace_log() -> None:
 def all_cores(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the nodes that a test starts use a thread for each core, as they do for users."""
     monkeypatch.delenv("OMP_NUM_THREADS")
+
+
+@pytest.fixture
+def ray_package(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the option `--ray` find a package `ray`, whether or not the extra is installed. The package is empty."""
+    folder = tmp_path_factory.mktemp("ray")
+    (folder / "ray.py").touch()
+    monkeypatch.syspath_prepend(folder)
 
 
 @pytest.fixture(autouse=True)

@@ -170,15 +170,7 @@ def test_a_model_has_the_context_length_that_its_server_reports(gateway: dict[st
     assert response.json()["context_window"] == CONTEXT
 
 
-@pytest.mark.soak(
-    covered_by=(
-        "unit/gateway/dialects/test_requests.py::test_the_extra_fields_of_coding_tools_are_accepted",
-        "unit/gateway/dialects/test_tools.py::test_openai_gets_a_call",
-        "unit/gateway/dialects/test_tools.py::test_the_responses_api_gets_a_call",
-        "unit/gateway/dialects/test_tools.py::test_anthropic_gets_a_call",
-        "unit/gateway/dialects/test_tools.py::test_earlier_calls_and_their_results_reach_the_model",
-    )
-)
+@pytest.mark.soak
 @pytest.mark.parametrize("ask", [coding_tools.ask_claude_code, coding_tools.ask_codex, coding_tools.ask_opencode])
 def test_a_coding_tool_completes_a_tool_call(gateway: dict[str, Any], ask: Callable[..., str], tmp_path: Path) -> None:
     assert f"It says {coding_tools.WORD}." in ask(gateway["url"], gateway["key"], tmp_path)

@@ -118,12 +118,7 @@ def test_adding_and_removing_a_model_updates_the_market(network: Network, tmp_pa
     until(lambda: not network.offers("untrained"), "others hear of that, too")
 
 
-@pytest.mark.soak(
-    covered_by=(
-        "end_to_end/test_gateway.py::test_the_openai_client_holds_a_conversation",
-        "unit/executor/serving/backends/test_replay.py::test_forged_claims_are_rejected",
-    )
-)
+@pytest.mark.soak
 def test_a_real_model_in_llama_cpp_knows_the_capital_of_france(network: Network) -> None:
     priced = ("--price", "0.002")
     added = in_process(network.home, "models", "add", "smollm2", "--from", str(small_gguf()), "--no-try", *priced)

@@ -47,13 +47,7 @@ async def granted_services(transport, relay_address, provider_address):
     return services | ({"gossip"} if messages else set())
 
 
-@pytest.mark.soak(
-    covered_by=(
-        "network/test_p2p_members.py::test_a_removal_reaches_members_through_others_and_breaks_open_streams",
-        "unit/client/network/test_home_admission.py::test_a_running_process_stops_when_its_home_is_removed",
-        "end_to_end/test_network_create.py::test_a_member_is_removed_while_the_network_runs_and_returns_with_its_money",
-    )
-)
+@pytest.mark.soak
 def test_a_removed_home_is_cut_off_and_told_while_others_stay(tmp_path):
     with ExitStack() as stack:
 

@@ -30,13 +30,7 @@ def world():
         world.close()
 
 
-@pytest.mark.soak(
-    covered_by=(
-        "network/test_nat.py::test_a_nat_that_changes_ports_needs_the_relay_and_a_private_address_causes_no_delay",
-        "end_to_end/test_network_create.py::test_a_private_network_from_creation_to_a_revoked_invite",
-        "unit/ledger/private/test_quotas.py::test_by_default_it_refills_every_day_and_one_home_cannot_drain_it",
-    )
-)
+@pytest.mark.soak
 def test_a_host_behind_a_nat_works_and_is_judged_and_paid(world, tmp_path):
     invite = str(tmp_path / "sent.invite")
     with ExitStack() as stack:

@@ -1,1 +1,1 @@
-"""Tests against real systemd, Wine and miniupnpd. They need root, and only `make test-machines` collects them."""
+"""Tests against real systemd, Wine and miniupnpd. They need root, and only their suite collects them."""

@@ -1,7 +1,7 @@
 """The same records give the same tokens from every container, and from every file that datasets or pandas writes.
 
 Reading one set of records from all sources takes a second. CI therefore reads fixed records that contain every awkward
-fragment of text, and `make test-soak` reads random ones.
+fragment of text, and the soak tests read random ones.
 """
 
 import json

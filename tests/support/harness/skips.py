@@ -1,4 +1,4 @@
-"""With REQUIRE_ALL_TESTS, as in CI, a skip fails unless it is for something that cannot be installed."""
+"""With REQUIRE_ALL_TESTS, as in each suite, a skip fails unless it is for something that cannot be installed."""
 
 import os
 import re

@@ -1,6 +1,6 @@
 """Converts SmolLM2-135M-Instruct to GGUF with the product's converter, and caches it in the environment.
 
-`make test` runs this file first, so that parallel tests find the result.
+The set-up of the tests runs this file first, so that parallel tests find the result.
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ NO_IDLE_WORKERS = {"RAY_enable_worker_prestart": "0", "RAY_prestart_worker_first
 def why_not() -> str:
     """Why no cluster can be made here; empty when one can."""
     if importlib.util.find_spec("ray") is None:
-        return "Ray is not installed: `make test-long` installs it"
+        return "Ray is not installed: `make setup-programs` installs it"
     if missing := [tool for tool in ("unshare", "nsenter", "ip", "bwrap") if shutil.which(tool) is None]:
         return f"no {' and no '.join(missing)} here: apt install util-linux iproute2 bubblewrap"
     result = subprocess.run([*UNSHARE, "sh", "-c", SET_UP], capture_output=True, text=True)

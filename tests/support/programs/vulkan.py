@@ -3,7 +3,7 @@
 PyPI has only the CPU build of xllamacpp, and compiling the Vulkan back end takes long. A prebuilt back end must number
 its operators as xllamacpp does. conda-forge's build 9222 does not, and Debian 12 has none. So tests, and only tests,
 load the one that node-llama-cpp publishes, pinned by its hash. Update it together with xllamacpp.
-`make setup-tests` runs this file to download it.
+`make setup-programs` runs this file to download it.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import importlib.util
+import importlib
 import json
 import re
 import shlex
@@ -136,11 +136,11 @@ def _command_lines() -> list[str]:
 
 
 @pytest.mark.parametrize("line", _command_lines())
-def test_command_lines_parse(line: str) -> None:
+def test_command_lines_parse(line: str, request: pytest.FixtureRequest) -> None:
     """Click accepts each documented command with its options and arguments."""
     words = shlex.split(line, comments=True)[1:]
-    if "--ray" in words and importlib.util.find_spec("ray") is None:
-        pytest.skip("--ray is refused without the extra")
+    if "--ray" in words:
+        request.getfixturevalue("ray_package")
     cli.make_context("cyxnode", [*words])
     while words[0].startswith("--log-"):
         words = words[2:]

@@ -90,7 +90,7 @@ def test_without_a_terminal_nothing_is_confirmed_silently(group, command, finger
         (("--scripts-from", "laptop:{}", "--ray", "auto"), "--ray runs no scripts"),
     ],
 )
-def test_a_mistake_allows_nobody(group, command, fingerprint, arguments, text):
+def test_a_mistake_allows_nobody(group, command, fingerprint, ray_package, arguments, text):
     refused(command("up", *(argument.format(fingerprint) for argument in arguments)), "scripts-from", text)
     assert not allowed(group)
 

@@ -24,7 +24,7 @@ def test_only_what_the_machine_lacks_may_be_skipped(tmp_path, required, summary)
     (tmp_path / "test_one.py").write_text(TESTS)
     (tmp_path / "test_two.py").write_text("import pytest\npytest.importorskip('no_such_package')\n")
     settings = {"REQUIRE_ALL_TESTS": required, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    environment = {**os.environ, **settings, "PYTHONPATH": str(Path(__file__).parents[1])}
+    environment = {**os.environ, **settings, "PYTHONPATH": str(Path(__file__).parents[2])}
     command = [sys.executable, "-m", "pytest", "-q", "-p", "support.harness.skips", "--continue-on-collection-errors"]
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
     assert done.stdout.splitlines()[-1].startswith(summary), done.stdout

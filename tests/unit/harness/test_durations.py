@@ -26,7 +26,7 @@ def test_the_longest_files_start_first_and_the_studio_counts_as_one(tmp_path):
         (tmp_path / "tests" / f"{name}.py").write_text("def test_it(): pass\n")
     (tmp_path / "earlier.tsv").write_text(RECORD)
     (tmp_path / TABLE).write_text(table_of(tmp_path / "earlier.tsv"))
-    environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(Path(__file__).parents[1])}
+    environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(Path(__file__).parents[2])}
     command = [sys.executable, "-m", "pytest", "-p", "support.harness.durations", "--record-durations=new.tsv"]
     subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, check=True)
     test_ids = [line.split("\t")[2] for line in (tmp_path / "new.tsv").read_text().splitlines()]
