@@ -20,6 +20,7 @@ import limits
 import message_tables
 import route_reference
 import settings_reference
+import suite_reference
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "benchmarks"))
 from reporting import tables
@@ -38,6 +39,7 @@ WRITERS: dict[str, Callable[[], str]] = {
     "python api": api_reference.api_reference,
     "routes": route_reference.route_reference,
     "settings": settings_reference.settings_reference,
+    "suites": suite_reference.suite_table,
     **tables.WRITERS,
 }
 _PART = re.compile(r"(<!-- generated: (?P<name>[a-z ]+) -->\n).*?(<!-- end: (?P=name) -->)", re.DOTALL)

@@ -42,7 +42,7 @@ DECISIVE = {
     "triplet_siamese", "vector_quantised", "videomae", "vit_masked_autoencoder", "weight_norm_old",
     "wgan_gradient_penalty", "writes_in_place", "xlm_roberta_answers", "xlnet_classifier",
 }  # fmt: skip
-"""Together these use every operator of the catalogue, with each result type and flag. The other models are marked long."""
+"""Together these use every operator of the catalogue, with each result type and flag. The others are marked long."""
 
 
 def catalogue():

@@ -1,6 +1,6 @@
 """The same records give the same tokens from every container, and from every file that datasets or pandas writes.
 
-Reading one set of records from all sources takes a second. CI therefore reads fixed records that contain every awkward
+Reading one set of records from all sources takes a second. Most tests therefore read fixed records with every awkward
 fragment of text, and the soak tests read random ones.
 """
 

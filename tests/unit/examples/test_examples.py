@@ -30,7 +30,7 @@ PROMISED = {
     "tumours": {"accuracy": (0.95, 1), "f1": (0.95, 1), "auc": (0.98, 1)},
 }
 """Of each job file: held-out metrics, lowest and highest."""
-COSTLY = {"autoencoder", "lstm", "shapes", "tiny_lm"}  # CI only reads their job files
+COSTLY = {"autoencoder", "lstm", "shapes", "tiny_lm"}  # Only soak tests train these.
 SCRIPTS = {"distilbert", "lora_from_hub", "predict_pictures"}
 
 

@@ -1,4 +1,4 @@
-"""In CI, a test that lacks a package or program fails."""
+"""In the gate and the suites, a test that lacks a package or program fails."""
 
 import os
 import subprocess

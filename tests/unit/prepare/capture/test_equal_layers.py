@@ -23,7 +23,7 @@ TOKENS = torch.arange(3, 19)[None]
 BATCH = {"input_ids": TOKENS, "labels": TOKENS.clone(), "position_ids": torch.arange(16)[None] % 8}
 FUSED = {"packing": Packing({8: (2, 8)}), "head": Head(classes=96, scale=None, softcap=None, calls_loss_function=True)}
 SFT = CausalLoss(**FUSED)
-IN_CI = ("llama", "gemma3_text")
+MAIN_FAMILIES = ("llama", "gemma3_text")
 
 
 def deep_model(family="llama", layers=6, targets=None, **changes):
@@ -58,7 +58,7 @@ def captured_depths(model, loss=SFT, batch=BATCH, **options):
 @pytest.mark.parametrize(
     "family",
     [
-        pytest.param(family, marks=[] if family in IN_CI else [pytest.mark.long, pytest.mark.soak])
+        pytest.param(family, marks=[] if family in MAIN_FAMILIES else [pytest.mark.long, pytest.mark.soak])
         for family in sorted(row.model_type for row in FAMILIES if row.repeats_layers)
     ],
 )

@@ -80,7 +80,7 @@ def loss_of(model) -> float:
 
 
 def case(family, precision):
-    """CI leaves out the families that add no kind of layer or name, and has two in bf16, whose tolerance is wider."""
+    """Families that add no kind of layer or name are soak tests. Two others run in bf16, whose tolerance is wider."""
     is_second = family in (IN_BF16[2:] if precision == "bf16" else ("qwen3", "gemma3-text", "mistral", "phi4"))
     marks = [pytest.mark.soak] * is_second
     if family.startswith("qwen3.5"):  # Its adapter has each tensor under the names of both model classes.
