@@ -24,6 +24,7 @@ pytest_plugins = [
     "mock_cuda.fixtures",
     "support.harness.skips",
     "support.harness.durations",
+    "support.harness.hangs",
     "support.harness.suites",
     "support.harness.shuffling",
     "support.harness.late_imports",

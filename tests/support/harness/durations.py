@@ -45,6 +45,26 @@ def pytest_xdist_make_scheduler(config, log):
         def _split_scope(self, nodeid):
             return distribution_unit(nodeid)
 
+        def remove_node(self, node):
+            """Return the test in which a worker has ended, and queue its other tests. xdist would repeat that one."""
+            units = self.assigned_work.pop(node)
+            test_ids = [test_id for unit in units.values() for test_id, is_done in unit.items() if not is_done]
+            if not test_ids:
+                return None
+            units[distribution_unit(test_ids[0])][test_ids[0]] = True
+            self.workqueue.update({name: unit for name, unit in units.items() if not all(unit.values())})
+            for other_node in self.nodes:
+                self._reschedule(other_node)
+            return test_ids[0]
+
+        def _reschedule(self, node):
+            if node not in self.registered_collections:
+                return  # A new worker is still collecting.
+            super()._reschedule(node)
+            # A worker starts a test only when it knows the next one, or that there is none.
+            while not node.shutting_down and self._pending_of(self.assigned_work[node]) < 2:
+                super()._reschedule(node)
+
     return Scheduling(config, log) if config.getoption("dist") == "loadfile" else None
 
 

@@ -8,7 +8,6 @@ import select
 import signal
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -19,7 +18,6 @@ from typing import Any
 from unittest.mock import patch
 
 import psutil
-import pytest
 
 from support.harness.command_line import without_phases
 from support.harness.patience import HANG_S
@@ -60,7 +58,6 @@ def in_process(home: Path, *arguments: str, stderr: StringIO | None = None) -> s
         patch.object(sys, "argv", ["cyxnode", *arguments]),
         patch.object(sys, "stdin", StringIO()),
         patient_views(),
-        _failing_if_hung(err),
         redirect_stdout(out),
         redirect_stderr(err),
     ):
@@ -68,22 +65,11 @@ def in_process(home: Path, *arguments: str, stderr: StringIO | None = None) -> s
             main()
         except SystemExit as ended:
             code = int(ended.code or 0)
+        except BaseException as error:
+            if not isinstance(error, Exception):  # such as the interrupt of a hung test
+                error.add_note(f"The command's messages:\n{err.getvalue()}")
+            raise
     return subprocess.CompletedProcess(arguments, code, out.getvalue(), err.getvalue())
-
-
-@contextmanager
-def _failing_if_hung(messages: StringIO) -> Iterator[None]:
-    """Give a command in this process the time limit of a separate one. Only the main thread can be interrupted."""
-    if threading.current_thread() is not threading.main_thread():
-        yield
-        return
-    earlier_handler = signal.signal(signal.SIGALRM, lambda *_: pytest.fail(f"the command hangs: {messages.getvalue()}"))
-    signal.setitimer(signal.ITIMER_REAL, 2 * HANG_S)
-    try:
-        yield
-    finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, earlier_handler)
 
 
 @contextmanager
