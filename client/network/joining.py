@@ -24,12 +24,14 @@ from .address_record import AddressRecord
 from .chain_check import NetworkUnreachable, verify_on_chain
 from .enrolment import Enrolment, enrolled_name, invite_token, request_enrolment, save_enrolment
 from .invite import Invite, parse_invite, read_invite_bytes
+from .member_file import store_list
 from .membership import (
     JOINED_INVITE_FILE,
     chain_token,
     current_view,
     joined_invite,
-    save_membership,
+    replace_membership,
+    save_chain_token,
     save_settings,
     with_chain_token,
 )
@@ -97,15 +99,17 @@ def join_network(
     display_name: str = "",
     confirm: bool = False,
     accept_unknown_program: bool = False,
+    get_token: Callable[[], str] | None = None,
 ) -> JoinResult:
     """Make a network the default of `home`. Blocks, and may be called inside or outside an event loop.
 
     `path` is an invite file, or the address of a peer of an open network. Joining again needs no connection, and of two
     invites to one network the newer stays in force. A home that belongs to another network raises LocalError unless
     `switch` is set. Only the invite's own signer may leave out `verify`. With `confirm`, a member asks again: for newer
-    settings, or for its enrolment, which raises LocalError if it was removed.
+    settings, or for its enrolment, which raises LocalError if it was removed. The founder does not enrol through its
+    node, and passes `get_token`, which returns the home's own access token.
     """
-    joining = _Joining(home, path.as_posix(), switch, verify, display_name, confirm, accept_unknown_program)
+    joining = _Joining(home, path.as_posix(), switch, verify, display_name, confirm, accept_unknown_program, get_token)
     return joining.join(read_settings(home, path, must_ask=confirm))
 
 
@@ -200,6 +204,7 @@ class _Joining:
     display_name: str = ""
     confirm: bool = False
     accept_unknown_program: bool = False
+    get_token: Callable[[], str] | None = None
 
     def join(self, settings: SignedSettings) -> JoinResult:
         home = self.home
@@ -211,29 +216,34 @@ class _Joining:
         if is_new and not self.switch:
             _refuse_other_network(home, self.source, invite, current)
         enrolment = code = None
+        own_token = "" if self.get_token is None else self.get_token()
         if self.verify:
             enrolment = _run(partial(_enrol, home, invite, self.display_name))
-            token = invite_token(invite) if enrolment is None else enrolment.token
+            if enrolment is not None:
+                own_token = enrolment.token
+            token = own_token or invite_token(invite)
             code = _run(
                 partial(verify_on_chain, with_chain_token(view_to_verify(home, invite, settings.record), token))
             )
             if is_new and code.release is None and not self.accept_unknown_program:
                 raise self._unknown_program_error(invite, code)
-        save_membership(home, invite, settings.raw)
+        replace_membership(home, invite, settings.raw, own_token)
         store_entries(home, invite, settings.entries)
         save_settings(home, invite, settings.record)
         if enrolment is not None:
-            save_enrolment(home, invite, enrolment)
+            store_list(home, invite, enrolment.member_list)
         is_pinned = is_address(self.source) and "#" in self.source
         return JoinResult(invite, is_new, None if is_new else current, enrolled_name(home, invite), code, is_pinned)
 
     def _stay(self, invite: Invite, entries: Sequence[str]) -> JoinResult:
         home = self.home
         store_entries(home, invite, entries)
-        save_settings(home, invite)
-        if self.verify and invite_token(invite) and (self.confirm or not chain_token(home, invite)):
+        if self.get_token is not None:
+            save_chain_token(home, invite, self.get_token())
+        elif self.verify and invite_token(invite) and (self.confirm or not chain_token(home, invite)):
             with suppress(RemoteError, TransientError):  # The founder may be offline, or run release 0.4.0.
                 save_enrolment(home, invite, _run(partial(request_enrolment, home, invite, self.display_name)))
+        save_settings(home, invite)
         return JoinResult(invite, is_new=False, home_name=enrolled_name(home, invite))
 
     def _unknown_program_error(self, invite: Invite, code: ProgramCode) -> LocalError:

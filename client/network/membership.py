@@ -4,10 +4,14 @@ Two files record it, both private because the RPC URL may hold an access token. 
 `network.toml` holds the settings that follow from it, which commands read as defaults below `config.toml`.
 Once the network has moved, `network.addresses` holds its newest address record, and the settings follow that.
 Once the home has enrolled, `network.token` holds its own access token, which replaces the invite's in the settings.
+
+Joining writes the token, then the invite, then the settings. So whoever sees a network's invite or settings also finds
+the token, without which the chain refuses all but a few reads.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -20,7 +24,7 @@ from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.errors import LocalError, file_errors
 from ...protocol.units import NodeId, base58
 from .address_record import AddressRecord, read_record, signer_of, with_addresses
-from .invite import Invite, read_invite, toml_lines
+from .invite import Invite, read_invite, read_invite_bytes, toml_lines
 from .member_file import MEMBERS_FILE
 from .peer_file import PEERS_FILE, stored_peers
 
@@ -28,7 +32,16 @@ JOINED_INVITE_FILE = "network.invite"
 SETTINGS_FILE = "network.toml"
 ADDRESSES_FILE = "network.addresses"
 TOKEN_FILE = "network.token"
-MEMBERSHIP_FILES = (SETTINGS_FILE, JOINED_INVITE_FILE, ADDRESSES_FILE, TOKEN_FILE, MEMBERS_FILE, PEERS_FILE)
+EARLIER_TOKEN_FILE = "network.token.earlier"  # the token of the network that a home is switching away from
+MEMBERSHIP_FILES = (  # Remove them in this order, and copy them in the reverse order.
+    SETTINGS_FILE,
+    JOINED_INVITE_FILE,
+    ADDRESSES_FILE,
+    TOKEN_FILE,
+    EARLIER_TOKEN_FILE,
+    MEMBERS_FILE,
+    PEERS_FILE,
+)
 OWN_ADDRESSES_FILE = "network/own.addresses"  # written by a network that runs in this home; never passed on
 _HEADER = "# Written by `cyxnode network join`. To override a setting, put it into config.toml.\n"
 
@@ -76,6 +89,28 @@ def save_membership(home: Path, invite: Invite, raw: bytes) -> None:
     save_settings(home, invite)
 
 
+def replace_membership(home: Path, invite: Invite, raw: bytes, token: str) -> None:
+    """Record a verified invite in place of the home's, with the home's own `token` if it has got one.
+
+    The home keeps its earlier network if a write fails, or if the process is killed before it has written the invite.
+    """
+    earlier_invite = joined_invite(home)
+    earlier_raw = b"" if earlier_invite is None else read_invite_bytes(home / JOINED_INVITE_FILE)
+    if token:
+        if earlier_invite is not None and (earlier_token := chain_token(home, earlier_invite)):
+            _write_token(home, EARLIER_TOKEN_FILE, earlier_invite, earlier_token)
+        _write_token(home, TOKEN_FILE, invite, token)
+    try:
+        save_membership(home, invite, raw)
+    except LocalError:
+        if earlier_raw:
+            _write(home, JOINED_INVITE_FILE, earlier_raw)
+        raise
+    if token:
+        with suppress(OSError):  # The file is ignored while `network.token` has the joined network's token.
+            (home / EARLIER_TOKEN_FILE).unlink()
+
+
 def save_settings(home: Path, invite: Invite, record: AddressRecord | None = None) -> None:
     """Bring `network.toml` up to date, after storing `record` if that is newer."""
     if record is not None and record.sequence > max(invite.sequence, _sequence(stored_record(home, invite))):
@@ -89,8 +124,12 @@ def save_settings(home: Path, invite: Invite, record: AddressRecord | None = Non
 
 def save_chain_token(home: Path, invite: Invite, token: str) -> None:
     """Store the access token that the home got by enrolling, and use it in the settings."""
-    _write(home, TOKEN_FILE, f"{invite.fingerprint} {token}\n".encode())
+    _write_token(home, TOKEN_FILE, invite, token)
     save_settings(home, invite)
+
+
+def _write_token(home: Path, name: str, invite: Invite, token: str) -> None:
+    _write(home, name, f"{invite.fingerprint} {token}\n".encode())
 
 
 def chain_token(home: Path, invite: Invite) -> str:
@@ -102,8 +141,10 @@ def chain_token(home: Path, invite: Invite) -> str:
             raise ValueError("expected a fingerprint and a token")
         return words[1] if words[0] == invite.fingerprint and words[1].isalnum() else ""
 
-    with reporting_damage():
-        return read_stored(home / TOKEN_FILE, parse, "join the network again") or ""
+    for name in (TOKEN_FILE, EARLIER_TOKEN_FILE):
+        with reporting_damage():
+            if token := read_stored(home / name, parse, "join the network again"):
+                return token
     return ""
 
 

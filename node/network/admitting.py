@@ -7,9 +7,9 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from ...client.network.enrolment import home_key, preferred_name, save_enrolment
+from ...client.network.enrolment import home_key, preferred_name
 from ...client.network.invite import Invite
-from ...client.network.membership import save_chain_token
+from ...client.network.joining import join_network
 from ...client.network.open_settings import serve_settings
 from ...client.world import SystemClock
 from ...ledger.private.access import OPERATOR, UNENROLLED, ChainAccess
@@ -21,7 +21,7 @@ from ...protocol.units import NodeId
 from ...scheduler.peers.service import PresenceService
 from .publishing import AddressPublisher
 from .registry import MemberRegistry, share_with_own_home
-from .state import NetworkFolder, NetworkState
+from .state import CURRENT_INVITE, NetworkFolder, NetworkState
 
 NOT_CLOSED_WARNING = (
     "this network is open: anybody can connect to its members (fix: have all members upgrade, check with "
@@ -38,8 +38,8 @@ class Admission(Protocol):
     def guard(self, publisher: AddressPublisher) -> MemberGate | None:
         """Keep the invite and the chain's access tokens current from now on, and return the bootstrap node's gate."""
 
-    def admit_own_home(self, invite: Invite) -> None:
-        """Give the founder's home its access to the chain. Raises LocalError."""
+    def join_own_network(self) -> None:
+        """Make the founder's home a member, with its own access to the chain. Raises LocalError."""
 
     def serve(self, presence: PresenceService, publisher: AddressPublisher) -> None:
         """Answer newcomers on the bootstrap node."""
@@ -85,8 +85,12 @@ class ListedAdmission:
         registry.roster.listeners.append(follow_list)
         return MemberGate(registry.roster, SystemClock())
 
-    def admit_own_home(self, invite: Invite) -> None:
-        save_enrolment(self._home, invite, self._registry.enrol(self._home_id, preferred_name(self._home)))
+    def join_own_network(self) -> None:
+        def enrol() -> str:
+            return self._registry.enrol(self._home_id, preferred_name(self._home)).token
+
+        join_network(self._home, self._folder.path / CURRENT_INVITE, verify=False, get_token=enrol)
+        share_with_own_home(self._folder, self._registry.signed)
 
     def serve(self, presence: PresenceService, publisher: AddressPublisher) -> None:
         presence.wire.transport.serve(ENROL_PROTOCOL, self._registry.answer_enrolment)
@@ -104,7 +108,7 @@ class OpenAdmission:
     """Admits anybody. The private chain applies its limits per home to each IP address instead."""
 
     def __init__(self, folder: NetworkFolder, state: NetworkState, access: ChainAccess) -> None:
-        self._home = folder.path.parent
+        self._folder = folder
         self._state = state
         access.replace({state.operator_token: OPERATOR, state.token: UNENROLLED})
 
@@ -114,8 +118,9 @@ class OpenAdmission:
     def guard(self, publisher: AddressPublisher) -> None:
         return None
 
-    def admit_own_home(self, invite: Invite) -> None:
-        save_chain_token(self._home, invite, self._state.operator_token)
+    def join_own_network(self) -> None:
+        path = self._folder.path / CURRENT_INVITE
+        join_network(self._folder.path.parent, path, verify=False, get_token=lambda: self._state.operator_token)
 
     def serve(self, presence: PresenceService, publisher: AddressPublisher) -> None:
         serve_settings(presence, lambda: (publisher.signed_invite, publisher.exchange.record))

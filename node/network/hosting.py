@@ -11,7 +11,6 @@ from solders.pubkey import Pubkey
 
 from ...client.network.chain_check import authority_of
 from ...client.network.invite import Invite, read_invite
-from ...client.network.joining import join_network
 from ...client.profile import Profile
 from ...common.http_server import open_listeners
 from ...ledger.client.http import open_http_rpc
@@ -38,7 +37,7 @@ from .interfaces import read_interfaces, usable_addresses
 from .ports import held_port
 from .publishing import AddressPublisher, has_only_moved, with_token_of
 from .start_report import StartReport
-from .state import CURRENT_INVITE, NetworkFolder, NetworkState
+from .state import NetworkFolder, NetworkState
 
 
 async def prepare(
@@ -117,7 +116,7 @@ async def open_network(
             previous_invite = publisher.invite
             invite = publisher.publish()
             changes = _invite_warnings(previous_invite, publisher, must_rejoin=new_invite)
-            join_warnings = _join_own_network(folder, admission)
+            join_warnings = _join_own_network(admission)
             async with (
                 open_bootstrap_node(node, policy, key, node_folder, (), serve, gate=gate) as (_, metrics_url),
                 keep_awake(state, key, program, policy, admission.is_local) as sleep_warning,
@@ -257,12 +256,10 @@ def _invite_warnings(previous_invite: Invite | None, publisher: AddressPublisher
     return ["the invite has changed: send the new file to all members, who join with it again"]
 
 
-def _join_own_network(folder: NetworkFolder, admission: Admission) -> list[str]:
+def _join_own_network(admission: Admission) -> list[str]:
     """Make the operator's home a member. Returns a warning if that fails, as for a home in another network."""
-    home = folder.path.parent
     try:
-        invite = join_network(home, folder.path / CURRENT_INVITE, verify=False).invite
-        admission.admit_own_home(invite)
+        admission.join_own_network()
     except LocalError as error:
         return [f"this home has not joined its own network: {error.message} (fix: {error.fix})"]
     return []

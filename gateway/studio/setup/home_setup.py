@@ -159,9 +159,15 @@ class HomeSetup:
         await self.start("network", *options)
         if joined_invite(self.home) is None:  # The history of another network, such as a trial, has kept the home out.
             await self._end_child("network")
-            invite = NetworkFolder.of(self.home).path / CURRENT_INVITE
-            await trio.to_thread.run_sync(lambda: join_network(self.home, invite, verify=False, switch=True))
+            await trio.to_thread.run_sync(self._switch_to_own_group)
             await self.start("network")
+
+    def _switch_to_own_group(self) -> None:
+        """Join the home's stopped network. The operator's token serves until its next start stores the home's own."""
+        folder = NetworkFolder.of(self.home)
+        state = folder.load()
+        token = "" if state is None else state.operator_token
+        join_network(self.home, folder.path / CURRENT_INVITE, verify=False, switch=True, get_token=lambda: token)
 
     async def stop_sharing(self) -> None:
         self._save(self.roles - {"node"})
