@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sys
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -24,8 +25,8 @@ from ...common.text import plain
 from ...gateway.auth.keys import Keys
 from ...gateway.server import LIMITS
 from ...gateway.studio.setup.home_setup import HomeSetup
-from ...ledger.client.routes import token_of
-from ...protocol.errors import CyxError, LocalError, RpcRefused, TransientError, first_error
+from ...ledger.client.routes import means_removed
+from ...protocol.errors import LocalError, TransientError
 from ...protocol.units import MicroCyx
 from ...scheduler.wire.supervision import plain_nursery
 from ..browser import has_browser, is_remote_shell, open_in_browser
@@ -44,6 +45,7 @@ RECONNECT_INTERVAL_S = 3.0
 MEMBERSHIP_POLL_S = 0.5
 OTHER_SERVER_POLL_S = 0.2
 NO_NETWORK = "this home has not joined a network; run `cyxnode network join INVITE`, or `cyxnode studio --local`"
+NO_ANSWER = "the network's chain does not answer"
 REMOVED = "this home was removed from its group; ask for a new invite"
 _report = partial(click.echo, err=True)
 
@@ -108,11 +110,13 @@ class _Server:
                 await self._follow_home(self._setup)
 
     async def _follow_home(self, setup: HomeSetup) -> None:
-        """Serve on the home's network, and go offline again when the home leaves it or is removed from it."""
+        """Serve on the home's network, and go offline if the connection fails, or the home leaves or is removed."""
         home = _HomeAccount(self.options.account, setup.home)
         setup.resume()
+        obstacle = ""
         while True:
-            await self._wait_for_network(home, setup)
+            await self._wait_for_network(home, setup, obstacle)
+            obstacle = ""
             # The page may have begun to end the trial during the last check. From here until the next gateway
             # serves, it can begin nothing.
             if setup.is_unsettled or home.has_changed():
@@ -123,37 +127,49 @@ class _Server:
             setup.network_left = trio.Event()
             try:
                 await self._serve_connected(home.account, setup.network_left)
-            except (CyxError, ExceptionGroup) as error:
-                was_connected = self.stop_scope is not self.nursery.cancel_scope
-                if isinstance(first_error(error), NotAMember):
-                    setup.is_removed = True
-                elif not was_connected and (setup.activity or home.has_changed()):
-                    # A home that joins gets its settings a moment before its own token, which the faucet needs.
-                    await trio.sleep(MEMBERSHIP_POLL_S)
-                else:
-                    raise
+            except NotAMember:
+                setup.is_removed = True
+                obstacle = REMOVED
+            except TransientError as error:
+                setup.is_removed = means_removed(error, home.account.profile.rpc)
+                obstacle = plain(str(error))
             if self._is_stopping:
                 return
             self.stop_scope = self.nursery.cancel_scope
             home.reload()
 
     async def _serve_connected(self, account: Account, network_left: trio.Event) -> None:
-        async with open_session(account) as session:
-            self.stop_scope = session.nursery.cancel_scope
-            await self._start_gateway(session)
-            await network_left.wait()
-            self.stop_scope.cancel()
+        connecting_scope = trio.CancelScope()
+        port_released = trio.Event()
 
-    async def _wait_for_network(self, home: _HomeAccount, setup: HomeSetup) -> None:
-        """Serve the stored runs until the home's network answers."""
-        obstacle = "the network's chain does not answer"
-        with trio.move_on_after(FIRST_CHECK_TIMEOUT_S):
-            obstacle = REMOVED if setup.is_removed else await _find_obstacle(home.account, setup)
+        async def cover_outage() -> None:
+            """Serve offline if the chain stops answering, since a connection waits a long time for it to return."""
+            if not self.options.local:
+                with connecting_scope:
+                    await _wait_for_outage(account)
+                    async with self._serving_offline(account, NO_ANSWER):
+                        await trio.sleep_forever()
+            port_released.set()
+
+        async with plain_nursery() as nursery:
+            nursery.start_soon(cover_outage)
+            async with open_session(account) as session:
+                connecting_scope.cancel()
+                await port_released.wait()
+                self.stop_scope = session.nursery.cancel_scope
+                await self._start_gateway(session)
+                await network_left.wait()
+                self.stop_scope.cancel()
+
+    async def _wait_for_network(self, home: _HomeAccount, setup: HomeSetup, obstacle: str) -> None:
+        """Serve the stored runs until the home's network answers. `obstacle` is why a connection has just failed."""
+        if not obstacle:
+            obstacle = NO_ANSWER
+            with trio.move_on_after(FIRST_CHECK_TIMEOUT_S):
+                obstacle = await _find_obstacle(home.account, setup)
         if not obstacle:
             return
-        _report(f"warning: {obstacle}. The studio shows what is stored, and connects as soon as it can.")
-        async with open_offline_session(home.account, obstacle) as session:
-            await self._start_gateway(session)
+        async with self._serving_offline(home.account, obstacle):
             while obstacle:
                 with trio.move_on_after(RECONNECT_INTERVAL_S):
                     while not home.has_changed():  # noqa: ASYNC110 -- other processes write the files
@@ -162,6 +178,13 @@ class _Server:
                     home.reload()
                     setup.is_removed = False
                 obstacle = await _find_obstacle(home.account, setup)
+
+    @asynccontextmanager
+    async def _serving_offline(self, account: Account, obstacle: str) -> AsyncIterator[None]:
+        _report(f"warning: {obstacle}. The studio shows what is stored, and connects as soon as it can.")
+        async with open_offline_session(account, obstacle) as session:
+            await self._start_gateway(session)
+            yield
 
     async def _start_gateway(self, session: JobSession) -> None:
         """Serve for as long as a session lasts. It gets copies of the sockets, so the port stays open for the next."""
@@ -214,6 +237,17 @@ class _HomeAccount:
         return load_config(self._home).network, joined_invite(self._home)
 
 
+async def _wait_for_outage(account: Account) -> None:
+    """Check the chain at intervals, and return once it fails or does not answer in time."""
+    has_answered = True
+    while has_answered:
+        await trio.sleep(RECONNECT_INTERVAL_S)
+        has_answered = False
+        with trio.move_on_after(FIRST_CHECK_TIMEOUT_S), suppress(TransientError):
+            await check_network(account)
+            has_answered = True
+
+
 async def _find_obstacle(account: Account, setup: HomeSetup) -> str:
     """Return why the network cannot be joined now, or "" if it can. Raises LocalError for a wrong setting."""
     setup.has_network = bool(account.bootstrap.bootstrap)
@@ -224,8 +258,7 @@ async def _find_obstacle(account: Account, setup: HomeSetup) -> str:
     try:
         await check_network(account)
     except TransientError as error:
-        if isinstance(error, RpcRefused) and error.code == 401 and token_of(account.profile.rpc):
-            setup.is_removed = True  # A private chain answers only its members.
+        setup.is_removed |= means_removed(error, account.profile.rpc)
         return plain(str(error))
     except LocalError as error:
         if error.field != "bootstrap" or account.bootstrap.bootstrap:

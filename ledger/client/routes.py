@@ -13,9 +13,10 @@ import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from http import HTTPStatus
 from urllib.parse import urlsplit
 
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, RpcRefused
 from .endpoint import PRIVATE_CHAIN_PATH, check_url
 
 ROUTES_MAX = 8
@@ -77,6 +78,11 @@ def token_of(url: str) -> str:
     """Return the access token in a private chain's URL, or "" for any other URL."""
     _, separator, token = urlsplit(url).path.rpartition(PRIVATE_CHAIN_PATH)
     return token if separator else ""
+
+
+def means_removed(error: BaseException, url: str) -> bool:
+    """Return whether `error` is a 401 from a private chain at `url`, which answers only its members."""
+    return isinstance(error, RpcRefused) and error.code == HTTPStatus.UNAUTHORIZED and bool(token_of(url))
 
 
 def with_token(url: str, token: str) -> str:

@@ -6,7 +6,6 @@ import math
 import shlex
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from http import HTTPStatus
 from pathlib import Path
 
 import structlog
@@ -19,9 +18,9 @@ from ...client.network.membership import current_rpc
 from ...client.profile import DEFAULT_RPC, load_key, program_id
 from ...ledger.client.http import open_http_rpc
 from ...ledger.client.ledger import LedgerClient
-from ...ledger.client.routes import token_of
+from ...ledger.client.routes import means_removed
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import CyxError, RpcRefused
+from ...protocol.errors import CyxError
 from ...protocol.evidence.verification import NOT_VERIFIED, Verification
 from ...protocol.job_kinds import traits
 from ...protocol.units import NodeId, base58
@@ -129,15 +128,15 @@ class HomeReader:
 
     async def _read_chain(self, identity: _Identity, timeout_s: float) -> None:
         error = f"it did not finish within {timeout_s:.0f} s"
-        is_unauthorized = False
+        is_removed = False
         with trio.move_on_after(timeout_s):
             try:
                 error = await self._update(identity)
             except CyxError as failure:
                 error = str(failure)
-                is_unauthorized = isinstance(failure, RpcRefused) and failure.code == HTTPStatus.UNAUTHORIZED
+                is_removed = means_removed(failure, self.rpc or identity.last_rpc)
         identity.chain_error = error
-        identity.is_removed = is_unauthorized and bool(token_of(self.rpc or identity.last_rpc))
+        identity.is_removed = is_removed
 
     async def _update(self, identity: _Identity) -> str:
         """Update an identity through the endpoint that it last used, falling back on the home's.

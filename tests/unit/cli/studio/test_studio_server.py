@@ -11,14 +11,14 @@ from cyxnode.cli.gateway.keys import keys_of
 from cyxnode.cli.gateway.session_keys import create_session_key
 from cyxnode.cli.studio import server
 from cyxnode.client.account import find_account
-from cyxnode.client.network.membership import save_chain_token, save_membership
+from cyxnode.client.network.membership import save_membership
 from cyxnode.gateway.studio.setup import home_setup
 from cyxnode.gateway.studio.setup.routes import _stage
 from cyxnode.ledger.client import locators
-from cyxnode.ledger.client.routes import token_of
 from cyxnode.node.network import local
 from cyxnode.node.process import NodeProcess
-from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.errors import ChainUnreachable, LocalError, RpcRefused, TransactionUnknown
+from cyxnode.scheduler.wire.supervision import plain_nursery
 from support.network.invite_world import SAMPLE, write_invite
 
 
@@ -102,40 +102,112 @@ async def test_a_trial_that_ends_while_the_studio_checks_its_network_is_not_join
     assert (joined_accounts, _stage(setup)) == ([], "new")
 
 
-@pytest.mark.parametrize(("is_from_page", "token_delay_s"), [(True, 1), (True, 10), (False, 1)])
-async def test_a_studio_that_connects_before_a_joining_home_has_its_token_tries_again(
-    tmp_path, monkeypatch, autojump_clock, is_from_page, token_delay_s
-):
-    """Connecting takes two seconds, and fails with the invite's token, which has no access to the faucet."""
-    (tmp_path / "buyer").mkdir()
-    save_membership(tmp_path, SAMPLE, write_invite(tmp_path / "lab.invite", SAMPLE).read_bytes())
+class FailingChain:
+    """A member's studio, whose chain passes the first check and raises `error` after `delay_s` of connecting.
 
-    async def finish_joining():
-        await trio.sleep(token_delay_s)
-        save_chain_token(tmp_path, SAMPLE, "own")
+    `gateways` has the sessions whose gateway is serving: "connected", or the message of an offline one.
+    """
 
-    async def check_network(_):
-        pass
+    def __init__(self, home, monkeypatch, error, delay_s=0):
+        self.home = home
+        self.error = error
+        self.delay_s = delay_s
+        self.is_off = False
+        self.is_back = False
+        self.gateways = []
+        save_membership(home, SAMPLE, write_invite(home / "lab.invite", SAMPLE).read_bytes())
+        monkeypatch.setattr(server, "check_network", self.check_network)
+        monkeypatch.setattr(server, "open_session", self.open_session)
+        monkeypatch.setattr(server._Server, "_start_gateway", self.start_gateway)
 
-    async def serve_connected(_, account, network_left):
-        await trio.sleep(2)
-        if token_of(account.profile.rpc) != "own":
-            raise LocalError("has no CYX faucet", field="cyx", fix="request only SOL")
-        nursery.cancel_scope.cancel()
-        await network_left.wait()
+    async def check_network(self, _):
+        if self.is_off and not self.is_back:
+            await trio.sleep(self.delay_s)
+            raise self.error
 
-    monkeypatch.setattr(server, "check_network", check_network)
-    monkeypatch.setattr(server._Server, "_serve_connected", serve_connected)
-    with trio.fail_after(60):
+    @asynccontextmanager
+    async def open_session(self, _):
+        if not self.is_back:
+            self.is_off = self.error is not None
+            await trio.sleep(self.delay_s)
+            if self.error is not None:
+                raise self.error
         async with trio.open_nursery() as nursery:
-            setup = home_setup.HomeSetup(tmp_path / "buyer", nursery, trio.Event())
-            if is_from_page:
-                setup.begin("Joining the group", finish_joining)
-            else:
-                nursery.start_soon(finish_joining)
-            options = SimpleNamespace(account=find_account(home=tmp_path))
-            await server._Server(options, 0, setup.folder, nursery, nursery.cancel_scope)._follow_home(setup)
-    assert _stage(setup) == "member"
+            yield SimpleNamespace(nursery=nursery, message="connected")
+
+    async def start_gateway(self, session):
+        async def serve():
+            assert not self.gateways
+            self.gateways.append(session.message)
+            try:
+                await trio.sleep_forever()
+            finally:
+                self.gateways.remove(session.message)
+
+        session.nursery.start_soon(serve)
+
+    @asynccontextmanager
+    async def run_studio(self):
+        async with plain_nursery() as nursery:
+            setup = home_setup.HomeSetup(self.home / "buyer", nursery, trio.Event())
+            options = SimpleNamespace(account=find_account(home=self.home), local=False)
+            studio = server._Server(options, 0, setup.folder, nursery, nursery.cancel_scope)
+            nursery.start_soon(studio._follow_home, setup)
+            yield setup
+            nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(
+    ("error", "stage"),
+    [
+        (ChainUnreachable("the chain refused the connection"), "member"),
+        (TransactionUnknown("signature", "the faucet's transaction was not confirmed"), "member"),
+        (RpcRefused("the chain answered HTTP 501", code=501), "member"),
+        (RpcRefused("the chain answered HTTP 401", code=401), "removed"),
+    ],
+)
+async def test_a_chain_that_fails_while_the_studio_connects_is_treated_as_off(
+    tmp_path, monkeypatch, autojump_clock, error, stage
+):
+    chain = FailingChain(tmp_path, monkeypatch, error)
+    async with chain.run_studio() as setup:
+        for wait_s in (1, 60):
+            await trio.sleep(wait_s)
+            assert (chain.gateways, _stage(setup)) == ([f"the studio is offline: {error}"], stage)
+        chain.is_back = True
+        await trio.sleep(2 * server.RECONNECT_INTERVAL_S)
+        assert (chain.gateways, _stage(setup)) == (["connected"], "member")
+
+
+@pytest.mark.parametrize("is_back_in_time", [False, True])
+async def test_the_page_is_served_while_a_connection_waits_for_a_silent_chain(
+    tmp_path, monkeypatch, autojump_clock, is_back_in_time
+):
+    chain = FailingChain(tmp_path, monkeypatch, ChainUnreachable("timeout"), delay_s=30)
+    async with chain.run_studio():
+        await trio.sleep(2 * server.FIRST_CHECK_TIMEOUT_S + 1)
+        assert chain.gateways == ["the studio is offline: the network's chain does not answer"]
+        chain.is_back = True
+        if is_back_in_time:
+            chain.error = None
+        await trio.sleep(60)
+        assert chain.gateways == ["connected"]
+
+
+async def test_a_slow_connection_to_a_working_chain_is_not_shown_as_offline(tmp_path, monkeypatch, autojump_clock):
+    chain = FailingChain(tmp_path, monkeypatch, None, delay_s=30)
+    async with chain.run_studio():
+        await trio.sleep(29)
+        assert chain.gateways == []
+        await trio.sleep(2)
+        assert chain.gateways == ["connected"]
+
+
+async def test_a_users_mistake_that_shows_while_the_studio_connects_ends_it(tmp_path, monkeypatch, autojump_clock):
+    chain = FailingChain(tmp_path, monkeypatch, LocalError("has no CYX faucet", field="cyx"))
+    with pytest.raises(LocalError, match="has no CYX faucet"):
+        async with chain.run_studio():
+            await trio.sleep(60)
 
 
 class SlowProcess:
