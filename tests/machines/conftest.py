@@ -6,6 +6,12 @@ import pytest
 
 from support.network.nat_world import NatWorld, why_not
 
+TIME_LIMIT_S = 3_600  # The first test of a file may install a whole system.
+
+
+def pytest_itemcollected(item):
+    item.add_marker(pytest.mark.time_limit(TIME_LIMIT_S))
+
 
 @pytest.fixture(scope="module")
 def world():

@@ -1,9 +1,9 @@
 """A pytest plugin that records how long each test takes, and starts the longest files first.
 
 Each test process takes the next file when it is free, so a long file that starts late would end alone. The order comes
-from `tests/durations.tsv`. To renew that table from a recorded run:
+from `tests/durations.tsv`. To renew that table from recorded runs:
 
-    python tests/support/harness/durations.py build/ci/durations.tsv
+    python tests/support/harness/durations.py build/tests/*.tsv
 
 On a busy machine the clock says little about a test's cost, so its CPU time is recorded too. That includes the
 processes that the test has waited for, and goes to the test during which they end.
@@ -85,14 +85,14 @@ def pytest_runtest_protocol(item):
                 file.write(f"{time.monotonic() - began_at_s:.2f}\t{cpu_seconds() - earlier_cpu_s:.2f}\t{item.nodeid}\n")
 
 
-def table_of(record):
-    """Return the text of the table for a file that `--record-durations` has written."""
+def table_of(*records):
+    """Return the text of the table for the files that `--record-durations` has written."""
     durations_s = Counter()
-    for line in record.read_text().splitlines():
+    for line in (line for record in records for line in record.read_text().splitlines()):
         seconds, _cpu_seconds, test_id = line.split("\t", 2)
         durations_s[distribution_unit(test_id)] += float(seconds)
     return "".join(f"{seconds:.0f}\t{unit}\n" for unit, seconds in durations_s.most_common() if seconds >= LISTED_MIN_S)
 
 
 if __name__ == "__main__":
-    TABLE.write_text(table_of(Path(sys.argv[1])))
+    TABLE.write_text(table_of(*map(Path, sys.argv[1:])))
