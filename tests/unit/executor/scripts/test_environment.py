@@ -100,6 +100,7 @@ async def test_without_requirements_it_finds_the_nodes_packages_and_downloads_no
     assert node.requests == []
 
 
+@pytest.mark.ordinary_account
 async def test_pip_adds_only_what_is_missing_and_only_for_this_job(node, tiny_packages) -> None:
     command = ("sh", "-c", "pip install -q extra && python main.py extra torch && torch-tool")
     assert await node.output(VERSIONS, runs="command", command=command) == "1.0 2.0\n2.0 /home/job/.venv\n"

@@ -17,9 +17,10 @@ from cyxnode.executor.scripts import mounts
 from cyxnode.executor.scripts.sandbox import missing_tools
 from support.processes.script_sandbox import SLOT, ScriptNode, needs_bubblewrap, serving
 
-pytestmark = [needs_bubblewrap, pytest.mark.slow]
+pytestmark = [needs_bubblewrap, pytest.mark.slow, pytest.mark.ordinary_account]
 
 
+@pytest.mark.ordinary_account(also_as_root=True)
 async def test_a_script_sees_none_of_the_owners_files_variables_or_processes(tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("HF_TOKEN", "owners-token")
     key = tmp_path / "node.key"
@@ -35,6 +36,7 @@ async def test_a_script_sees_none_of_the_owners_files_variables_or_processes(tmp
     assert log == "[]\nFalse 2 ['.venv']\n"
 
 
+@pytest.mark.ordinary_account(also_as_root=True)
 async def test_only_its_own_folders_are_writable(tmp_path) -> None:
     folders = ["/", "/usr", "/etc", "/dev", "/run/cyxnode/inside", site.getsitepackages()[0]]
     own_folders = ["/job", "/home/job", "/cache", "/tmp", "/dev/shm"]
@@ -78,6 +80,7 @@ async def test_a_cache_is_shared_by_the_jobs_of_one_home_only(tmp_path) -> None:
     assert await node.output(script, home=b"x" * 32) == "[]\n"
 
 
+@pytest.mark.ordinary_account(also_as_root=True)
 async def test_it_starts_processes_and_compiles_but_creates_no_namespace(tmp_path) -> None:
     assert missing_tools() == []
     source = r"""
@@ -98,6 +101,7 @@ async def test_it_starts_processes_and_compiles_but_creates_no_namespace(tmp_pat
     assert log == f"{errno.EPERM} {errno.EPERM}\n"
 
 
+@pytest.mark.ordinary_account(also_as_root=True)
 async def test_it_opens_only_sockets_that_stay_in_the_sandbox(tmp_path) -> None:
     with serving(tmp_path) as (port, requests):
         log = await ScriptNode(tmp_path).output(f"""
@@ -121,6 +125,7 @@ async def test_it_opens_only_sockets_that_stay_in_the_sandbox(tmp_path) -> None:
     assert requests == []
 
 
+@pytest.mark.ordinary_account(also_as_root=True)
 async def test_it_cannot_kill_or_change_its_supervisor(tmp_path) -> None:
     log = await ScriptNode(tmp_path).output("""
         import os, signal

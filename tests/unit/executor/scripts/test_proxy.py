@@ -45,6 +45,7 @@ def server(tmp_path):
 
 @needs_bubblewrap
 @pytest.mark.slow
+@pytest.mark.ordinary_account
 async def test_only_the_owners_hosts_are_reached_and_a_refused_one_is_named_once(tmp_path, server) -> None:
     port, requests = server
     node = ScriptNode(tmp_path, hosts=(f"localhost:{port}",))
@@ -60,6 +61,7 @@ async def test_only_the_owners_hosts_are_reached_and_a_refused_one_is_named_once
 
 @needs_bubblewrap
 @pytest.mark.slow
+@pytest.mark.ordinary_account
 async def test_a_pattern_allows_no_private_address_and_a_name_no_other_port(tmp_path, server) -> None:
     port, requests = server
     node = ScriptNode(tmp_path, hosts=(f"*.localhost:{port}",))
@@ -73,6 +75,7 @@ async def test_a_pattern_allows_no_private_address_and_a_name_no_other_port(tmp_
 
 @needs_bubblewrap
 @pytest.mark.slow
+@pytest.mark.ordinary_account
 async def test_bad_requests_are_answered_and_further_connections_wait(tmp_path, server, monkeypatch) -> None:
     monkeypatch.setattr(limits, "PROXY_CONNECTIONS_MAX", 2)
     monkeypatch.setattr(limits, "PROXY_CONNECT_TIMEOUT_S", 3_600)

@@ -22,7 +22,7 @@ from cyxnode.protocol.scripts import Manifest
 from cyxnode.protocol.units import JobId
 from support.processes.script_sandbox import FOREVER_MS, HOME, ScriptNode, needs_bubblewrap
 
-pytestmark = [needs_bubblewrap, pytest.mark.slow]
+pytestmark = [needs_bubblewrap, pytest.mark.slow, pytest.mark.ordinary_account]
 
 
 async def wait_for_empty_trash(node: ScriptNode) -> None:
@@ -51,6 +51,7 @@ async def test_the_result_holds_what_is_new_or_changed(tmp_path) -> None:
     assert job.log == "cyxnode: Left out of the result (a Python environment): 'env'\n"
 
 
+@pytest.mark.ordinary_account(also_as_root=True)
 async def test_no_link_leads_to_the_nodes_key_and_no_file_is_hidden(tmp_path) -> None:
     (tmp_path / "node.key").write_text("key")
     job = await ScriptNode(tmp_path).job(f"""
@@ -143,6 +144,7 @@ async def test_a_bad_manifest_leaves_no_folder_to_run_in(tmp_path) -> None:
         assert not (node.folder / "jobs" / job.hex() / "files").exists()
 
 
+@pytest.mark.ordinary_account(also_as_root=True)
 async def test_discarding_survives_locked_and_deep_trees_and_follows_no_link(tmp_path) -> None:
     (tmp_path / "owners").mkdir()
     (tmp_path / "owners" / "file").touch(mode=0o400)

@@ -20,7 +20,7 @@ from cyxnode.protocol.scripts import ScriptExit
 from support.processes.commands import until
 from support.processes.script_sandbox import HOME, ScriptNode, needs_bubblewrap
 
-pytestmark = [needs_bubblewrap, pytest.mark.slow]
+pytestmark = [needs_bubblewrap, pytest.mark.slow, pytest.mark.ordinary_account]
 MB = 10**6
 # Python runs the handler of a signal that arrives just before a sleep only after it, so the sleeps are short.
 WAIT = "\nimport time; print('ready')\nwhile True: time.sleep(0.1)"
@@ -153,6 +153,7 @@ def test_a_script_dies_with_its_node_even_while_suspended(tmp_path) -> None:
     ],
     ids=["processes", "threads"],
 )
+@pytest.mark.ordinary_account(also_as_root=True)
 async def test_a_fork_bomb_ends_the_job(tmp_path, monkeypatch, script) -> None:
     monkeypatch.setattr(limits, "TASKS_MIN", 20)
     monkeypatch.setattr(limits, "TASKS_PER_CORE", 0)
