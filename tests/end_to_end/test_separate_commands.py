@@ -46,6 +46,8 @@ pytestmark = pytest.mark.long
 NODES = 5
 SIMULATED = ("--simulated", "0.01", "--judges-least", "3", "--faucet")
 """Seconds for a unit of the digits, of which an epoch has 44."""
+CANCELLED_EPOCHS = 20
+"""A cancelled job goes on until its price covers the jurors' fees. A much shorter one would reach its end first."""
 MARKUP = "<img src=x onerror=alert(1)>"
 NOBODY_THERE = "/ip4/127.0.0.1/tcp/9/p2p/12D3KooWSCm8AHpFgxJxVwgw5EhtNbWkT86KuUVHew5fGMoAZsZg"
 
@@ -176,14 +178,14 @@ def test_a_job_is_submitted_watched_paid_and_proven(network: Network, tmp_path: 
 
 def test_a_cancelled_job_costs_what_was_done(network: Network, tmp_path: Path) -> None:
     network.run("chain", "airdrop", "--name", "dora", "--cyx", "50")
-    earlier_contracts = len(network.working())
-    order = str(job_file(tmp_path, epochs="1_000", budget="30"))
+    order = str(job_file(tmp_path, epochs=str(CANCELLED_EPOCHS), budget="30"))
 
     def cancel() -> None:
-        _, job = network.await_contract(earlier_contracts)
+        until(lambda: network.gates.held_pids(Gate.CANCEL), "the job has made its first steps")
+        _, job = network.working()[-1]
         assert cyxnode(network.home, "job", "cancel", job, "--name", "dora").returncode == 0
 
-    with meanwhile(cancel):
+    with network.gates.closed(Gate.CANCEL), meanwhile(cancel):
         end = json.loads(network.run("submit", "train", order, "--name", "dora", "--json").stdout)
     receipt = json.loads(Path(end["receipt"]).read_text())
     assert (end["status"], end["job_id"]) == ("cancelled", network.working()[-1][1])
@@ -353,7 +355,9 @@ def test_three_programs_buy_with_one_key_and_outlive_each_other(
 
         gateway = start("gateway", "--listen", "127.0.0.1:0", "--no-key")
         url = ready_line(gateway)["url"]
-        endless = start("submit", "train", str(order(1_000)))
+        with network.gates.closed(Gate.CANCEL):
+            endless = start("submit", "train", str(order(CANCELLED_EPOCHS)))
+            until(lambda: network.gates.held_pids(Gate.CANCEL), "the long job is held")
         (long_job,) = until(lambda: [job for job in jobs() if job["status"] == "running"], "the long job runs")
         assert not long_job["left"]
         with Client(home=network.home, name="shared", rpc=network.rpc) as client:

@@ -19,6 +19,7 @@ TOKENS_BEFORE_GATE = 12
 class Gate(StrEnum):
     BID = auto()  # The node ignores announced jobs.
     STEP = auto()  # It freezes its workers after each report of a step, until it stops the job or for FROZEN_S.
+    CANCEL = auto()  # A job that reports a step waits for its cancellation, even if the gate is opened meanwhile.
     CLAIM = auto()  # It computes and reports an instalment, but does not claim it.
     BACKLOG = auto()  # It begins no instalment while two are unpaid.
     VERDICT = auto()  # A simulated juror does not begin to verify.
@@ -70,6 +71,7 @@ def _patch_node(gates):
     from cyxnode.scheduler.worker.bidding.bidding import Bidder
     from cyxnode.scheduler.worker.conversations.response import PendingResponse
     from cyxnode.scheduler.worker.training.backlog import Backlog
+    from cyxnode.scheduler.worker.training.computation import LOADING, Computation
     from cyxnode.scheduler.worker.training.runner import InstalmentRunner
 
     async def wait_at(gate):
@@ -105,6 +107,14 @@ def _patch_node(gates):
         await wait_at(Gate.CLAIM)
         return result
 
+    async def report_progress(computation, instalment, event, original=Computation._report):
+        await original(computation, instalment, event)
+        if event.step and gates.is_closed(Gate.CANCEL):
+            gates.report_arrival(Gate.CANCEL)
+            computation.activity = LOADING  # Otherwise the node would take a long wait for an overrun or a stall.
+            while not computation.backlog.stop_reason:  # noqa: ASYNC110
+                await trio.sleep(0.1)
+
     def why_full(backlog, *arguments, original=Backlog.why_full):
         is_held = gates.is_closed(Gate.BACKLOG) and len(backlog.claims()) >= 2
         return "a test holds the job" if is_held else original(backlog, *arguments)
@@ -120,6 +130,7 @@ def _patch_node(gates):
 
     Bidder.on_announce = on_announce
     InstalmentRunner.work = work
+    Computation._report = report_progress
     Backlog.why_full = why_full
     SimulatedCompute.judge = judge
     PendingResponse._on_tokens = on_tokens
