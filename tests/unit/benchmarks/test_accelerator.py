@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,8 @@ def benchmark(monkeypatch):
     monkeypatch.setattr(sys, "path", [str(Path(__file__).parents[3] / "benchmarks"), *sys.path])
     import accelerator
 
+    # Further blocks would only repeat these, and add launches to the plain loop that the step is compared with.
+    monkeypatch.setitem(accelerator.MODELS, "gpt", partial(accelerator.MODELS["gpt"], blocks=2))
     return accelerator
 
 

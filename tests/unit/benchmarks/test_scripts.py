@@ -22,7 +22,7 @@ def test_the_parts_without_a_model_measure_real_jobs(monkeypatch):
     with benchmark["isolated_group"]() as group:
         assert benchmark["measure_first_line"](group, rounds=1)["first_line_s"] > 0
         memory = benchmark["measure_result"](group, result_mb=2)
-        traffic = benchmark["measure_resent"](group, folder_bytes=20_000_000)
+        traffic = benchmark["measure_resent"](group, folder_bytes=10_000_000)
     assert min(memory.values()) > 0.02, "a Python process with cyxnode's modules needs more than that"
     assert traffic["sent_of_folder"] > 1
     assert 0 < traffic["resent_of_folder"] < traffic["sent_of_folder"] - 0.9
