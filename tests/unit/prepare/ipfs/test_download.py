@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from hashlib import sha256
@@ -89,10 +90,14 @@ def test_a_damaged_block_raises_nothing_but_value_error(data):
     dag = Dag()
     root = dag.file((dag.put(RAW, b"x"), 1))
     block = bytearray(dag[root])
-    block[data.draw(st.integers(0, len(block) - 1))] = data.draw(st.integers(0, 255))
+    assert parse_block(root, bytes(block)).link_sizes == (1,)
+    start = data.draw(st.integers(0, len(block) - 1))
+    end = data.draw(st.just(start + 1) | st.integers(start, len(block)))
+    block[start:end] = data.draw(st.binary(max_size=4))  # changes, inserts or removes bytes
     try:
         node = parse_block(root, bytes(block))
-    except ValueError:
+    except ValueError as error:
+        assert re.search("block|CID|number in it", str(error)), "the message is not one of the parser's own"
         return
     assert not node.is_file or len(node.links) == len(node.link_sizes)
 

@@ -142,6 +142,14 @@ def test_train_declares_every_setting_and_no_other():
     keywords = {*inspect.signature(cyxnode.train).parameters, *TrainOptions.__annotations__}
     assert TrainSpec.settings().keys() - keywords == {"job", "script_args"}
     assert keywords - TrainSpec.names() - {*TrainSpec.python_names} == {"module", "watch", "client", "more"}
+    # `tensorboard` goes straight to the reporters, and is not among the job's settings.
+    for name, value in examples(*TrainSpec.settings().keys() - {"job", "script_args", "tensorboard"}).items():
+        with (
+            patch("cyxnode.client.training.train.resolve_aliases", side_effect=InterruptedError) as resolve,
+            pytest.raises(InterruptedError),
+        ):
+            cyxnode.train(None, **{name: value})
+        assert resolve.call_args.args[0].get(name) == value, f"{name} is declared, but does not reach the job"
 
 
 def test_jobs_and_recipes_have_the_defaults_of_the_spec():
