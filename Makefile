@@ -135,7 +135,7 @@ test: $(MODELS_READY) page
 	$(PYTEST) -m 'not long and not soak' tests/unit/$(PACKAGE) $(ARGS)
 else
 test: setup-core
-	$(PYTEST) --suite core $(ARGS)
+	$(PYTEST) --suite=core $(ARGS)
 	@echo 'These were the quick tests of the core, and one paid job. To run the rest:'
 	@echo '  make test-quick        the quick tests of all packages'
 	@echo '  bash .ci/run           the gate that each change must pass'

@@ -63,7 +63,7 @@ def run_suite(suite: Suite, options: argparse.Namespace) -> Outcome:
     python = Path(sys.prefix, "cuda", "bin", "python") if suite.needs_mock_gpu else sys.executable
     record = LOGS / f"{suite.name}.tsv"
     record.unlink(missing_ok=True)
-    pytest = ["nice", "-n", "19", str(python), "-m", "pytest", "--suite", suite.name, f"--record-durations={record}"]
+    pytest = ["nice", "-n", "19", str(python), "-m", "pytest", f"--suite={suite.name}", f"--record-durations={record}"]
     pytest += ["-n", options.processes or str(suite.processes), *shlex.split(options.pytest_options)]
     return run_step(suite.name, [["make", "--no-print-directory", *suite.setup_targets], pytest])
 

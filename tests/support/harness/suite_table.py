@@ -49,10 +49,6 @@ class Suite:
     def needs_mock_gpu(self) -> bool:
         return any("gpu" in selector.kinds for selector in self.selectors)
 
-    def may_have_tests_in(self, path: str) -> bool:
-        """Return whether a file or folder, relative to `tests/`, has to be collected for this suite."""
-        return any(is_within(path, selector.path) or is_within(selector.path, path) for selector in self.selectors)
-
 
 def is_within(name: str, prefix: str) -> bool:
     """Return whether a path or test id equals `prefix` or lies below it. Everything lies below `.`."""
@@ -89,3 +85,9 @@ def owners(suites: dict[str, Suite], test_id: str, kind: str) -> list[str]:
     ]
     best_rank = max((rank for rank, _ in candidates), default=None)
     return [name for rank, name in candidates if rank == best_rank]
+
+
+def may_have_tests_in(suites: dict[str, Suite], name: str, path: str) -> bool:
+    """Return whether a file or folder, relative to `tests/`, has to be collected for the suite of that name."""
+    has_selector_inside = any(is_within(selector.prefix, path) for selector in suites[name].selectors)
+    return has_selector_inside or any(name in owners(suites, path, kind) for kind in KINDS)

@@ -1,8 +1,8 @@
-"""A pytest plugin whose option `--suite NAME` runs only the tests that `tests/suites.toml` gives to that suite."""
+"""A pytest plugin whose option `--suite=NAME` runs only the tests that `tests/suites.toml` gives to that suite."""
 
 import pytest
 
-from support.harness.suite_table import TABLE, kind_of, owners, read_suites
+from support.harness.suite_table import TABLE, kind_of, may_have_tests_in, owners, read_suites
 
 SUITES = pytest.StashKey[dict]()
 ROOT_ONLY_FOLDER = "machines"  # Its tests install a whole system, so they run only where they are asked for.
@@ -28,7 +28,7 @@ def pytest_ignore_collect(collection_path, config):
     name = config.getoption("--suite")
     if name is None:
         return path == ROOT_ONLY_FOLDER or None
-    return not config.stash[SUITES][name].may_have_tests_in(path) or None
+    return not may_have_tests_in(config.stash[SUITES], name, path) or None
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -23,7 +23,7 @@ quick = ["core"]
 
 [gate]
 setup = ["installed"]
-quick = ["."]
+quick = [".", "core/test_extra.py"]
 long = ["other/test_b.py::test_long[1]"]
 
 [suites.first]
@@ -105,8 +105,10 @@ def repository(tmp_path):
     (tmp_path / TABLE).write_text(SMALL_TABLE)
     (tmp_path / "tests" / "durations.tsv").touch()
     (tmp_path / "Makefile").write_text(SMALL_MAKEFILE)
-    plugins = "-p xdist -p support.harness.suites -p support.harness.durations"
-    (tmp_path / "pytest.ini").write_text(f"[pytest]\naddopts = {plugins}\nmarkers =\n long\n soak\n")
+    plugins = ["support.harness.suites", "support.harness.durations"]
+    (tmp_path / "tests" / "conftest.py").write_text(f"pytest_plugins = {plugins}\n")
+    (tmp_path / "pytest.ini").write_text("[pytest]\naddopts = -p xdist\ntestpaths = tests\nmarkers =\n long\n soak\n")
+    (tmp_path / "first").mkdir()  # pytest must not take the name of a suite for this folder.
     (tmp_path / "scripts").mkdir()
     shutil.copy(ROOT / "scripts" / "run_suites.py", tmp_path / "scripts")
     return tmp_path
@@ -158,7 +160,8 @@ def test_a_test_without_a_suite_fails_the_gate(repository):
 
 @pytest.mark.slow
 def test_a_suite_imports_no_file_of_another(repository):
-    (repository / "tests" / "other" / "test_b.py").write_text("import a_package_that_only_other_suites_install\n")
+    for name in ("other/test_b.py", "core/test_extra.py"):
+        (repository / "tests" / name).write_text("import a_package_that_only_other_suites_install\n")
     process = run_suites(repository, "core")
     assert process.returncode == 0, process.stdout
 
