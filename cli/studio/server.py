@@ -42,6 +42,7 @@ from .sign_in import sign_in
 
 FIRST_CHECK_TIMEOUT_S = 5.0  # A PC that is switched off does not answer at all, and must not hold the page up.
 RECONNECT_INTERVAL_S = 3.0
+RECONNECT_DELAY_MAX_S = 60.0  # after connections that fail although the network passes its checks
 MEMBERSHIP_POLL_S = 0.5
 OTHER_SERVER_POLL_S = 0.2
 NO_NETWORK = "this home has not joined a network; run `cyxnode network join INVITE`, or `cyxnode studio --local`"
@@ -75,6 +76,7 @@ class _Server:
     _listeners: list[trio.SocketListener] = field(default_factory=list)
     _has_greeted: bool = False
     _is_stopping: bool = False
+    _reported_obstacle: str = ""
     _setup: HomeSetup | None = None
 
     async def stop_at(self, stop: trio.Event) -> None:
@@ -114,11 +116,12 @@ class _Server:
         home = _HomeAccount(self.options.account, setup.home)
         setup.resume()
         obstacle = ""
+        delay_s = 0.0
         while True:
-            await self._wait_for_network(home, setup, obstacle)
+            await self._wait_for_network(home, setup, obstacle, delay_s)
             obstacle = ""
-            # The page may have begun to end the trial during the last check. From here until the next gateway
-            # serves, it can begin nothing.
+            # The page may have begun to end the trial during the last check. If it begins that later, it sets
+            # the new `network_left`.
             if setup.is_unsettled or home.has_changed():
                 home.reload()
                 continue
@@ -135,6 +138,8 @@ class _Server:
                 obstacle = plain(str(error))
             if self._is_stopping:
                 return
+            was_connected = self.stop_scope is not self.nursery.cancel_scope
+            delay_s = 0.0 if was_connected else min(max(2 * delay_s, RECONNECT_INTERVAL_S), RECONNECT_DELAY_MAX_S)
             self.stop_scope = self.nursery.cancel_scope
             home.reload()
 
@@ -157,12 +162,16 @@ class _Server:
                 connecting_scope.cancel()
                 await port_released.wait()
                 self.stop_scope = session.nursery.cancel_scope
+                self._reported_obstacle = ""
                 await self._start_gateway(session)
                 await network_left.wait()
                 self.stop_scope.cancel()
 
-    async def _wait_for_network(self, home: _HomeAccount, setup: HomeSetup, obstacle: str) -> None:
-        """Serve the stored runs until the home's network answers. `obstacle` is why a connection has just failed."""
+    async def _wait_for_network(self, home: _HomeAccount, setup: HomeSetup, obstacle: str, delay_s: float) -> None:
+        """Serve the stored runs until the home's network answers.
+
+        `obstacle` is why a connection has just failed. The next check then waits for `delay_s`, or for a new setting.
+        """
         if not obstacle:
             obstacle = NO_ANSWER
             with trio.move_on_after(FIRST_CHECK_TIMEOUT_S):
@@ -171,9 +180,10 @@ class _Server:
             return
         async with self._serving_offline(home.account, obstacle):
             while obstacle:
-                with trio.move_on_after(RECONNECT_INTERVAL_S):
+                with trio.move_on_after(max(delay_s, RECONNECT_INTERVAL_S)):
                     while not home.has_changed():  # noqa: ASYNC110 -- other processes write the files
                         await trio.sleep(MEMBERSHIP_POLL_S)
+                delay_s = 0.0
                 if home.has_changed():
                     home.reload()
                     setup.is_removed = False
@@ -181,7 +191,9 @@ class _Server:
 
     @asynccontextmanager
     async def _serving_offline(self, account: Account, obstacle: str) -> AsyncIterator[None]:
-        _report(f"warning: {obstacle}. The studio shows what is stored, and connects as soon as it can.")
+        if obstacle != self._reported_obstacle:
+            self._reported_obstacle = obstacle
+            _report(f"warning: {obstacle}. The studio shows what is stored, and connects as soon as it can.")
         async with open_offline_session(account, obstacle) as session:
             await self._start_gateway(session)
             yield

@@ -1,6 +1,7 @@
 """What the studio does when it starts and when it stops."""
 
 from contextlib import asynccontextmanager
+from itertools import pairwise
 from math import inf
 from types import SimpleNamespace
 
@@ -115,6 +116,7 @@ class FailingChain:
         self.is_off = False
         self.is_back = False
         self.gateways = []
+        self.attempt_times = []
         save_membership(home, SAMPLE, write_invite(home / "lab.invite", SAMPLE).read_bytes())
         monkeypatch.setattr(server, "check_network", self.check_network)
         monkeypatch.setattr(server, "open_session", self.open_session)
@@ -127,6 +129,7 @@ class FailingChain:
 
     @asynccontextmanager
     async def open_session(self, _):
+        self.attempt_times.append(trio.current_time())
         if not self.is_back:
             self.is_off = self.error is not None
             await trio.sleep(self.delay_s)
@@ -200,6 +203,25 @@ async def test_a_slow_connection_to_a_working_chain_is_not_shown_as_offline(tmp_
         await trio.sleep(29)
         assert chain.gateways == []
         await trio.sleep(2)
+        assert chain.gateways == ["connected"]
+
+
+async def test_a_chain_that_passes_each_check_and_fails_each_connection_is_tried_less_and_less_often(
+    tmp_path, monkeypatch, autojump_clock, capsys
+):
+    """An endpoint may serve reads while its faucet refuses. Each attempt interrupts the page, and asks the faucet."""
+    chain = FailingChain(tmp_path, monkeypatch, RpcRefused("the faucet answered HTTP 429", code=429))
+
+    async def check_network(_):
+        pass
+
+    monkeypatch.setattr(server, "check_network", check_network)
+    async with chain.run_studio():
+        await trio.sleep(200)
+        assert [round(later - earlier) for earlier, later in pairwise(chain.attempt_times)] == [3, 6, 12, 24, 48, 60]
+        assert capsys.readouterr().err.count("HTTP 429") == 1
+        chain.is_back = True
+        await trio.sleep(60)
         assert chain.gateways == ["connected"]
 
 
