@@ -99,8 +99,7 @@ $(STUDIO_READY): $(RUNTIME_READY)
 	$(ADD_EXTRAS) data,finetune,llama
 	@touch $@
 
-# Only tests need these: llama.cpp, transformers, references, a real small model from the hub (tests that need it are
-# skipped where there is none).
+# Only tests need these: llama.cpp, transformers, references, a real small model from the hub (some tests need it).
 $(MODELS_READY): $(READY)
 	$(ADD_TEST_EXTRAS) finetune,llama,references,tensorboard,wandb
 	PYTHONPATH=tests $(BIN)/python tests/support/models/small_model.py
@@ -110,12 +109,12 @@ $(RAY_READY): $(READY)
 	$(ADD_TEST_EXTRAS) ray
 	@touch $@
 
-# Without micromamba, or where conda-forge has no build for this machine, the tests that need a program are skipped.
+# Without micromamba, or where conda-forge has no build for this machine, the tests that need a program cannot run.
 $(PROGRAMS)/.ready: $(PROGRAM_PACKAGES) | $(READY)
 	@if command -v micromamba >/dev/null; then rm -rf $(PROGRAMS); \
 		micromamba create --yes --quiet --prefix "$(CURDIR)/$(PROGRAMS)" --override-channels --channel conda-forge --file $< \
-		&& touch $@ || echo 'could not install $<: the tests that need these programs are skipped'; \
-	else echo 'micromamba is missing: the tests that need the programs of $< are skipped'; fi
+		&& touch $@ || echo 'could not install $<: the tests that need these programs cannot run'; \
+	else echo 'micromamba is missing: the tests that need the programs of $< cannot run'; fi
 
 $(WEB_READY): web/package.json web/deno.lock | $(READY)
 	$(DENO) install --quiet --frozen
@@ -130,7 +129,7 @@ studio: $(STUDIO_READY)
 demo: $(RUNTIME_READY)
 	@$(BIN)/cyxnode demo $(ARGS)
 
-ifdef PACKAGE
+ifeq ($(origin PACKAGE),command line)
 test: $(MODELS_READY) page
 	$(PYTEST) -m 'not long and not soak' tests/unit/$(PACKAGE) $(ARGS)
 else
@@ -146,8 +145,9 @@ endif
 test-quick: $(MODELS_READY) page
 	$(PYTEST) -m 'not slow and not long and not soak' $(ARGS)
 
+# WSL exports a variable NAME of its own.
 suite: $(RUNTIME_READY)
-	@$(RUN_SUITES) $(NAME)
+	@$(RUN_SUITES) $(if $(filter command line,$(origin NAME)),$(NAME))
 
 test-all: $(RUNTIME_READY)
 	@$(RUN_SUITES) --all

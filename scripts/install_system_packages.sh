@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the Debian packages that tests need and pip cannot install. Without root or apt-get, it only names them.
+# Installs the Debian packages that tests need and pip cannot install. Without root on Debian, it only names them.
 # With the argument `machines`, these are the further packages of that suite.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
@@ -17,7 +17,7 @@ done
 compgen -G '/usr/share/vulkan/icd.d/lvp_icd*.json' >/dev/null || packages+=(mesa-vulkan-drivers)
 [ "${#packages[@]}" -gt 0 ] || exit 0
 
-if [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null; then
+if [ "$(id -u)" -eq 0 ] && grep -qsx ID=debian /etc/os-release; then
     echo "Installing ${packages[*]}."
     export DEBIAN_FRONTEND=noninteractive
     apt-get update -qq

@@ -22,6 +22,9 @@ sys.path.insert(0, str(ROOT / "tests"))
 from support.harness.suite_table import Suite, read_suites  # noqa: E402
 
 LOGS = Path("build/tests")  # relative to ROOT
+PASSED = "passed"
+FAILED = "FAILED"
+INTERRUPTED = "interrupted"
 FAILED_TEST = re.compile(r"(FAILED|ERROR) tests/")
 PYTEST_SUMMARY = re.compile(r"=+ (.*) in [\d.]+s.* =+$")
 
@@ -31,7 +34,7 @@ class Outcome:
     """How a suite or the static checks ended. `duration_s` includes the set-up."""
 
     name: str
-    has_passed: bool
+    verdict: str
     duration_s: float
 
 
@@ -39,33 +42,44 @@ def log_path(name: str) -> Path:
     return LOGS / f"{name}.log"
 
 
-def run_logged(command: list[str], log: TextIO) -> bool:
-    """Run a command, copy its output to the terminal and to `log`, and return whether it succeeded."""
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, close_fds=False) as process:
-        assert process.stdout is not None
-        while chunk := os.read(process.stdout.fileno(), 65_536):
-            for stream in (sys.stdout, log):
-                stream.buffer.write(chunk)
-                stream.flush()
-    return process.returncode == 0
+def copy_output(process: subprocess.Popen[bytes], log: TextIO) -> None:
+    assert process.stdout is not None
+    while chunk := os.read(process.stdout.fileno(), 65_536):
+        for stream in (sys.stdout, log):
+            stream.buffer.write(chunk)
+            stream.flush()
 
 
 def run_step(name: str, commands: list[list[str]]) -> Outcome:
-    """Run commands until one fails."""
+    """Run commands until one fails, and copy their output to the terminal and to the step's log."""
     print(f"== {name}", flush=True)
     start_s = time.monotonic()
+    verdict = PASSED
     with log_path(name).open("w") as log:
-        has_passed = all(run_logged(command, log) for command in commands)
-    return Outcome(name, has_passed, time.monotonic() - start_s)
+        for command in commands:
+            # make's job slots are file descriptors, which must stay open.
+            with subprocess.Popen(
+                command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, close_fds=False
+            ) as process:
+                try:
+                    copy_output(process, log)
+                except KeyboardInterrupt:  # pytest has got the signal too, and now reports the failures so far.
+                    copy_output(process, log)
+                    verdict = INTERRUPTED
+            if verdict == PASSED and process.returncode:
+                verdict = FAILED
+            if verdict != PASSED:
+                break
+    return Outcome(name, verdict, time.monotonic() - start_s)
 
 
-def run_suite(suite: Suite, options: argparse.Namespace) -> Outcome:
+def suite_commands(suite: Suite, options: argparse.Namespace) -> list[list[str]]:
+    """Return the commands that set a suite up and run it."""
     python = Path(sys.prefix, "cuda", "bin", "python") if suite.needs_mock_gpu else sys.executable
     record = LOGS / f"{suite.name}.tsv"
-    record.unlink(missing_ok=True)
     pytest = ["nice", "-n", "19", str(python), "-m", "pytest", f"--suite={suite.name}", f"--record-durations={record}"]
     pytest += ["-n", options.processes or str(suite.processes), *shlex.split(options.pytest_options)]
-    return run_step(suite.name, [["make", "--no-print-directory", *suite.setup_targets], pytest])
+    return [["make", "--no-print-directory", *suite.setup_targets], ["rm", "-f", str(record)], pytest]
 
 
 def report(outcomes: list[Outcome]) -> str:
@@ -74,9 +88,9 @@ def report(outcomes: list[Outcome]) -> str:
     for outcome in outcomes:
         log_lines = log_path(outcome.name).read_text(errors="replace").splitlines()
         counts = [summary[1] for line in log_lines if (summary := PYTEST_SUMMARY.match(line))]
-        verdict = "passed" if outcome.has_passed else "FAILED"
-        lines.append(f"{outcome.name:<12} {verdict} in {outcome.duration_s / 60:4.1f} min  {''.join(counts[-1:])}")
-        if not outcome.has_passed:
+        minutes = outcome.duration_s / 60
+        lines.append(f"{outcome.name:<12} {outcome.verdict} in {minutes:4.1f} min  {''.join(counts[-1:])}")
+        if outcome.verdict != PASSED:
             lines += [f"    {line}" for line in log_lines if FAILED_TEST.match(line)]
             lines.append(f"    see {log_path(outcome.name)}")
     return "\n".join(line.rstrip() for line in lines)
@@ -98,17 +112,17 @@ def main() -> None:
         print(f"error: NAME: {problem} (fix: choose from {', '.join(suites)})", file=sys.stderr)
         sys.exit(2)
     LOGS.mkdir(parents=True, exist_ok=True)
+    steps = {name: suite_commands(suites[name], options) for name in names}
+    if options.all:
+        steps["static"] = [["make", "--no-print-directory", "--keep-going", "static"]]
     outcomes = []
-    try:
-        for name in names:
-            outcomes.append(run_suite(suites[name], options))
-        if options.all:
-            outcomes.append(run_step("static", [["make", "--no-print-directory", "--keep-going", "static"]]))
-    except KeyboardInterrupt:
-        print(f"\n{report(outcomes)}\ninterrupted")
-        sys.exit(130)
-    print(f"\n{report(outcomes)}")
-    if failed_names := [outcome.name for outcome in outcomes if not outcome.has_passed]:
+    for name, commands in steps.items():
+        outcomes.append(run_step(name, commands))
+        if outcomes[-1].verdict == INTERRUPTED:
+            print(f"\n{report(outcomes)}")
+            sys.exit(130)
+    print(f"\n{report(outcomes)}", flush=True)
+    if failed_names := [outcome.name for outcome in outcomes if outcome.verdict == FAILED]:
         sys.exit(f"failed: {' '.join(failed_names)}")
 
 

@@ -444,12 +444,7 @@ def test_an_unknown_job_cannot_be_watched(network: Network) -> None:
     assert_error(network.run("job", "watch", "11111111111111111111111111111112"), "job_id", 2)
 
 
-@pytest.mark.soak(
-    covered_by=(
-        "unit/scheduler/buyer/test_interruptions.py::test_a_dead_workers_job_is_resold_from_its_last_paid_checkpoint_after_the_close",
-        "simulation/test_cheaters.py::test_a_worker_that_leaves_earns_nothing_and_the_job_is_sold_again",
-    )
-)
+@pytest.mark.soak
 def test_another_worker_takes_the_place_of_a_killed_one(quick_network: Network, tmp_path: Path) -> None:
     network = quick_network
     network.run("chain", "airdrop", "--name", "bob", "--cyx", "50")

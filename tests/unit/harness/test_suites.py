@@ -49,6 +49,15 @@ def test_long(case):
 @pytest.mark.soak
 def test_soak(): pass
 """
+INTERRUPTED_FILE = """
+import os, signal, time
+
+def test_failing(): 1 / 0
+
+def test_interrupted():
+    os.killpg(0, signal.SIGINT)
+    time.sleep(1_000)
+"""
 SMALL_MAKEFILE = "installed static:\n\t@echo made $@\n"
 
 
@@ -118,7 +127,9 @@ def run_suites(repository, *arguments, **variables):
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(("MAKE", "PYTEST_"))}
     environment = inherited | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(TESTS), **variables}
     command = [sys.executable, "scripts/run_suites.py", "--processes=0", *arguments]
-    return subprocess.run(command, cwd=repository, env=environment, capture_output=True, text=True)
+    return subprocess.run(
+        command, cwd=repository, env=environment, capture_output=True, text=True, start_new_session=True
+    )
 
 
 def recorded_tests(repository, name):
@@ -146,6 +157,15 @@ def test_a_run_of_all_suites_runs_each_test_once_and_names_those_that_failed(rep
     failed_tests = re.findall(r"FAILED (tests/\S+)", report)
     assert failed_tests == ["tests/core/test_a.py::test_long[10]", "tests/other/test_b.py::test_long[10]"]
     assert (process.returncode, process.stderr) == (1, "failed: first\n")
+
+
+@pytest.mark.slow
+def test_ctrl_c_stops_the_run_and_shows_the_failures_so_far(repository):
+    (repository / "tests" / "core" / "test_a.py").write_text(INTERRUPTED_FILE)
+    process = run_suites(repository, "core", "gate")
+    output, _, report = process.stdout.rpartition("core         interrupted in")
+    assert "ZeroDivisionError" in output and "FAILED tests/core/test_a.py::test_failing" in report
+    assert process.returncode == 130 and "== gate" not in output
 
 
 @pytest.mark.slow

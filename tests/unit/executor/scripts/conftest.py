@@ -13,15 +13,16 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from functools import cache
 from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
 
 from mock_cuda.user_host import NOBODY, as_nobody
+from support.harness.hangs import WATCHDOG, time_limit_s
 
 MARKER = "ordinary_account"
+FAILURES = pytest.StashKey[dict[str, str]]()  # of a file's tests, by their names
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -34,21 +35,28 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     marker = pyfuncitem.get_closest_marker(MARKER)
     if marker is None or os.geteuid():
         return None
-    if failure := failures_as_nobody(pyfuncitem.session, pyfuncitem.path)[pyfuncitem.name]:
+    stash = pyfuncitem.getparent(pytest.Module).stash
+    if FAILURES not in stash:
+        stash[FAILURES] = {}  # If the second pytest is interrupted, no later test starts it again.
+        stash[FAILURES] = failures_as_nobody(pyfuncitem.session, pyfuncitem.path)
+    if failure := stash[FAILURES].get(pyfuncitem.name, "its run was interrupted"):
         pytest.fail(f"as nobody: {failure}", pytrace=False)
     return None if marker.kwargs.get("also_as_root") else True
 
 
-@cache
 def failures_as_nobody(session: pytest.Session, file: Path) -> dict[str, str]:
     """Run a file's selected tests, and return each one's failure or "" by its name. A skip counts as a failure."""
-    names = [item.name for item in session.items if item.path == file and item.get_closest_marker(MARKER)]
+    items = [item for item in session.items if item.path == file and item.get_closest_marker(MARKER)]
+    names = [item.name for item in items]
+    limit_s = max(map(time_limit_s, items))
+    if limit_s:  # The second pytest ends a hung test by itself, and goes on with the others.
+        session.config.pluginmanager.get_plugin(WATCHDOG).expire_in((len(items) + 1) * limit_s)
     account = as_nobody([session.config.rootpath, Path(sys.prefix), Path(sys.base_prefix)])
     with tempfile.TemporaryDirectory() as home:
         shutil.chown(home, NOBODY, NOBODY)
         report = Path(home, "report.xml")
         options = ["-q", "-p", "no:cacheprovider", f"--basetemp={home}/tests", f"--junitxml={report}"]
-        options += ["-o", "junit_logging=all", "-o", "junit_log_passing_tests=false"]
+        options += ["-o", "junit_logging=all", "-o", "junit_log_passing_tests=false", f"--time-limit={limit_s}"]
         command = [*account, sys.executable, "-B", "-m", "pytest", *options, *(f"{file}::{name}" for name in names)]
         variables = {"HOME": home, "PATH": os.defpath}
         process = subprocess.run(command, cwd=home, env=variables, capture_output=True, text=True)
