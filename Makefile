@@ -51,7 +51,7 @@ help:
 	@echo 'make setup      install cyxnode and the developer tools (TORCH=cpu or TORCH=cuda overrides the build of PyTorch that it chooses)'
 	@echo 'make test       the quick tests of the core, and one real, paid job (PACKAGE=scheduler: the unit tests of one package instead)'
 	@echo 'make test-quick the quick tests of all packages, with the extras and two small models'
-	@echo 'make suite NAME=market  set up and run one suite of longer tests (CONTRIBUTING.md lists them)'
+	@echo 'make suite NAME=market  set up and run one suite of longer tests (CONTRIBUTING.md lists them; ARGS="-k cancel" passes options to pytest)'
 	@echo 'make test-all   every test and the static checks, as a release needs them'
 	@echo 'make mock-cuda  build .venv/cuda, the CUDA build of PyTorch on a mock driver (5 GB)'
 	@echo 'make test-bounds  a short real test with the oldest and the newest allowed dependencies (13 GB)'
@@ -130,7 +130,7 @@ demo: $(RUNTIME_READY)
 	@$(BIN)/cyxnode demo $(ARGS)
 
 ifeq ($(origin PACKAGE),command line)
-test: $(MODELS_READY) page
+test: tests/unit/$(PACKAGE) $(MODELS_READY) page
 	$(PYTEST) -m 'not long and not soak' tests/unit/$(PACKAGE) $(ARGS)
 else
 test: setup-core

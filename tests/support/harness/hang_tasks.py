@@ -12,7 +12,8 @@ import trio
 from trio._core._run import Runner
 from trio.lowlevel import Task
 
-RUNNER_PACKAGES = ("_pytest.", "pluggy.")  # Their frames are the same in every test, and would fill a screen.
+# The frames of these packages are the same in every test, and would fill a screen.
+RUNNER_PACKAGES = ("_pytest.", "execnet.", "pluggy.", "xdist.", "__channelexec__")
 
 
 def thread_stacks() -> Iterator[str]:

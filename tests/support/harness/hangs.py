@@ -313,6 +313,8 @@ class Watchdog:
             self._cancel_exit()
             self._condition.notify()
         if not self._is_worker:
+            for stacks_file in self._folder.glob("*.stacks"):  # Ctrl-C does not reach what a worker has started.
+                hang_processes.kill(hang_processes.heirs(stacks_file))
             shutil.rmtree(self._folder, ignore_errors=True)
         if self._any_test_has_hung:
             self._postpone_exit()  # Python would wait forever for a thread that the hung test has left.

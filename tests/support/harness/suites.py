@@ -43,7 +43,9 @@ def pytest_collection_modifyitems(config, items):
         names = owners(config.stash[SUITES], item.nodeid.removeprefix(f"{TABLE.parent}/"), kind)
         if len(names) != 1:
             problem = f"is in the suites {' and '.join(names)}" if names else "is in no suite"
-            raise pytest.UsageError(f"the {kind} test {item.nodeid} {problem} (fix: edit {TABLE})")
+            message = f"the {kind} test {item.nodeid} {problem} (fix: edit {TABLE})"
+            # xdist would turn an exception here into an internal error, without its message.
+            config.hook.pytest_collectreport(report=pytest.CollectReport(item.nodeid, "failed", message, []))
         (selected if names == [name] else deselected).append(item)
     config.hook.pytest_deselected(items=deselected)
     items[:] = selected

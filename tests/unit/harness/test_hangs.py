@@ -201,6 +201,18 @@ def test_after():
     pass
 """
 
+CTRL_C = """
+def test_first():
+    note("first")
+
+def test_interrupted():
+    while not os.path.exists("reports"):
+        time.sleep(0.05)
+    start("abandoned_child")
+    os.kill(os.getppid(), signal.SIGINT)  # A terminal reaches only xdist's controller, as workers have own sessions.
+    time.sleep(9999)
+"""
+
 LIMITS = """
 def test_plain(request): note(hangs.time_limit_s(request.node))
 @pytest.mark.slow
@@ -344,6 +356,11 @@ def test_a_test_that_cannot_be_interrupted_ends_its_worker_once(crashed, hang, r
 def test_the_other_tests_of_an_ended_worker_run_once(crashed):
     for name in "first", "second", "before", "between", "after", "last":
         assert crashed.outcomes(f"test_{name}") == ["passed"], crashed.output
+
+
+def test_ctrl_c_leaves_no_process_of_a_test(tmp_path):
+    session = Session(tmp_path, [CTRL_C], "-p", "xdist.plugin", "-n", "1")
+    assert "KeyboardInterrupt" in session.output and not session.is_running("abandoned_child")
 
 
 @pytest.mark.parametrize(

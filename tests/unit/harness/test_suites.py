@@ -169,9 +169,10 @@ def test_ctrl_c_stops_the_run_and_shows_the_failures_so_far(repository):
 
 
 @pytest.mark.slow
-def test_a_test_without_a_suite_fails_the_gate(repository):
+@pytest.mark.parametrize("processes", [0, 1])
+def test_a_test_without_a_suite_fails_the_gate(repository, processes):
     (repository / "tests" / "test_new.py").write_text(SMALL_FILE)
-    process = run_suites(repository, "gate")
+    process = run_suites(repository, "gate", f"--processes={processes}")
     assert process.returncode == 1
     assert (
         "the long test tests/test_new.py::test_long[1] is in no suite (fix: edit tests/suites.toml)" in process.stdout
