@@ -193,6 +193,8 @@ class _Splitter:
             return self._separate_rows()
         if row_count == line_count > 1 and (is_far or not self._fits(cells)):
             raise self._quote_error()
+        if self._fits(cells) and all(self._is_prose(cell) for cell in cells if "\n" in cell or "\r" in cell):
+            row_count = 0  # Stray quotes would have enclosed the delimiters of real rows.
         is_unusual = number > 2 and number + line_count > _ONE_COLUMN_LINES_MIN and not self._has_multiline_cells
         if self._width == 1 and is_unusual and line_count == len(self._lines.record):
             row_count = line_count  # In a column that has had one text per line, any line could be a row.

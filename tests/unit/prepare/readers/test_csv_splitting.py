@@ -164,3 +164,24 @@ def test_two_stray_quotes_in_one_column_get_a_note_and_documents_do_not(tmp_path
     assert not any(note for _, _, note in split(tmp_path, 'text\nfine\n"one\ntwo"\n'))
     assert not any(note for _, _, note in split(tmp_path, "text\n" + '"one\ntwo\nthree"\n' * 3))
     assert not any(note for _, _, note in split(tmp_path, 'text\nfine\n"one\n\n' + "two\n" * 20 + 'three"\n'))
+
+
+@pytest.mark.parametrize(
+    "cells",
+    [
+        ["x, dtype=x", "[array(['a', 'b'], dtype=object)\n array(['c', 'd'], dtype=object)]", "xaa\r\n", ""],
+        ["7", "Dear Ann, thanks\nBest, Bob", "sent"],
+        ["7", "Flat 2, Mill Lane\r\nLeeds, LS1 4AP", "UK"],
+        ["7", "en", "Eggs, milk\nMix, bake, serve", "easy"],
+        ["7", "f(a, b)\ng(c, d)", "ok"],
+        ["7", "Hi, all\nBye, all", "Yes, sir\nNo, sir", "sent"],
+    ],
+)
+def test_commas_of_prose_in_a_cell_of_several_lines_give_no_note(tmp_path, cells):
+    """Split at every comma, each line has as many parts as the header has columns, but only by chance."""
+    header = [f"column{number}" for number in range(len(cells))]
+    path = tmp_path / "table.csv"
+    with path.open("w", newline="") as file:
+        csv.writer(file).writerows([header, cells])
+    with split_csv(path, is_text=True) as (_, rows):
+        assert list(rows) == [(1, header, ""), (2, cells, "")]
