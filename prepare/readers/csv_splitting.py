@@ -193,8 +193,8 @@ class _Splitter:
             return self._separate_rows()
         if row_count == line_count > 1 and (is_far or not self._fits(cells)):
             raise self._quote_error()
-        if self._fits(cells) and all(self._is_prose(cell) for cell in cells if "\n" in cell or "\r" in cell):
-            row_count = 0  # Stray quotes would have enclosed the delimiters of real rows.
+        if self._fits(cells) and not any(map(self._may_enclose_rows, cells)):
+            row_count = 0
         is_unusual = number > 2 and number + line_count > _ONE_COLUMN_LINES_MIN and not self._has_multiline_cells
         if self._width == 1 and is_unusual and line_count == len(self._lines.record):
             row_count = line_count  # In a column that has had one text per line, any line could be a row.
@@ -249,6 +249,11 @@ class _Splitter:
             return 0
         rows = (self._row(0, line)[1] for line in self._lines.record if line.strip() and not self._is_prose(line))
         return sum(self._fits(cells) for cells in rows)
+
+    def _may_enclose_rows(self, cell: str) -> bool:
+        """Return whether a cell has what stray quotes would enclose: a line's end and a whole row's delimiters."""
+        has_line_end = "\n" in cell or "\r" in cell
+        return has_line_end and cell.count(self._delimiter) >= self._width - 1 and not self._is_prose(cell)
 
     def _is_prose(self, line: str) -> bool:
         """Return whether each delimiter in a line is punctuation: followed by a space, unlike those of the header."""

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 import torch
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
 from support.models.chat_tokenizers import assistant, tokens_and_notes, user
@@ -83,7 +83,9 @@ AWKWARD_RECORDS = {
         tool_chat({"depth": ("integer", -9)}),
     ],
 }
-examples = settings(max_examples=4, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
+examples = settings(
+    max_examples=4, derandomize=True, suppress_health_check=[HealthCheck.too_slow], phases=[Phase.generate]
+)  # Shrinking would take five minutes.
 
 
 class SingleUseStream(torch.utils.data.IterableDataset):

@@ -174,7 +174,7 @@ def test_two_stray_quotes_in_one_column_get_a_note_and_documents_do_not(tmp_path
         ["7", "Flat 2, Mill Lane\r\nLeeds, LS1 4AP", "UK"],
         ["7", "en", "Eggs, milk\nMix, bake, serve", "easy"],
         ["7", "f(a, b)\ng(c, d)", "ok"],
-        ["7", "Hi, all\nBye, all", "Yes, sir\nNo, sir", "sent"],
+        ["x,y\r\n", "[array(['a', 'b'], dtype=object)\n array(['c', 'd'], dtype=object)]", "x, dtype=x", ""],
     ],
 )
 def test_commas_of_prose_in_a_cell_of_several_lines_give_no_note(tmp_path, cells):
