@@ -29,8 +29,10 @@ pytestmark = [pytest.mark.gpu, pytest.mark.filterwarnings("ignore")]
 SOURCES = ("attention", "language", "layers", "losses", "oddities", "sounds", "vision")
 REFUSED = {"longformer_classifier": "has data-dependent control flow"}
 """Longformer branches on its attention mask, and sizes tensors by the number of tokens with global attention."""
-UNSTABLE = {"funnel_classifier", "layoutlm_classifier", "spatial_transformer", "mobilenet_v2"}
+UNSTABLE = {"funnel_classifier", "layoutlm_classifier", "spatial_transformer"}
 """With these weights and batches, rounding may decide their gradient on any device."""
+SEEDS = {"mobilenet_v2": 1}
+"""With the usual seed, rounding decides about 2 % of its gradient. That is the limit, so devices may disagree."""
 DECISIVE = {
     "autocast", "bloom", "checkpointed", "ctc_speech", "deberta_v2_classifier", "deeplab_mobilenet", "detection",
     "detr", "diffusion", "efficientnet", "esm_protein_classifier", "fourier_neural_operator", "funnel_classifier",
@@ -74,7 +76,7 @@ def objection(checked, device):
     "name", [one if one in DECISIVE else pytest.param(one, marks=pytest.mark.long) for one in MODELS]
 )
 def test_a_gpu_accepts_and_verifies_every_model_that_a_cpu_accepts(device, name):
-    torch.manual_seed(7)
+    torch.manual_seed(SEEDS.get(name, 7))
     module, loss, batch = MODELS[name]()
     if name in REFUSED:
         with pytest.raises(LocalError, match=REFUSED[name]):
