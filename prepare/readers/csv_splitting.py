@@ -193,14 +193,13 @@ class _Splitter:
             return self._separate_rows()
         if row_count == line_count > 1 and (is_far or not self._fits(cells)):
             raise self._quote_error()
-        if self._fits(cells) and not any(map(self._may_enclose_rows, cells)):
-            row_count = 0
         is_unusual = number > 2 and number + line_count > _ONE_COLUMN_LINES_MIN and not self._has_multiline_cells
         if self._width == 1 and is_unusual and line_count == len(self._lines.record):
             row_count = line_count  # In a column that has had one text per line, any line could be a row.
         looks_like_rows = row_count > max(1, line_count // 2)
         self._has_multiline_cells |= line_count > 1 and not looks_like_rows
-        return [(number, cells, _JOINED_LINES if looks_like_rows else "")]
+        is_coincidence = len(cells) == self._width > 1 and not any(map(self._may_enclose_rows, cells))
+        return [(number, cells, _JOINED_LINES if looks_like_rows and not is_coincidence else "")]
 
     def _malformed_rows(self) -> list[Row]:
         """Return the rows of a record that breaks RFC 4180, if it has only one sensible reading."""

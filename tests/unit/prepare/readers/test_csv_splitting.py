@@ -185,3 +185,17 @@ def test_commas_of_prose_in_a_cell_of_several_lines_give_no_note(tmp_path, cells
         csv.writer(file).writerows([header, cells])
     with split_csv(path, is_text=True) as (_, rows):
         assert list(rows) == [(1, header, ""), (2, cells, "")]
+
+
+def test_stray_quotes_are_still_found_after_a_cell_with_commas_of_prose(tmp_path):
+    path = tmp_path / "table.csv"
+    path.write_text('id,a,b\n7,"Dear Ann, thanks\nBest, Bob",sent\n9,x,"check\n' + "0,y,fine\n" * 40 + '50,z,disk 5"\n')
+    with pytest.raises(LocalError, match="would swallow the lines up to 45"), split_csv(path) as (_, rows):
+        list(rows)
+
+
+def test_stray_quotes_in_different_columns_before_an_empty_cell_get_a_note(tmp_path):
+    path = tmp_path / "table.csv"
+    path.write_text('name,size,remark\nAnn,1,"check\nBob,5",\n')
+    with split_csv(path) as (_, rows):
+        assert list(rows)[1][2].startswith("quotes join several lines")
