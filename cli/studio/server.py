@@ -77,6 +77,7 @@ class _Server:
     _has_greeted: bool = False
     _is_stopping: bool = False
     _reported_obstacle: str = ""
+    _reconnect_delay_s: float = 0.0
     _setup: HomeSetup | None = None
 
     async def stop_at(self, stop: trio.Event) -> None:
@@ -116,9 +117,8 @@ class _Server:
         home = _HomeAccount(self.options.account, setup.home)
         setup.resume()
         obstacle = ""
-        delay_s = 0.0
         while True:
-            await self._wait_for_network(home, setup, obstacle, delay_s)
+            await self._wait_for_network(home, setup, obstacle, self._reconnect_delay_s if obstacle else 0.0)
             obstacle = ""
             # The page may have begun to end the trial during the last check. If it begins that later, it sets
             # the new `network_left`.
@@ -138,8 +138,7 @@ class _Server:
                 obstacle = plain(str(error))
             if self._is_stopping:
                 return
-            was_connected = self.stop_scope is not self.nursery.cancel_scope
-            delay_s = 0.0 if was_connected else min(max(2 * delay_s, RECONNECT_INTERVAL_S), RECONNECT_DELAY_MAX_S)
+            self._reconnect_delay_s = min(max(2 * self._reconnect_delay_s, RECONNECT_INTERVAL_S), RECONNECT_DELAY_MAX_S)
             self.stop_scope = self.nursery.cancel_scope
             home.reload()
 
@@ -162,8 +161,9 @@ class _Server:
                 connecting_scope.cancel()
                 await port_released.wait()
                 self.stop_scope = session.nursery.cancel_scope
-                self._reported_obstacle = ""
                 await self._start_gateway(session)
+                self._reported_obstacle = ""
+                self._reconnect_delay_s = 0.0
                 await network_left.wait()
                 self.stop_scope.cancel()
 

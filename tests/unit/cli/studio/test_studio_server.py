@@ -135,7 +135,7 @@ class FailingChain:
             await trio.sleep(self.delay_s)
             if self.error is not None:
                 raise self.error
-        async with trio.open_nursery() as nursery:
+        async with plain_nursery() as nursery:
             yield SimpleNamespace(nursery=nursery, message="connected")
 
     async def start_gateway(self, session):
@@ -206,15 +206,23 @@ async def test_a_slow_connection_to_a_working_chain_is_not_shown_as_offline(tmp_
         assert chain.gateways == ["connected"]
 
 
+@pytest.mark.parametrize("fails_in_gateway", [False, True])
 async def test_a_chain_that_passes_each_check_and_fails_each_connection_is_tried_less_and_less_often(
-    tmp_path, monkeypatch, autojump_clock, capsys
+    tmp_path, monkeypatch, autojump_clock, capsys, fails_in_gateway
 ):
     """An endpoint may serve reads while its faucet refuses. Each attempt interrupts the page, and asks the faucet."""
-    chain = FailingChain(tmp_path, monkeypatch, RpcRefused("the faucet answered HTTP 429", code=429))
+    error = RpcRefused("the faucet answered HTTP 429", code=429)
+    chain = FailingChain(tmp_path, monkeypatch, None if fails_in_gateway else error)
 
     async def check_network(_):
         pass
 
+    async def start_gateway(_, session):
+        if session.message == "connected" and not chain.is_back:
+            raise error
+        await chain.start_gateway(session)
+
+    monkeypatch.setattr(server._Server, "_start_gateway", start_gateway)
     monkeypatch.setattr(server, "check_network", check_network)
     async with chain.run_studio():
         await trio.sleep(200)
