@@ -314,7 +314,7 @@ class Watchdog:
             self._condition.notify()
         if not self._is_worker:
             for stacks_file in self._folder.glob("*.stacks"):  # Ctrl-C does not reach what a worker has started.
-                hang_processes.kill(hang_processes.heirs(stacks_file))
+                hang_processes.kill(hang_processes.without_families(hang_processes.heirs(stacks_file), set()))
             shutil.rmtree(self._folder, ignore_errors=True)
         if self._any_test_has_hung:
             self._postpone_exit()  # Python would wait forever for a thread that the hung test has left.

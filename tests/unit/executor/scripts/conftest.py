@@ -49,8 +49,9 @@ def failures_as_nobody(session: pytest.Session, file: Path) -> dict[str, str]:
     items = [item for item in session.items if item.path == file and item.get_closest_marker(MARKER)]
     names = [item.name for item in items]
     limit_s = max(map(time_limit_s, items))
+    watchdog = session.config.pluginmanager.get_plugin(WATCHDOG)
     if limit_s:  # The second pytest ends a hung test by itself, and goes on with the others.
-        session.config.pluginmanager.get_plugin(WATCHDOG).expire_in((len(items) + 1) * limit_s)
+        watchdog.expire_in((len(items) + 1) * limit_s)
     account = as_nobody([session.config.rootpath, Path(sys.prefix), Path(sys.base_prefix)])
     with tempfile.TemporaryDirectory() as home:
         shutil.chown(home, NOBODY, NOBODY)
@@ -61,6 +62,8 @@ def failures_as_nobody(session: pytest.Session, file: Path) -> dict[str, str]:
         variables = {"HOME": home, "PATH": os.defpath}
         process = subprocess.run(command, cwd=home, env=variables, capture_output=True, text=True)
         cases = ElementTree.parse(report).findall(".//testcase") if report.exists() else []
+    if limit_s:
+        watchdog.expire_in(limit_s)
     failures = dict[str, str]()
     for case in cases:  # A case has children only if it has not passed. An error in its teardown may add a second case.
         name = case.attrib["name"]
