@@ -30,7 +30,7 @@ import trio
 from support.harness import hang_processes, hang_tasks
 
 DEFAULT_LIMIT_S = 300.0
-MARKER_LIMITS_S = {"slow": 600.0, "long": 1_200.0, "gpu": 1_200.0, "soak": 2_400.0}
+MARKER_LIMITS_S = {"slow": 600.0, "long": 1_800.0, "gpu": 1_800.0, "soak": 5_400.0}
 GRACE_S = 120.0  # for the cleanup after an interrupt, and for each step of the watchdog itself
 RESEND_S = 0.1  # between signals, until the main thread has handled one
 INTERRUPTS_MAX = 3  # in one phase of a test

@@ -366,7 +366,7 @@ def test_ctrl_c_leaves_no_process_of_a_test(tmp_path):
 @pytest.mark.parametrize(
     ("options", "limits_s"),
     [
-        ([], [300, 600, 1_200, 2_400, 999]),
+        ([], [300, 600, 1_800, 5_400, 999]),
         (["--time-limit", "777"], [777] * 5),
         (["--time-limit", "0"], [0] * 5),
         (["--pdb"], [0] * 5),
