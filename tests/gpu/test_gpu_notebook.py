@@ -87,7 +87,8 @@ def test_the_whole_notebook_in_bf16_where_seccomp_stops_cuda(run_notebook, gpu_p
     files = run_notebook("--precision bf16")
     report = json.loads(files["report.json"])
     # The mock cannot compute cuDNN's LSTM, which is one of the doctor's models.
-    checks = [check for check in report["doctor"]["checks"] if "CUDNN_STATUS_NOT_SUPPORTED" not in check["text"]]
+    lstm_error = "cuDNN error: CUDNN_STATUS_EXECUTION_FAILED_CUDART"
+    checks = [check for check in report["doctor"]["checks"] if lstm_error not in check["text"]]
     failures = [check["check"] for check in checks if check["level"] == "failure"]
     assert failures == ["start of a worker", "layers of the sandbox", "sandbox"]
     assert report["sale"]["passed"] and "doctor.md" in files, files["summary.txt"]
