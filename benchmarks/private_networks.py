@@ -78,6 +78,7 @@ def hostile_plan(seed: int) -> Plan:
         removals=0.1,
         accepts=0.5,
         unattended=0.4,
+        cancellations=1,
     )
 
 

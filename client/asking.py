@@ -10,6 +10,7 @@ import os
 import re
 from collections import Counter
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
@@ -35,12 +36,15 @@ from ..protocol.messages.presence import Capability, ModelOffer
 from ..protocol.order import AnswerOrder, ConversationOrder
 from ..protocol.units import Buffer, MicroCyx, NodeId
 from ..scheduler.buyer.auction.sellers import ANYBODY, Sellers
+from ..scheduler.buyer.draft import Draft, current_draft, drafting
+from ..scheduler.buyer.log.blocker import Blocker, BlockerCause
 from ..scheduler.buyer.named_nodes import absence_error, find_named_nodes
 from ..scheduler.buyer.request import JobRequest, OrderSize
 from ..scheduler.buyer.service import BuyerService
 from ..scheduler.buyer.terms import JobTerms
 from ..scheduler.buyer.waiting import with_deadline
 from ..scheduler.peers.versions import refuse_outdated
+from ..scheduler.wire.party import Party
 from .limits import TOKENS_READ_PER_S_ASSUMED
 
 OWN_MODEL_HINT = "for a fine-tuning of yours, give its job's id or run name"
@@ -267,6 +271,12 @@ def absence_after_wait(message: str, terms: JobTerms, offers: Offers) -> str:
     return f"{message} after a wait of {duration_text(terms.wait_s)}, and nothing was charged (nodes online: {counts})"
 
 
+def prompts_draft(party: Party, model: str, task: InferTask, terms: JobTerms) -> AbstractContextManager[Draft]:
+    """Return the draft of an inference job, in which it can be cancelled while it waits for its model."""
+    what = f"{len(task.prompts)} prompt{'s' * (len(task.prompts) > 1)} to {model}"
+    return drafting(party.journal, party.programs, party.wire.clock, "infer", what, terms.name)
+
+
 async def prompts_request(
     service: BuyerService,
     model: str,
@@ -296,6 +306,8 @@ async def prompts_request(
             if within_s <= 0:
                 message = absence_after_wait(error.message, terms, offers)
                 raise LocalError(message, field=error.field, fix=error.fix) from None
+            if (draft := current_draft()) is not None:
+                draft.show(Blocker.of(BlockerCause.NO_PROVIDER, error.message))
             on_wait(f"{error.message}, so the job waits for up to {duration_text(within_s)}")
         else:
             return inference_request(providers, task, terms)

@@ -32,6 +32,7 @@ from ..p2p.store.store import file_store
 from ..p2p.transport import Libp2pTransport
 from ..protocol.envelope.gossip import TRADE_KINDS, check_gossip
 from ..protocol.envelope.identity import KeyPair
+from ..protocol.limits.job import STOP_POLL_S
 from ..protocol.ports.hub import WeightHub
 from ..protocol.ports.ledger import Faucet
 from ..protocol.ports.machine import Journal
@@ -40,14 +41,14 @@ from ..protocol.ports.transport import GossipMessage, GossipValidator, GossipVer
 from ..scheduler.buyer.log.costs import note_endpoint
 from ..scheduler.contract.ports import Ports
 from ..scheduler.peers.known import KnownPeers
-from ..scheduler.wire.supervision import plain_nursery, supervised
+from ..scheduler.wire.supervision import plain_nursery
 from .config import load_config
 from .network.admission import follow_stored_list, gate_of
 from .network.following import AddressFollower
 from .network.funding import faucet_of, top_up
 from .network.membership import network_min_jury
 from .profile import program_id
-from .programs import ProgramFiles
+from .programs import ProgramFiles, earlier_cancel_file
 from .seeds import no_peers_error, seeds
 from .world import SystemClock, SystemRandomness
 
@@ -63,7 +64,6 @@ if TYPE_CHECKING:
 
 STORE_QUOTA_BYTES = 50 * 1024**3  # the minimum; a large disk allows STORE_DISK_SHARE of its size
 STORE_DISK_SHARE = 0.75
-CANCEL_POLL_S = 0.25
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,21 +225,14 @@ def _jobs_of(service: BuyerService) -> set[bytes]:
 
 
 async def _poll_cancel_requests(service: BuyerService) -> None:
-    """Cancel this process's jobs when another process, such as `cyxnode job cancel`, requests it."""
-    party = service.party
-    cancelled_numbers = set[int]()
+    """Stop this process's jobs when another process, such as `cyxnode job cancel`, has cancelled them."""
+    programs = service.party.programs
     while True:
-        await trio.sleep(CANCEL_POLL_S)
-        cancelled_numbers &= {run.recorder.job_log.number for run in service.runs}
-        for run in service.runs:
-            job_log = run.recorder.job_log
-            if (
-                job_log.number not in cancelled_numbers
-                and job_log.job is not None
-                and party.programs.cancel_requested(job_log.number)
-            ):
-                cancelled_numbers.add(job_log.number)
-                party.nursery.start_soon(supervised, job_log.job, run.cancel)
+        await trio.sleep(STOP_POLL_S)
+        for job in (run.job for run in service.runs if not run.job.stopping.is_set()):
+            job.notice_stop()
+            if isinstance(programs, ProgramFiles) and earlier_cancel_file(programs.identity, job.log.number).exists():
+                job.request_stop()
 
 
 async def _discover(

@@ -7,7 +7,6 @@ from datetime import timedelta
 from typing import Annotated
 
 import msgspec
-import trio
 from msgspec import Meta
 
 from ..common.screen import print_notes
@@ -18,9 +17,7 @@ from ..protocol.inference import InferTask
 from ..protocol.limits.compute import PREDICT_MAX, PROMPTS_MAX, TEMPERATURE_MICRO_MAX
 from ..protocol.limits.shared import MICRO
 from ..scheduler.buyer.terms import JobTerms, terms_of
-from ..scheduler.contract.watcher import NO_JOB
-from ..scheduler.wire.supervision import supervised
-from .asking import prompts_request
+from .asking import prompts_draft, prompts_request
 from .local.models import is_model_registered
 from .requester.client import Client, in_session
 from .requester.finishing import warn_of
@@ -90,12 +87,11 @@ def infer(
 
 async def _run_job(session: JobSession, model: str, task: InferTask, terms: JobTerms) -> Result:
     is_registered = is_model_registered(session.folder.parent, model)
-    request = await prompts_request(
-        session.service, model, task, terms, lambda note: print_notes([note]), is_registered=is_registered
-    )
-    job = await session.submit(request)
-    try:
+    with prompts_draft(session.service.party, model, task, terms) as draft:
+        async with draft.unless_cancelled():
+            request = await prompts_request(
+                session.service, model, task, terms, lambda note: print_notes([note]), is_registered=is_registered
+            )
+        job = await session.submit(request)
+    async with session.cancelling_if_interrupted(job):
         return await session.result(job)
-    except trio.Cancelled:  # The caller never gets the id, so it could not cancel the job later.
-        session.nursery.start_soon(supervised, NO_JOB, session.cancel, job)
-        raise

@@ -15,6 +15,8 @@ ID_SHOWN = 10  # length of an abbreviated job id, which is still enough to look 
 # Surveys of a network and its queues
 QUEUE_TIMEOUT_S = 4.0  # for a provider to list its queue
 CANCEL_TIMEOUT_S = 60.0  # for a cancellation from Python to reach the worker or the chain
+CANCEL_COMMAND_TIMEOUT_S = 25.0  # the same for `job cancel`
+CANCEL_AT_EXIT_S = 20.0  # how long any other command may take to deliver a cancellation that it has found
 QUEUE_CACHE_TTL_S = 2.0  # how long a session reuses the providers' answers
 SURVEY_TIMEOUT_S = 3.0  # for one peer
 CHAIN_SURVEY_TIMEOUT_S = 10.0  # for connecting to the chain, or reading its jurors; each takes several round trips

@@ -5,7 +5,7 @@ program-N.lock      held by the process in slot N
 program-N.reserved  the escrow funds that this process needs
 sale.lock           held by the process whose job is being auctioned on a network with a member list
 job-N.lock          held by the process that follows job N
-job-N.cancel        asks that process to cancel the job
+job-N.cancel        a cancellation from or for a running process of release 0.7.0 or earlier, which knows no other
 """
 
 from __future__ import annotations
@@ -89,6 +89,7 @@ class ProgramFiles:
     def follow(self, number: int) -> bool:
         if number in self._followed:
             return True
+        self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         lock = self._job_lock(number)
         if acquire_past_probes(lock):
             self._followed[number] = lock
@@ -96,17 +97,14 @@ class ProgramFiles:
 
     def unfollow(self, number: int) -> None:
         if (lock := self._followed.pop(number, None)) is not None:
-            self._cancel_request(number).unlink(missing_ok=True)
+            earlier_cancel_file(self.identity, number).unlink(missing_ok=True)
             lock.release(remove=True)
+
+    def follows_here(self, number: int) -> bool:
+        return number in self._followed
 
     def follows_elsewhere(self, number: int) -> bool:
         return number not in self._followed and self._job_lock(number).held_by_another()
-
-    def request_cancel(self, number: int) -> None:
-        self._cancel_request(number).touch()
-
-    def cancel_requested(self, number: int) -> bool:
-        return self._cancel_request(number).exists()
 
     def begin_sale(self) -> bool:
         return self._sale_lock.acquire()
@@ -145,5 +143,12 @@ class ProgramFiles:
     def _job_lock(self, number: int) -> FileLock:
         return FileLock(self.folder / f"job-{number}.lock")
 
-    def _cancel_request(self, number: int) -> Path:
-        return self.folder / f"job-{number}.cancel"
+
+def tell_earlier_follower(identity: Path, number: int) -> None:
+    """Keep a follower of an earlier release from taking its worker's stop for a failure, and buying the rest again."""
+    with suppress(OSError):  # The stored cancellation reaches the worker in any case.
+        earlier_cancel_file(identity, number).touch()
+
+
+def earlier_cancel_file(identity: Path, number: int) -> Path:
+    return identity / RUN_FOLDER / f"job-{number}.cancel"

@@ -55,6 +55,8 @@ INVARIANTS = {
     15: "only members connect, and a removed one gets nothing new after a minute",
     16: "a queued or paused job ends without its buyer, if its worker and jurors come back",
     17: "in a group, a started job ends with its weights and with no second command",
+    18: "from its submission on, a job's log says truly what it waits for, and who can end that",
+    19: "a cancellation holds, also while the job's follower is suspended or killed",
 }
 """The description of each invariant by its number. A run that crashes violates number 0."""
 # These two invariants are checked in `accounts`.
@@ -62,6 +64,8 @@ REPORTS_ARE_TRUE = 7
 LIMITS_HOLD = 8
 
 MEMBERS_ONLY = 15
+LOGS_ARE_TRUE = 18  # checked in `truth`
+CANCELLATIONS_HOLD = 19  # checked in `cancellations`
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,13 +174,14 @@ class Auditor:
         self.unpaid[worker] += (change.failed_price or 0) if new.closed else 0
 
     def _computed_units(self, contract: Contract) -> int:
+        """Return the units that count as a worker's risk. With free money it computes on while jurors are missing."""
+        return 0 if self.world.plan.private else self.checkpointed_units(contract)
+
+    def checkpointed_units(self, contract: Contract) -> int:
         """Return how many units an honest worker has computed for a contract, or 0 for a cheater.
 
-        The count comes from the worker's checkpoints, whose names consist of the job id and the first unit. With free
-        money a worker computes on while jurors are missing, so nothing is counted on a private network.
+        The count comes from the worker's checkpoints, whose names consist of the job id and the first unit.
         """
-        if self.world.plan.private:
-            return 0
         honest = (peer for peer in self.world.peers if peer.node_id == contract.worker and not peer.cheat)
         checkpoints = (checkpoint for peer in honest for checkpoint in peer.compute.checkpoints.items())
         ends = (int.from_bytes(name[32:], "big") + units for name, units in checkpoints if name[:32] == contract.job)

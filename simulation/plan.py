@@ -125,6 +125,8 @@ class Plan:
     """The share of a private network's nodes that have a flawed device, and suffer each of MACHINE_FAULTS once."""
     founder_sleeps: bool = False
     """Whether the PC with a private network's chain and bootstrap node is switched off for a night."""
+    cancellations: int = 0
+    """The number of further jobs, which a second process cancels while their followers are suspended or killed."""
     price_rule: str | None = None
     """The path of a Python file that sets the providers' prices."""
     rule_share: float | None = None
@@ -165,6 +167,8 @@ class Plan:
             parts.append(f"--absent {self.absent * 100:g}%")
         if self.interruptions:
             parts.append(f"--interruptions {self.interruptions * 100:g}%")
+        if self.cancellations:
+            parts.append(f"--cancellations {self.cancellations}")
         if self.long_jobs:
             parts.append(f"--long-jobs {self.long_jobs * 100:g}%")
         if self.nights:

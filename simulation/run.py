@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from functools import partial
+from random import Random
 from typing import TypeVar
 
 import trio
@@ -22,13 +23,15 @@ from ..protocol.limits.shared import SLOT_MS
 from ..protocol.units import base58
 from ..scheduler.contract.funding import fill_purse
 from .accounts import check_accounts
+from .cancellations import CANCELLED_STEPS, CancelledJob
 from .cheaters.decoys import add_treasury
 from .cheaters.recruiting import recruit
 from .invariants import Auditor, Violation
 from .outcomes import JobOutcome, job_outcomes
 from .plan import Plan, machine, rule_followers, schedule
 from .profits import COST_PERCENT, Profits, count, node_profit
-from .world.buyers import SimulatedBuyer
+from .truth import TruthWitness
+from .world.buyers import SimulatedBuyer, simulated_request
 from .world.devices import add_planned_flaws
 from .world.faults import run_schedule
 from .world.market_job import MarketJob
@@ -109,6 +112,8 @@ async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare, rule_file: 
         if len(world.peers) > CELL_NODES_MAX:
             await register_in_advance(world)
         auditor = Auditor(world, await world.ledger(world.peers[0].key).config())
+        witness = TruthWitness(auditor)
+        world.nursery.start_soon(witness.watch)
         await _start(world, buyers)
         for peer in (*world.peers, *world.requesters):
             if peer.act is not None:
@@ -118,6 +123,8 @@ async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare, rule_file: 
             async with trio.open_nursery() as nursery:
                 if treasury is not None:
                     nursery.start_soon(treasury.run)
+                for number in range(plan.cancellations):
+                    nursery.start_soon(_cancel_job, witness, number)
                 await run_schedule(world, buyers, schedule(plan), jobs)
             for peer in world.peers:
                 if peer.node is None:
@@ -140,6 +147,16 @@ async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare, rule_file: 
             job_contracts=_job_contracts(auditor, jobs),
             rule_failures={} if rule_file is None else dict(rule_file.failures.most_common()),
         )
+
+
+async def _cancel_job(witness: TruthWitness, number: int) -> None:
+    world = witness.auditor.world
+    rng = Random(f"{world.plan.seed}/cancellation/{number}")
+    buyer = world.new_peer(f"canceller{number}", micro_cyx=REAL_BALANCE)
+    witness.buyers.append(buyer)
+    request = simulated_request(replace(world.plan, steps=CANCELLED_STEPS, real_jobs=0.0), world.plan.jobs + number)
+    await trio.sleep(rng.uniform(0, 60 * world.plan.minutes))
+    await CancelledJob(witness.auditor, buyer, request.with_terms(waits_for_provider=True), rng).run()
 
 
 def _populate(world: World) -> None:

@@ -39,6 +39,8 @@ LONG_INTERVALS: dict[str, object] = {
     "CONTRACT_READ_S": (120.0, 900.0),
     # waiting
     "PROVIDER_POLL_S": 300.0,
+    "DRAFT_POLL_S": 300.0,
+    "STOPS_SEARCH_S": 3_600.0,
     "CLAIM_RETRY_S": 300.0,
     "QUEUE_POLL_S": (0.5, 600.0),
     "QUEUE_READ_S": 3_600.0,

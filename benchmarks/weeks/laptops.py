@@ -107,8 +107,7 @@ class Laptop:
     async def _run(self, service: BuyerService, job: WeekJob) -> None:
         with self._running(service, job.record) as run:
             try:
-                quote = await service.priced(job.request)
-                job.record.result = await run.run(quote, detach=not job.submission.is_attached)
+                job.record.result = await run.submit(job.request, detach=not job.submission.is_attached)
                 job.log_number = run.recorder.job_log.number
             except CyxError as error:
                 job.record.error = str(error)

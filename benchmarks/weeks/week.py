@@ -14,9 +14,11 @@ import trio
 from cyxnode.ledger.private.chain import REGISTRATION_S
 from cyxnode.protocol.contract.accounts import Waits
 from cyxnode.protocol.limits.shared import SLOT_MS
+from cyxnode.simulation.cancellations import CancelledJob
 from cyxnode.simulation.invariants import Auditor
 from cyxnode.simulation.plan import Plan
 from cyxnode.simulation.run import run_in_virtual_time
+from cyxnode.simulation.truth import TruthWitness
 from cyxnode.simulation.world.devices import add_flaws
 from cyxnode.simulation.world.world import REAL_BALANCE, World, open_world
 
@@ -32,6 +34,8 @@ REGIONS = ("eu-west", "eu-north")  # A round trip between them takes 35 ms.
 DRAIN_S = 7 * DAY_S  # A job that is not done this long after the last submission counts as stranded.
 LOOK_INTERVAL_S = 600.0
 LONG_REGISTRATION_S = DAY_S
+SLOW_TRUTH_S = (300.0, 2_400.0)  # With long intervals: how often the logs are checked, and how old their news may be.
+CANCELLATION_TIME_SCALE = 20.0
 
 
 def run_week(
@@ -79,8 +83,10 @@ async def _main(
                         nursery.start_soon(pc.inject_faults, machine_faults(seed, number))
                     await world.start(pc.peer)
                     nursery.start_soon(pc.live, absences(number))
+                witness = TruthWitness(auditor) if real_intervals else TruthWitness(auditor, *SLOW_TRUTH_S)
+                nursery.start_soon(witness.watch)
                 with trio.move_on_at(max((command.at_s for command in submissions), default=0) + DRAIN_S):
-                    await _submit_all(lines, submissions, laptops)
+                    await _submit_all(lines, submissions, laptops, witness)
                     while auditor.open_contracts:  # noqa: ASYNC110
                         await trio.sleep(LOOK_INTERVAL_S)
                 nursery.cancel_scope.cancel()
@@ -106,9 +112,26 @@ def _add_laptops(world: World, submissions: Sequence[Submission]) -> list[Laptop
     return [laptops[name] for name in names]
 
 
-async def _submit_all(lines: Lines, submissions: Sequence[Submission], laptops: Sequence[Laptop]) -> None:
+async def _cancel_job(lines: Lines, submissions: Sequence[Submission], witness: TruthWitness) -> None:
+    """Submit one job twice by mistake, and cancel the copy from a second process. No figure counts it as a job."""
+    world = lines.world
+    rng = Random(f"{world.plan.seed}/cancellation")
+    submission = rng.choice(submissions)
+    buyer = world.new_peer("a second terminal", micro_cyx=REAL_BALANCE, home=submission.person)
+    world.geography.region[buyer.node_id] = REGIONS[0]
+    witness.buyers.append(buyer)
+    job = new_job(world.plan.seed, -1, submission, buyer, lines)
+    await trio.sleep_until(submission.at_s)
+    await CancelledJob(witness.auditor, buyer, job.request, rng, CANCELLATION_TIME_SCALE).run()
+
+
+async def _submit_all(
+    lines: Lines, submissions: Sequence[Submission], laptops: Sequence[Laptop], witness: TruthWitness
+) -> None:
     first_number = 0
     async with trio.open_nursery() as nursery:
+        if submissions:
+            nursery.start_soon(_cancel_job, lines, submissions, witness)
         for command, laptop in zip(submissions, laptops, strict=True):
             numbers = range(first_number, first_number + command.jobs)
             jobs = [new_job(lines.world.plan.seed, number, command, laptop.peer, lines) for number in numbers]

@@ -15,6 +15,7 @@ from ...protocol.errors import CyxError
 
 JOB_TIMEOUT_S = ContextVar[int | None]("job_timeout_s", default=None)
 """If set, the number of seconds after which the job is cancelled as if by Ctrl-C."""
+UNDELIVERED = "the cancellation has not reached the worker yet: the next `cyxnode job` command delivers it"
 
 
 @asynccontextmanager
@@ -23,10 +24,13 @@ async def cancelling(cancel: Callable[[], Awaitable[None]], console: Console) ->
 
     Detaching loses nothing, because `cyxnode job result` resumes following the job.
     """
+    is_delivered = False
 
     async def request_cancel() -> None:
+        nonlocal is_delivered
         try:
             await cancel()
+            is_delivered = True
         except CyxError as error:
             console.print(f"the worker could not be notified: {error}", markup=False)
 
@@ -41,11 +45,13 @@ async def cancelling(cancel: Callable[[], Awaitable[None]], console: Console) ->
             cancel_requested = False
             async for _ in signals:
                 if cancel_requested:
+                    if not is_delivered:
+                        console.print(UNDELIVERED)
                     console.print("detached: `cyxnode job result ID` resumes it, and `cyxnode job list` has its id")
                     raise KeyboardInterrupt
                 cancel_requested = True
                 console.print("cancelling: completed work is paid; press Ctrl-C again to detach from the job")
-                await request_cancel()
+                nursery.start_soon(request_cancel)
 
     async with trio.open_nursery() as nursery:
         await nursery.start(handle_interrupts)

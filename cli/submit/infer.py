@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 class InferOptions(SubmitOptions):
     """The options of `cyxnode submit infer`."""
 
+    kind = "infer"
     model: str
     prompt: str | None
     batch: Path | None
@@ -106,15 +107,19 @@ def submit_infer(options: InferOptions) -> int:
     task = options.task()
     if options.terms.get("wait"):
         options = options.check_network()
+    else:
+        options.begin_draft()
 
     async def make_request(service: BuyerService) -> JobRequest:
-        from ...client.asking import prompts_request
+        from ...client.asking import prompts_draft, prompts_request
         from ...client.local.models import is_model_registered
 
         terms = replace(terms_of(options.terms), start_by_ms=options.start_by_ms)
         on_wait = None if options.estimate else partial(click.echo, err=True)
         is_registered = is_model_registered(options.profile.home, model)
-        request = await prompts_request(service, model, task, terms, on_wait, is_registered=is_registered)
+        with prompts_draft(service.party, model, task, terms) as draft:
+            async with draft.unless_cancelled():
+                request = await prompts_request(service, model, task, terms, on_wait, is_registered=is_registered)
         if request.task is not None and (options.detach or options.pin):
             message = "is not possible for a model on a server, whose responses are streamed to this process"
             raise LocalError(message, field="detach" if options.detach else "pin", fix="leave it out")

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial, wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 import click
 import trio
@@ -20,6 +20,7 @@ from ...common.phases import begin_phase
 from ...prepare.spec import JobSpec
 from ...prepare.spec.terms import TERM_SETTINGS
 from ...protocol.errors import LocalError
+from ...protocol.units import JobKind
 from ...scheduler.buyer.auction.sellers import Sellers
 from ...scheduler.buyer.terms import terms_of
 from ..options.paying import send_policy
@@ -148,6 +149,7 @@ class SubmitOptions(AccountOptions):
     replace_after: int | None = field(default=None, kw_only=True)
     detach: bool = field(default=False, kw_only=True)
     pin: bool = field(default=False, kw_only=True)
+    kind: ClassVar[JobKind] = "train"
     start_by_ms: int = field(default=0, kw_only=True)  # The end of --wait, if the command has already waited.
 
     @property
@@ -158,6 +160,15 @@ class SubmitOptions(AccountOptions):
             "is_script": not (sys.stderr.isatty() or self.terms.get("wait")),
             "start_by_ms": self.start_by_ms,
         }
+
+    def begin_draft(self) -> None:
+        """List the job from now on, so that another process can cancel it while it is prepared or waits."""
+        from ...client.requester.drafts import open_draft
+
+        if not self.estimate:
+            self.results_folder()
+            name = str(self.terms.get("run_name") or "")
+            click.get_current_context().with_resource(open_draft(self.account.folder, self.kind, name))
 
     def check_network(self) -> Self:
         """Raise for a wrong key, an unwritable folder or a missing network, before the job is prepared.
@@ -170,6 +181,7 @@ class SubmitOptions(AccountOptions):
         from ...client.world import SystemClock
 
         self.results_folder()
+        self.begin_draft()
         terms = terms_of({"wait": self.terms.get("wait")})
         if not self.estimate and (terms.wait_s or sys.stderr.isatty()):
             start_by_ms = trio.run(wait_for_network, self.account, terms, SystemClock(), begin_phase)

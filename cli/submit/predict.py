@@ -27,6 +27,7 @@ FORMATS = (".csv", ".npy", ".safetensors")
 class PredictOptions(SubmitOptions):
     """The options of `cyxnode submit predict`."""
 
+    kind = "predict"
     weights: Path | None
     data: str | None
     size: int | None

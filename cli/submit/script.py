@@ -39,6 +39,7 @@ environments, keys and git's history are not uploaded. The node's owner can read
 class ScriptOptions(SubmitOptions):
     """The options of `cyxnode submit script` that are no settings of a `ScriptJob`."""
 
+    kind = "script"
     dry_run: bool
     yes: bool
 
@@ -209,12 +210,13 @@ def _run(options: ScriptOptions, request: JobRequest, continues: EarlierJob | No
     from ...client.requester.session import open_session
     from ...client.runs.driver import Driver
     from ...client.runs.events import Estimated, Note
-    from ...client.runs.hosts import RunCancelled, SessionHost
+    from ...client.runs.hosts import SessionHost
     from ...client.runs.plan import RunPlan
     from ...client.scripts.job import interruption_text
     from ...client.scripts.logs import LogReader
     from ...client.scripts.rerun import check_earlier_files
     from ...client.scripts.secret_consent import with_consent
+    from ...scheduler.buyer.draft import RunCancelled
     from .cancelling import cancelling
     from .script_view import OutputStream, ScriptView
 

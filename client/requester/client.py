@@ -8,32 +8,30 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from datetime import timedelta
 from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
-import trio
-
 from ...common.phases import begin_phase
 from ...prepare.datasets.homes import datasets_in
 from ...prepare.request import capture_request, prepare_request
+from ...protocol.errors import CyxError
 from ...protocol.evidence.verification import NOT_VERIFIED
 from ...scheduler.buyer.purchase.unpaid import AcceptedWork
 from ...scheduler.buyer.request import JobRequest, JobUpdate
 from ...scheduler.buyer.terms import terms_of
-from ...scheduler.contract.watcher import NO_JOB
-from ...scheduler.wire.supervision import supervised
 from ..account import find_account
 from ..compose import check_network
-from ..limits import JOBS_LISTED_MAX
+from ..limits import CANCEL_TIMEOUT_S, JOBS_LISTED_MAX
 from ..loop import OpenContext, call, call_async, share
 from ..record.describing import prepared_settings
 from ..record.reader import RecordedRun
 from ..record.store import RunRecord
 from ..scripts.job import ScriptJob, script_job_request
 from ..scripts.logs import LogReader
+from .cancelling import deliver_without_session, store_cancellation_of, warn_of_undelivered
 from .estimate import Estimate
 from .finishing import warn_if_worse, warn_of, warn_of_errors
 from .job_index import open_job_index
@@ -74,12 +72,17 @@ def _request_for(order: Orderable | ScriptJob, identity: Path, **terms: object) 
 async def _submit_and_wait_for_worker(session: JobSession, request: JobRequest) -> str:
     """Submit a job, and return its id once it no longer needs this process."""
     name = await session.submit(request)
-    try:
+    async with session.cancelling_if_interrupted(name):
         await session.wait_until_handed_over(name)
-    except trio.Cancelled:  # the caller never gets the id, so it could not cancel the job later
-        session.nursery.start_soon(supervised, NO_JOB, session.cancel, name)
-        raise
     return name
+
+
+async def _submit(
+    session: JobSession, request: JobRequest, *, waits: bool, needs_summary: bool
+) -> tuple[str, JobSummary | None]:
+    name = await (_submit_and_wait_for_worker(session, request) if waits else session.submit(request))
+    async with session.cancelling_if_interrupted(name):
+        return name, await session.summary(name) if needs_summary else None
 
 
 def _warn_if_unverified(summary: JobSummary | None) -> None:
@@ -118,6 +121,25 @@ class BaseClient:
         if self._session is None or self._session.ended.is_set():
             self._session = await share(self.account.folder.absolute(), lambda: open_session(self.account))
         return self._session.value
+
+    async def _cancel(self, name: str) -> None:
+        """Cancel a job, also if this client cannot connect, as when the chain is off or a process is suspended."""
+        if self._session is not None and not self._session.ended.is_set():
+            return await self._session.value.cancel_and_confirm(name)
+        job_log, is_followed = store_cancellation_of(self.account.folder, name)
+        is_settled = False
+        try:
+            session = None
+            with suppress(CyxError):
+                session = None if is_followed else await self._join()
+            is_settled = session is not None  # The session gives its own warning.
+            if session is not None:
+                await session.cancel_and_confirm(job_log.name)
+            else:
+                is_settled = await deliver_without_session(self.account, job_log, CANCEL_TIMEOUT_S)
+        finally:
+            if not (is_settled or job_log.ended):
+                warn_of_undelivered(job_log.name)
 
     async def _leave(self) -> None:
         session = self._session
@@ -189,9 +211,9 @@ class Client(BaseClient):
             min_jurors=min_jurors,
             wait=None if wait in (True, False) else wait,
         )
-        job = self._call_session(_submit_and_wait_for_worker if wait else JobSession.submit, request)
-        if not (request.terms.no_jury or isinstance(order, JobRequest)):
-            _warn_if_unverified(self._call_session(JobSession.summary, job))
+        may_warn = not (request.terms.no_jury or isinstance(order, JobRequest))
+        job, summary = self._call_session(_submit, request, waits=bool(wait), needs_summary=may_warn)
+        _warn_if_unverified(summary)
         return job
 
     def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:
@@ -228,7 +250,7 @@ class Client(BaseClient):
 
         The call returns once the job stops without this process, or with a warning after a minute.
         """
-        self._call_session(JobSession.cancel_and_confirm, job)
+        call(self._cancel, job)
 
     def accept(self, job: str) -> AcceptedWork:
         """Pay for the instalments that wait for missing jurors or were refused, and take them unverified.
@@ -341,9 +363,9 @@ class AsyncClient(BaseClient):
             min_jurors=min_jurors,
             wait=None if wait in (True, False) else wait,
         )
-        job = await self._call_session(_submit_and_wait_for_worker if wait else JobSession.submit, request)
-        if not (request.terms.no_jury or isinstance(order, JobRequest)):
-            _warn_if_unverified(await self._call_session(JobSession.summary, job))
+        may_warn = not (request.terms.no_jury or isinstance(order, JobRequest))
+        job, summary = await self._call_session(_submit, request, waits=bool(wait), needs_summary=may_warn)
+        _warn_if_unverified(summary)
         return job
 
     async def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:
@@ -374,7 +396,7 @@ class AsyncClient(BaseClient):
 
         The call returns once the job stops without this process, or with a warning after a minute.
         """
-        await self._call_session(JobSession.cancel_and_confirm, job)
+        await call_async(self._cancel, job)
 
     async def accept(self, job: str) -> AcceptedWork:
         """Pay for the waiting or refused instalments and take them unverified, like `Client.accept`."""

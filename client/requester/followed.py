@@ -47,12 +47,15 @@ class FollowedJob:
         self._wake()
 
     async def wait_announced(self) -> str:
-        """Wait until the job has an id, and return it. Raises the job's failure, if any."""
+        """Wait until the job has an id, and return it. Raises the job's failure, if any.
+
+        A job that is cancelled while the chain is off may end without an id, and keeps the name of its draft.
+        """
         while not self.name and not self.ended:
             await self._changed.wait()
         if self.failure is not None:
             raise self.failure
-        return self.name
+        return self.run.job.log.name
 
     async def events_after(self, cursor: int) -> tuple[int, list[JobUpdate]]:
         """Wait for events after the first `cursor`, and return the total count and the new events still buffered.

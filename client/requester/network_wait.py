@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import replace
 
 from ...protocol.errors import RpcRefused, TransientError
 from ...protocol.ports.machine import Clock
+from ...scheduler.buyer.draft import current_draft
 from ...scheduler.buyer.log.blocker import Blocker, chain_blocker
 from ...scheduler.buyer.terms import JobTerms
 from ...scheduler.buyer.waiting import wait_while, with_deadline
@@ -41,6 +43,8 @@ async def wait_for_network(account: Account, terms: JobTerms, clock: Clock, repo
 
     if invite is not None and is_url_of(profile.home, invite, profile.rpc):
         policy = joined_policy(profile.home, profile.rpc)
-        await wait_while(find_blocker, terms, clock, report, policy)
+        draft = current_draft()
+        async with nullcontext() if draft is None else draft.unless_cancelled():
+            await wait_while(find_blocker, terms, clock, report, policy)
     await check_network(account)
     return start_by_ms

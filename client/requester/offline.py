@@ -12,7 +12,7 @@ from typing import NoReturn, cast
 
 from ...ledger.identity_journal import open_buyer_journal
 from ...protocol.errors import TransientError
-from ...scheduler.buyer.log.job_log import numbers_kept
+from ...scheduler.buyer.log.job_log import newest_numbers
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.wire.supervision import plain_nursery
 from ..account import Account
@@ -43,7 +43,7 @@ class OfflineSession(JobSession):
     message = ""
 
     async def summaries(self, limit: int) -> tuple[JobSummary, ...]:
-        return await self._current_summaries(numbers_kept(self.service.party.journal)[:limit])
+        return await self._current_summaries(newest_numbers(self.service.party.journal, limit))
 
     async def _current_summaries(self, numbers: Iterable[int]) -> tuple[JobSummary, ...]:
         return tuple(filter(None, [await self._summary(number) for number in numbers]))

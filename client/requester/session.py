@@ -21,19 +21,21 @@ from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.job_run import JobRun
 from ...scheduler.buyer.log.blocker import BlockerCause, stage_of_cause
 from ...scheduler.buyer.log.commands import write_command
-from ...scheduler.buyer.log.job_log import JobLog, numbers_kept, numbers_named, read_job_log
+from ...scheduler.buyer.log.job_log import JobLog, newest_numbers, numbers_named, read_job_log
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.purchase.unpaid import AcceptedWork
 from ...scheduler.buyer.quote import Quote
 from ...scheduler.buyer.request import JobRequest, JobResult, JobUpdate, Measured, Stage
 from ...scheduler.buyer.service import BuyerService
+from ...scheduler.buyer.stop_delivery import is_delivered
 from ...scheduler.buyer.terms import JobTerms
-from ...scheduler.wire.supervision import plain_nursery, supervised
+from ...scheduler.wire.supervision import plain_nursery
 from ..account import Account
 from ..cache import Cache
 from ..compose import connection
 from ..limits import (
     ACCOUNTS_READ_TIMEOUT_S,
+    CANCEL_AT_EXIT_S,
     CANCEL_TIMEOUT_S,
     FOLLOWED_MAX,
     JOBS_LISTED_MAX,
@@ -52,6 +54,7 @@ from ..scripts.logs import LogReader
 from ..scripts.secret_consent import secrets_warning
 from ..scripts.stored import StoredScript, is_script
 from .adapter import plan_of_job, with_home
+from .cancelling import store_cancellation, warn_of_undelivered
 from .estimate import Estimate, estimate_of
 from .finishing import finish, keep_checkpoint, warn_of
 from .followed import FollowedJob
@@ -171,17 +174,21 @@ class JobSession:
             request = replace(request, adapter=with_home(request.adapter, self.folder))
         job = replace(job, request=request) if isinstance(job, Quote) else request
 
-        async def work(run: JobRun) -> JobResult:
-            quote = await self.service.priced(job)
+        def warn_of_secrets(quote: Quote) -> None:
             if warning := secrets_warning(self.service, quote.request):
                 warn_of(warning, "name the members who may run the job, with --node or node=")
-            return await run.run(quote, stored_location(folder, self.folder), detach=detach)
+
+        async def work(run: JobRun) -> JobResult:
+            return await run.submit(job, stored_location(folder, self.folder), detach=detach, on_priced=warn_of_secrets)
 
         followed_job = self._follow(work, folder, JobWriter(self.folder, request.run) if request.run else None)
         try:
             return await followed_job.wait_announced()
-        except trio.Cancelled:
-            followed_job.scope.cancel()  # the caller never gets the id, so it could not cancel the job later
+        except trio.Cancelled:  # The caller never gets the id, so it could not cancel the job later.
+            followed_job.run.job.request_stop()
+            with trio.move_on_after(CANCEL_TIMEOUT_S) as wait_scope:
+                wait_scope.shield = True
+                await followed_job.run.stop_handled.wait()
             raise
         finally:
             if isinstance(request.order, ScriptOrder) and (number := followed_job.run.recorder.job_log.number):
@@ -189,7 +196,7 @@ class JobSession:
                     write_command(self.service.party.journal, number, request.order, request.recipe)
 
     async def wait_for_provider(self, request: JobRequest) -> JobRequest:
-        """Wait as `BuyerService.wait_for_provider` does, and tell the observer why."""
+        """Wait as `BuyerService.wait_for_provider` does, and tell the observer why. The caller has opened a draft."""
 
         def report(detail: str) -> None:
             assert self.observe is not None
@@ -224,7 +231,7 @@ class JobSession:
         """Return up to `limit` jobs, newest first, with costs read from the chain when this process joined or later."""
         with trio.move_on_after(ACCOUNTS_READ_TIMEOUT_S):
             await self.service.funds.bookkeeper.first_pass_done.wait()
-        return await self._current_summaries(numbers_kept(self.service.party.journal)[:limit])
+        return await self._current_summaries(newest_numbers(self.service.party.journal, limit))
 
     async def summary(self, name: str) -> JobSummary | None:
         """Summarise the job with a current or earlier id that begins with `name`. Returns None unless it is unique."""
@@ -300,27 +307,52 @@ class JobSession:
         return {step: path for job in ids for step, path in written_checkpoints(results, job).items()}
 
     async def cancel(self, name: str) -> None:
-        """Cancel a job. Work that is already done is still claimed and paid."""
+        """Cancel a job, and wait until its worker knows or the chain has the notice. Work that is done is still paid.
+
+        The cancellation is stored first, so it holds even if this call is interrupted.
+        """
         job_log = self.job_index.find(name)
-        if self._is_followed_elsewhere(job_log):
-            return self.service.party.programs.request_cancel(job_log.number)
-        job = self._find_or_resume(name)
-        if job is not None and job.ended and not job_log.ended:  # It was submitted with `detach`.
-            job = self._resume(job_log)
+        party = self.service.party
+        job = self._find_followed(job_log)
+        if job is None or job.ended:
+            if job_log.ended or (traits(job_log.kind).is_interactive and not self._is_running(job_log)):
+                return
+            store_cancellation(self.folder, party.journal, party.programs, job_log)
+            job = None if job_log.job is None or self._is_running(job_log) else self._resume(job_log)
         if job is not None:
             await job.run.cancel()
+        if job is None or job.ended:  # Its follower is another process, or has failed.
+            await self.service.stop_delivery.deliver(job_log.number)
 
     async def cancel_and_confirm(self, name: str) -> None:
-        """Cancel a job, and wait until its worker knows or the chain has the notice, so that this process may exit."""
+        """Cancel a job so that this process may exit. Warns if that takes too long, or the call is interrupted."""
         job_log = self.job_index.find(name)
-        with trio.move_on_after(CANCEL_TIMEOUT_S):
-            await self.cancel(name)
-            if (job := self._find_followed(job_log)) is not None:
-                await job.run.stop_delivered.wait()
-            return
-        self.nursery.start_soon(supervised, job_log.job or b"", self.cancel, name)
-        fix = f"keep this process running, or run cyxnode job cancel {name} later"
-        warn_of(f"the cancellation of {name} has not reached its worker or the chain yet (fix: {fix})", fix)
+        try:
+            with trio.move_on_after(CANCEL_TIMEOUT_S):
+                await self.cancel(name)
+                if (job := self._find_followed(job_log)) is not None:
+                    await job.run.stop_handled.wait()
+                    if not self.nursery.cancel_scope.cancel_called:
+                        await self.service.stop_delivery.deliver(job_log.number)
+        except trio.Cancelled:
+            self.warn_if_undelivered(job_log)
+            raise
+        self.warn_if_undelivered(job_log)
+
+    def warn_if_undelivered(self, job_log: JobLog) -> None:
+        if not is_delivered(self.service.party.journal, job_log.number):
+            warn_of_undelivered(job_log.name)
+
+    @asynccontextmanager
+    async def cancelling_if_interrupted(self, name: str) -> AsyncIterator[None]:
+        """Cancel a job if the block is interrupted, for a caller that would never get its id."""
+        try:
+            yield
+        except trio.Cancelled:
+            if not self.nursery.cancel_scope.cancel_called:  # Closing a session only detaches from its jobs.
+                with trio.CancelScope(shield=True):
+                    await self.cancel_and_confirm(name)
+            raise
 
     async def accept(self, name: str) -> AcceptedWork:
         """Sign for a job's instalments that wait for jurors or were refused. Raises LocalError if there are none."""
@@ -445,18 +477,21 @@ class JobSession:
         return job
 
     def _is_running(self, job_log: JobLog) -> bool:
-        return any(
-            run.recorder.job_log.number == job_log.number for run in self.service.runs
-        ) or self._is_followed_elsewhere(job_log)
+        has_run = any(run.recorder.job_log.number == job_log.number for run in self.service.runs)
+        return has_run or self._is_draft_here(job_log) or self._is_followed_elsewhere(job_log)
+
+    def _is_draft_here(self, job_log: JobLog) -> bool:
+        """Return whether this process has submitted the job, and no run has taken it over yet."""
+        return self.service.party.programs.follows_here(job_log.number) and self._find_followed(job_log) is None
 
     def _is_followed_elsewhere(self, job_log: JobLog) -> bool:
         return self.service.party.programs.follows_elsewhere(job_log.number)
 
     async def _wait_for_other_program(self, name: str) -> None:
-        """Wait while another process follows the job, because that process downloads the result."""
+        """Wait while another process follows the job, because that process downloads the result, or for its price."""
         job_log = self.job_index.find(name)
         if not traits(job_log.kind).is_interactive:
-            while self._is_followed_elsewhere(job_log):  # noqa: ASYNC110 -- a lock file has no event
+            while self._is_followed_elsewhere(job_log) or self._is_draft_here(job_log):  # noqa: ASYNC110
                 await trio.sleep(OTHER_PROGRAM_POLL_S)
 
     def _follow(
@@ -512,4 +547,6 @@ async def open_session(
     open_service, folder = connection(account)
     async with plain_nursery(), open_service(lambda event: None) as service, plain_nursery() as nursery:
         yield JobSession(service, nursery, folder, observe)
+        with trio.move_on_after(CANCEL_AT_EXIT_S):  # A short command delivers what an earlier process has left, too.
+            await service.stops_attempted.wait()
         nursery.cancel_scope.cancel()

@@ -1,23 +1,18 @@
-"""What a group's buyer can do with a started job while the chain is off: fetch its newest weights, and cancel it."""
+"""What a group's buyer can do with a started job while the chain is off: fetch its newest weights."""
 
 from __future__ import annotations
 
 from contextlib import closing
 from pathlib import Path
 
-from msgspec.structs import replace
-
 from ...ledger.identity_journal import open_buyer_journal
 from ...p2p.store.store import memory_store
-from ...protocol import stored
 from ...protocol.errors import LocalError
 from ...protocol.limits.data import STORED_MAX_BYTES
-from ...protocol.messages.deal import Cancel
 from ...protocol.ports.machine import Journal
-from ...protocol.units import JobId, NodeId
+from ...protocol.units import JobId
 from ...scheduler.contract.records import PREFIX, ContractStore, StoredContract
 from ...scheduler.data.service import DataService
-from ...scheduler.wire.protocols import CANCEL
 from ..network.outage import open_without_chain
 from .checkpoint import Checkpoint, computed_checkpoint
 
@@ -29,15 +24,6 @@ async def fetch_checkpoint(folder: Path, job: JobId) -> Checkpoint | None:
     async with open_without_chain(folder.parent) as presence:
         store = memory_store(STORED_MAX_BYTES, presence.wire.clock)
         return await computed_checkpoint(DataService(presence.wire, store), job, record)
-
-
-async def cancel_job(folder: Path, job: JobId) -> None:
-    """Stop a detached job at its worker. Raises TransientError, and changes nothing, if that is offline too."""
-    with closing(open_buyer_journal(folder / "journal")) as journal:
-        worker = NodeId(_read_record(journal, job).worker)
-        async with open_without_chain(folder.parent) as presence:
-            await presence.wire.deliver(worker, CANCEL, presence.wire.seal(Cancel(job)))
-        journal.put(PREFIX + job, stored.encode(replace(_read_record(journal, job), cancelled=True)))
 
 
 def _read_record(journal: Journal, job: JobId) -> StoredContract:

@@ -17,6 +17,7 @@ from ...prepare.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.messages.trade import Reason
 from ...protocol.problems import Problem
+from ...scheduler.buyer.draft import RunCancelled
 from ...scheduler.buyer.log.blocker import PAYMENT_CAUSES, JobStopped, blocker_after
 from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.buyer.recorder import EarlyStopping
@@ -29,7 +30,7 @@ from ..requester.finishing import finish
 from ..requester.locations import RESULTS_FOLDER
 from ..requester.result import Result
 from .events import Cancelling, Estimated, Note, RoundStarted, RunEvent, Submitted
-from .hosts import Host, RunCancelled
+from .hosts import Host
 from .plan import Rounds, RunPlan
 from .recording import Recording
 from .rounds import RoundEvents, combined_result, without_failed_workers
@@ -115,6 +116,7 @@ class Driver:
         """Cancel the run at any stage. Completed work is paid and returned, and no further job is submitted."""
         self._is_cancelled = True
         self._host.stop_preparing()
+        self._host.store_cancellations(self.running_jobs)  # No job waits for the worker of another.
         for job in tuple(self.running_jobs):
             await self._host.cancel(job)
 

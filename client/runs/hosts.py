@@ -6,7 +6,8 @@ The driver awaits nothing but its host and its observer. With `ClientHost` it th
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
@@ -14,8 +15,10 @@ from typing import Any, Protocol, TypeVar
 import trio
 
 from ...prepare.spec import JobSpec
-from ...protocol.errors import ExecutionFailed
+from ...protocol.errors import LocalError
+from ...scheduler.buyer.draft import RunCancelled, request_draft
 from ...scheduler.buyer.request import JobRequest, JobUpdate
+from ..requester.cancelling import store_cancellation, store_cancellation_of
 from ..requester.client import Client
 from ..requester.estimate import Estimate
 from ..requester.finishing import finish
@@ -25,13 +28,6 @@ from .plan import RunPlan
 
 T = TypeVar("T")
 OnUpdate = Callable[[JobUpdate], Awaitable[None]]
-
-
-class RunCancelled(ExecutionFailed):
-    """A run was cancelled while its job was being prepared."""
-
-    def __init__(self) -> None:
-        super().__init__("the run was cancelled before a node had it, and nothing was paid")
 
 
 class Host(Protocol):
@@ -59,6 +55,9 @@ class Host(Protocol):
 
     async def watch(self, job: str, after: int, on_update: OnUpdate) -> None:
         """Pass a job's events, except for the first `after`, to `on_update` until the job ends."""
+
+    def store_cancellations(self, jobs: Sequence[str]) -> None:
+        """Store that these jobs are cancelled, if that is possible. `cancel` reports it if it is not."""
 
     async def cancel(self, job: str) -> None: ...
 
@@ -102,11 +101,13 @@ class SessionHost:
         return await self.session.estimate(request)
 
     async def submit(self, request: JobRequest) -> str:
-        with trio.CancelScope() as self._preparation:
-            request = await self.session.wait_for_provider(request)
-        if self._preparation.cancelled_caught:
-            raise RunCancelled
-        return await (self.place or self.session.submit)(request)
+        with request_draft(self.session.service.party, request) as draft:
+            with trio.CancelScope() as self._preparation:
+                async with draft.unless_cancelled():
+                    request = await self.session.wait_for_provider(request)
+            if self._preparation.cancelled_caught:
+                raise RunCancelled
+            return await (self.place or self.session.submit)(request)
 
     async def watch(self, job: str, after: int, on_update: OnUpdate) -> None:
         cursor, events = await self.session.events(job, after)
@@ -114,6 +115,12 @@ class SessionHost:
             for event in events:
                 await on_update(event)
             cursor, events = await self.session.events(job, cursor)
+
+    def store_cancellations(self, jobs: Sequence[str]) -> None:
+        party = self.session.service.party
+        for job in jobs:
+            with suppress(LocalError):
+                store_cancellation(self.folder, party.journal, party.programs, self.session.job_index.find(job))
 
     async def cancel(self, job: str) -> None:
         await self.session.cancel(job)
@@ -155,6 +162,11 @@ class ClientHost:
     async def watch(self, job: str, after: int, on_update: OnUpdate) -> None:
         for event in self.client.watch(job, after=after) if after else self.client.watch(job):
             await on_update(event)
+
+    def store_cancellations(self, jobs: Sequence[str]) -> None:
+        for job in jobs if isinstance(self.client, Client) else ():
+            with suppress(LocalError):
+                store_cancellation_of(self.client.account.folder, job)
 
     async def cancel(self, job: str) -> None:
         self.client.cancel(job)

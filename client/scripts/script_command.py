@@ -18,7 +18,7 @@ from ...scheduler.buyer.log.commands import StoredCommand, read_command
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.plan import NUMBER_BYTES
 from ...scheduler.buyer.plan import PREFIX as PLAN_PREFIX
-from ...scheduler.contract.cancellation import CONTRACTS_PREFIX
+from ...scheduler.contract.record_keys import CONTRACTS_PREFIX
 
 COMMIT_VARIABLE = "CYXNODE_COMMIT"
 _ESCAPES = {"\\": r"\\", "'": r"\'", "\n": r"\n", "\t": r"\t"}

@@ -22,11 +22,8 @@ class Programs(Protocol):
         """Become the only program that follows a job. Returns False if another program already does."""
 
     def unfollow(self, number: int) -> None: ...
+    def follows_here(self, number: int) -> bool: ...
     def follows_elsewhere(self, number: int) -> bool: ...
-    def request_cancel(self, number: int) -> None:
-        """Ask the program that follows a job to cancel it."""
-
-    def cancel_requested(self, number: int) -> bool: ...
     def begin_sale(self) -> bool:
         """Become the only program that auctions a job. Returns False if another program already does."""
 
@@ -44,13 +41,10 @@ class SingleProgram:
     def unfollow(self, number: int) -> None:
         return None
 
-    def follows_elsewhere(self, number: int) -> bool:
+    def follows_here(self, number: int) -> bool:
         return False
 
-    def request_cancel(self, number: int) -> None:
-        return None
-
-    def cancel_requested(self, number: int) -> bool:
+    def follows_elsewhere(self, number: int) -> bool:
         return False
 
     def begin_sale(self) -> bool:

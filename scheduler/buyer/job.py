@@ -14,7 +14,8 @@ from ..contract.decline_text import decline_text
 from .auction.declines import QUEUEING_REASONS, TEMPORARY_REASONS
 from .log.job_log import JobLog
 from .log.phases import Outcome
-from .plan import CANCELLED, JobPlan, Stop, end_plan, read_stages, write_plan
+from .log.stops import CANCELLED, Stop, mark_delivered, read_stop, store_stop
+from .plan import JobPlan, end_plan, read_stages, write_plan
 from .quote import Quote
 from .recorder import JobRecorder
 from .request import JobRequest
@@ -45,14 +46,19 @@ class Job:
 
     recorder: JobRecorder
     is_resumable: bool = False  # False for a conversation, and for a job whose plan is gone because it has ended.
-    stop: Stop | None = None
-    stopping: trio.Event = field(default_factory=trio.Event)  # Set together with `stop`.
+    stopping: trio.Event = field(default_factory=trio.Event)  # Set once this process has noticed `stop`.
+    _own_stop: Stop | None = None  # It holds for this process even if the disk is full.
     _plan: JobPlan | None = None
     _stop_callbacks: list[Callable[[], None]] = field(default_factory=list)
 
     @property
     def log(self) -> JobLog:
         return self.recorder.job_log
+
+    @property
+    def stop(self) -> Stop | None:
+        """Why the job is to end early. It is read from the journal, since any process may have cancelled the job."""
+        return read_stop(self.recorder.journal, self.log.number) or self._own_stop
 
     @property
     def plan(self) -> JobPlan:
@@ -76,26 +82,25 @@ class Job:
 
     @property
     def is_stopped_early(self) -> bool:
-        return self.stop is not None and self.stop.outcome is Outcome.STOPPED_EARLY
+        return (stop := self.stop) is not None and stop.outcome is Outcome.STOPPED_EARLY
 
     @property
     def timeout(self) -> LocalError | None:
         """The error for a job that is stopped because it has not started within its `wait`."""
-        if self.stop is None or self.stop.outcome is not Outcome.UNSOLD:
+        if (stop := self.stop) is None or stop.outcome is not Outcome.UNSOLD:
             return None
-        return timeout_error(self.stop.reason, lasting_decline_fix(self.log))
+        return timeout_error(stop.reason, lasting_decline_fix(self.log))
 
     def adopt(self, plan: JobPlan, *, is_resumable: bool = True) -> None:
         """Take a new or stored plan. A cancellation that came before it still holds."""
         self._plan = plan
         self.is_resumable = is_resumable
-        if plan.stop is not None:
-            self.request_stop(plan.stop)
+        self.notice_stop()
         self.save()
 
     def save(self, **changes: Any) -> None:
         """Change the plan. Raises LocalError if it cannot be stored."""
-        self._plan = replace(self.plan, stop=self.stop, **changes)
+        self._plan = replace(self.plan, **changes)
         if self.is_resumable:
             write_plan(self.recorder.journal, self.log.number, self._plan)
 
@@ -107,18 +112,28 @@ class Job:
     def end(self) -> None:
         """Delete the plan of a job that has ended."""
         self.is_resumable = False
+        self.note_stop_delivered()
         end_plan(self.recorder.journal, self.log.number)
 
     def request_stop(self, stop: Stop = CANCELLED) -> None:
-        """End every wait, and buy no further contract. Only the first reason counts."""
-        if self.stop is not None:
-            return
-        self.stop = stop
-        self.stopping.set()
-        for callback in self._stop_callbacks:
-            callback()
-        if self.is_resumable:
-            self.note()
+        """Store that the job is to end, end every wait, and buy no further contract. Only the first reason counts."""
+        self._own_stop = self._own_stop or stop
+        if self.log.number:
+            with suppress(LocalError):
+                store_stop(self.recorder.journal, self.log.number, self._own_stop)
+        if not self.stopping.is_set():
+            self.stopping.set()
+            for callback in self._stop_callbacks:
+                callback()
+
+    def notice_stop(self) -> None:
+        """End every wait if another process has cancelled the job, or an earlier one has."""
+        if (stop := self.stop or self.log.stop) is not None:
+            self.request_stop(stop)
+
+    def note_stop_delivered(self) -> None:
+        with suppress(LocalError):  # At worst, it is delivered again.
+            mark_delivered(self.recorder.journal, self.log.number)
 
     @contextmanager
     def calling_on_stop(self, callback: Callable[[], None]) -> Iterator[None]:

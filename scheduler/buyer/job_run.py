@@ -13,6 +13,7 @@ is paid twice. `replacement.py` decides when a worker gets notice, and `leaving.
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import trio
@@ -30,17 +31,19 @@ from ..wire.supervision import plain_nursery
 from .auction.auction import Unsold
 from .auction.sale import Sales
 from .conversation_job import ConversationJob
+from .draft import RunCancelled, current_draft, request_draft
 from .funds import Funds
 from .job import CannotResume, Job
 from .job_ending import JobEnding, cancel_pending
 from .job_sale import JobSeller
 from .leaving import Failover
 from .log.blocker import PAYMENT_CAUSES, JobStopped
-from .log.job_log import JobLog, numbers_due, read_job_log
+from .log.job_log import JobLog
 from .log.phases import EARLY_STOP, Outcome
+from .log.stops import Stop
 from .metrics_reader import MetricsReader
 from .named_nodes import absence_text
-from .plan import CANCELLED, JobPlan, Stop, forget_plan, read_plan
+from .plan import JobPlan, forget_expired_plans, read_plan
 from .pricing import Pricing
 from .purchase.checkpoints import ResultLost, ResultUnavailable, Save
 from .purchase.purchase import Purchase, PurchaseOptions
@@ -50,7 +53,7 @@ from .purchase.status import WorkerStatus
 from .quote import Quote
 from .recorder import EarlyStopping, JobRecorder
 from .replacement import Replacement, Successors
-from .request import JobResult
+from .request import JobRequest, JobResult
 from .sale_turns import SaleTurns
 from .waiting import enforce_deadline
 
@@ -70,7 +73,7 @@ class JobRun:
     keep_checkpoint: KeepCheckpoint | None = None  # see `PurchaseOptions`
     is_in_server: bool = False  # Whether this process stays anyway, so that it follows a cancelled job to its end.
     handed_over: trio.Event = field(default_factory=trio.Event)  # Set once the job no longer needs this process.
-    stop_delivered: trio.Event = field(default_factory=trio.Event)  # Set once it stops even if this process exits.
+    stop_handled: trio.Event = field(default_factory=trio.Event)  # Set once a stop is delivered, or this run is over.
     job: Job = field(init=False)
     seller: JobSeller = field(init=False)
     _ending: JobEnding = field(init=False)
@@ -87,6 +90,25 @@ class JobRun:
             self.job, self.sales.party, self.sales, self.purchases, self.funds, self.pricing, self.turns
         )
         self._failover = Failover(self.job, self._ending, self.successors, self.sales.ignored)
+
+    async def submit(
+        self,
+        job: JobRequest | Quote,
+        results: str = "",
+        *,
+        detach: bool = False,
+        on_priced: Callable[[Quote], None] = lambda quote: None,
+    ) -> JobResult:
+        """Price a new job and `run` it. Raises RunCancelled if it is cancelled before it has a price."""
+        with request_draft(self.sales.party, Quote.of(job).request) as draft:
+            quote = None
+            with self.job.unless_stopped():
+                async with draft.unless_cancelled():
+                    quote = await self.pricing.priced(job)
+            if quote is None:
+                raise RunCancelled
+            on_priced(quote)
+            return await self.run(quote, results, detach=detach)
 
     async def run(self, quote: Quote, results: str = "", *, detach: bool = False) -> JobResult:
         """Run a new job to its end, or with `detach` only until it is handed over to a worker.
@@ -108,6 +130,7 @@ class JobRun:
     async def resume(self, job_log: JobLog) -> JobResult:
         """Resume a detached or interrupted job, and run it to its end."""
         self.recorder.resume(job_log)
+        self.job.notice_stop()
         if self.job.log.is_conversation:
             return await self._as_conversation().resume()
         if (plan := read_plan(self.recorder.journal, job_log.number)) is None:
@@ -142,7 +165,7 @@ class JobRun:
         """Cancel the job, and wait until its worker knows, if it has one. Work that is done is still paid."""
         self.job.request_stop()
         if self._purchase is not None and not self._purchase.concluded.is_set():
-            await self.stop_delivered.wait()
+            await self.stop_handled.wait()
 
     async def sell(self, quote: Quote) -> Contract | Unsold:
         """Place and sell a job whose contract the caller supervises, and that no other process can resume."""
@@ -173,11 +196,10 @@ class JobRun:
 
     def _place(self, quote: Quote, results: str, *, is_resumable: bool) -> None:
         """Begin the job's log and store its plan."""
-        self.recorder.place(quote, results, is_in_server=self.is_in_server)
-        journal = self.recorder.journal
-        for number in numbers_due(self.job.log.number):
-            if read_job_log(journal, number) is None:
-                forget_plan(journal, number)
+        draft = current_draft()
+        number = 0 if draft is None else draft.hand_over(self.recorder.programs)
+        self.recorder.place(quote, results, is_in_server=self.is_in_server, number=number)
+        forget_expired_plans(self.recorder.journal, self.job.log.number)
         if quote.absent_nodes and is_resumable:
             self.recorder.warn(f"of the named nodes, {absence_text(quote.absent_nodes)}")
         self._adopt(JobPlan(quote), is_resumable=is_resumable)
@@ -215,7 +237,7 @@ class JobRun:
             raise
         if purchase.concluded.is_set():
             if self.job.stop is not None:
-                self.stop_delivered.set()
+                self._note_stop_delivered()
             if reader is not None and not purchase.status.awaits_first_turn:
                 await reader.catch_up()
         return purchase
@@ -235,14 +257,9 @@ class JobRun:
             delay=self.seller.promised_delay or job.log.delay,
             payment_blocker=payment_blocker,
             on_status=self._on_status,
+            is_cancelled=lambda: job.stop is not None,
         )
-        purchase = self.purchases.follow(contract, self.save, options)
-        if job.stop is not None:  # The worker started before the cancellation took effect.
-            self.purchases.records.update(contract.job, cancelled=True)
-        elif purchase.is_cancelled:  # The plan is gone, is from release 0.6.0, or the chain was off at that time.
-            early_stop = job.log.details.get(EARLY_STOP)
-            job.request_stop(Stop(Outcome.STOPPED_EARLY, early_stop) if early_stop else CANCELLED)
-        return purchase
+        return self.purchases.follow(contract, self.save, options)
 
     def _on_status(self, status: WorkerStatus) -> None:
         job = self.job
@@ -263,11 +280,15 @@ class JobRun:
         if self.job.stop is None:
             self.handed_over.set()
 
+    def _note_stop_delivered(self) -> None:
+        self.job.note_stop_delivered()
+        self.stop_handled.set()
+
     async def _stop_worker_when_due(self, purchase: Purchase) -> None:
         """Pass a cancellation on to the worker. Raises JobPaused if a person would wait in vain for its last claim."""
         await self.job.stopping.wait()
         await purchase.cancel()
-        self.stop_delivered.set()
+        self._note_stop_delivered()
         while purchase.contract.terms.min_jury and not purchase.contract.notice_slot:
             blocker = await purchase.repeat_cancel()
             if blocker is not None and not (self.is_in_server or self.job.is_stopped_early):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 
@@ -10,7 +11,7 @@ from msgspec import structs
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.statements import job_id
-from ...protocol.errors import ChainUnreachable, CyxError, LocalError, RpcRefused, TransientError
+from ...protocol.errors import ChainUnreachable, CyxError, LocalError
 from ...protocol.job_kinds import traits
 from ...protocol.limits import job as limits
 from ...protocol.limits.deal import LATENESS_FACTOR
@@ -20,7 +21,7 @@ from ...protocol.messages.scripts import ScriptCredentials
 from ...protocol.messages.trade import Reason
 from ...protocol.order import ScriptOrder, encode_order
 from ...protocol.problems import Problem
-from ...protocol.units import format_cyx
+from ...protocol.units import NodeId, format_cyx
 from ..contract.events import Bound, Kept, Named, Reached, Sent, clipped
 from ..contract.funding import FaucetEmpty
 from ..contract.stage_facts import problem_facts
@@ -44,7 +45,7 @@ from .request import Stage
 from .sale_turns import SaleTurns
 from .scripts.secret_homes import SecretHomes
 from .upload_meter import UploadMeter
-from .waiting import ends_as_in_0_4, is_patient
+from .waiting import ends_as_in_0_4, is_outage, is_patient
 
 _ENDED_BY_AWARD = (BlockerCause.NO_PROVIDER, BlockerCause.BUSY, BlockerCause.AWAITING_JURY)
 
@@ -72,6 +73,7 @@ class JobSeller:
     sale: Sale | None = None  # The auction that is running.
     _unsold_count: int = 0  # The auctions without a winner in this search.
     _is_repriced: bool = False
+    _has_met_outage: bool = False  # during the latest auction
 
     async def find_worker(self) -> Contract | Unsold:
         """Auction the remaining work until a worker starts it, the job is cancelled, or waiting has no prospect.
@@ -114,13 +116,15 @@ class JobSeller:
                 return _Retry(
                     Blocker.of(BlockerCause.FAUCET, f"for the network's faucet: {error}"), limits.FAUCET_RETRY_S
                 )
+            if is_outage(error) and job.stop is not None and not job.log.jobs:
+                return Unsold("cancelled")
+            if is_outage(error) and self._waits_for_chain:
+                job.recorder.warn(f"{policy.chain_outage}: {error}")
+                return _Retry(chain_blocker(policy), limits.PROVIDER_POLL_S)
             if not job.log.jobs:
                 facts = problem_facts(Problem.of(error).after("refused before it was announced"))
                 job.recorder.emit(Reached.of("cancelled", facts, outcome=Outcome.FAILED))
                 job.end()
-            elif isinstance(error, ChainUnreachable) and not isinstance(error, RpcRefused) and self._waits_for_chain:
-                job.recorder.warn(f"{policy.chain_outage}: {error}")
-                return _Retry(chain_blocker(policy), limits.PROVIDER_POLL_S)
             raise
 
     # what the job waits for -----------------------------------------------------------------------------------------
@@ -139,7 +143,8 @@ class JobSeller:
 
     @property
     def _waits_for_chain(self) -> bool:
-        return self.job.is_resumable and (self.job.log.was_awarded or self._is_patient)
+        job = self.job
+        return (job.is_resumable and job.log.was_awarded) or is_patient(job.request.terms, self.party.policy)
 
     @property
     def _can_queue(self) -> bool:
@@ -150,16 +155,14 @@ class JobSeller:
     async def _missing_provider(self) -> Blocker | None:
         try:
             return await self.pricing.missing_provider(self.job.quote, has_waited=True)
-        except RpcRefused:
-            raise
-        except TransientError:
-            return chain_blocker(self.party.policy)
         except LocalError as error:  # The job fits no member.
             raise Problem.of(error).as_error(CannotResume) from None
 
     async def _retry_after(self, unsold: Unsold, quote: Quote, lasted_s: float) -> _Retry | None:
         """Return how a job goes on after an auction without a winner, or None if it does not."""
         job = self.job
+        if self._waits_for_chain and self._has_met_outage:  # No node can bid without the chain.
+            return _Retry(delay_s=limits.PROVIDER_POLL_S)
         self._unsold_count += 1
         if unsold.is_overtaken or self._reprice(unsold):
             return _Retry()
@@ -260,16 +263,19 @@ class JobSeller:
         If this machine was suspended meanwhile, a worker may have started unnoticed, or no node may have seen the
         announce. The chain is then checked, and the auction repeated if there is no contract.
         """
+        self._has_met_outage = False
         awake = AwakeClock(self.job.recorder.clock)
         began_s = trio.current_time()
         async with plain_nursery() as nursery:
             nursery.start_soon(awake.run)
+            nursery.start_soon(self._show_outages)
             try:
                 outcome = await self._sell(quote)
             except ChainUnreachable:  # An auction reads the chain before its first award, and later sits out outages.
                 self._void()
                 raise
             nursery.cancel_scope.cancel()
+        self._clear_chain_blocker()
         if isinstance(outcome, Sold):
             self._record_sale(outcome)
             return outcome.contract
@@ -277,6 +283,24 @@ class JobSeller:
             return await self.find_started() or _Retry()
         self._void()
         return outcome
+
+    async def _show_outages(self) -> None:
+        """Show the chain as the job's blocker while it is off, beside a task that sits that out silently."""
+        recorder = self.job.recorder
+        while True:
+            await trio.sleep(limits.PROVIDER_POLL_S)
+            try:
+                await self.party.ledger.slot()
+            except CyxError as error:
+                if is_outage(error):
+                    self._has_met_outage = True
+                    recorder.set_blocker(chain_blocker(self.party.policy))
+            else:
+                self._clear_chain_blocker()
+
+    def _clear_chain_blocker(self) -> None:
+        if (blocker := self.job.log.blocker) is not None and blocker.cause is BlockerCause.CHAIN:
+            self.job.recorder.set_blocker(None)
 
     async def _sell(self, quote: Quote) -> Sold | Unsold:
         """Announce the job under a new contract number, and return the auction's outcome."""
@@ -286,7 +310,9 @@ class JobSeller:
         request = quote.request
         is_interactive = traits(request.kind).is_interactive
         may_queue = self._can_queue
-        backlogs_ms = await self.purchases.chain.ask(providers.backlogs_ms) if may_queue else {}
+        backlogs_ms: Mapping[NodeId, int] = {}
+        with self.job.unless_stopped():
+            backlogs_ms = await self.purchases.chain.ask(providers.backlogs_ms) if may_queue else {}
         self.promised_delay = None
         number = await self.sales.next_number()
         encoded = encode_order(request.order)
@@ -310,6 +336,7 @@ class JobSeller:
         sale = Sale(
             self.sales, announce, encoded, recorder.emit, sellers, upload.add, may_queue, self._is_patient, backlogs_ms
         )
+        sale.is_cancelled = lambda: self.job.stop is not None
         sale.model_nodes = quote.model_nodes
         if isinstance(request.order, ScriptOrder):
             sale.credentials = ScriptCredentials(job, party.wire.members.own_voucher, tuple(request.secrets.items()))
@@ -328,7 +355,7 @@ class JobSeller:
         self.funds.bookkeeper.offered(job, announce)
         self.sale = sale
         try:
-            with self.job.calling_on_stop(sale.cancel):
+            with self.job.calling_on_stop(sale.notice_cancellation):
                 return await sale.run()
         finally:
             self.sale = None
@@ -357,7 +384,11 @@ class JobSeller:
         if job_log.job is None:
             return None
         order = encode_order(self.job.request.order) if self.job.is_resumable else b""
-        contract = await self.purchases.find(job_log.job, job_log.evidence.get("award", b""), order)
+        async with plain_nursery() as nursery:
+            nursery.start_soon(self._show_outages)
+            contract = await self.purchases.find(job_log.job, job_log.evidence.get("award", b""), order)
+            nursery.cancel_scope.cancel()
+        self._clear_chain_blocker()
         if contract is None:
             self._void()
         elif not job_log.ended and (job_log.bound is None or job_log.phase in (JobPhase.QUEUED, JobPhase.AWARDED)):

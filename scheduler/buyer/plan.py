@@ -19,7 +19,7 @@ from ...protocol.order import decode_order, encode_order
 from ...protocol.ports.machine import Journal
 from ...protocol.units import NodeId
 from .log.blocker import Blocker
-from .log.phases import Outcome
+from .log.job_log import numbers_due, read_job_log
 from .quote import Quote
 from .request import JobRequest, OrderSize
 from .terms import JobTerms
@@ -27,17 +27,6 @@ from .terms import JobTerms
 PREFIX = b"plan/"
 NUMBER_BYTES = 8
 _PRICES = [field.name for field in fields(Quote) if field.name != "request"]
-
-
-@dataclass(frozen=True, slots=True)
-class Stop:
-    """Why a job is to end before its work is done. UNSOLD means that it has not started within its `wait`."""
-
-    outcome: Outcome
-    reason: str = ""
-
-
-CANCELLED = Stop(Outcome.CANCELLED)
 
 
 class _PlanRecord(msgspec.Struct, frozen=True):
@@ -50,13 +39,12 @@ class _PlanRecord(msgspec.Struct, frozen=True):
     failures_excused: int = 0
     worker_home: tuple[NodeId, ...] = ()
     was_evicted: bool = False
-    stop: Stop | None = None
     payment_blocker: Blocker | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class JobPlan:
-    """The remaining work of a job, with its sellers, jury and deadline, and whether it is to stop.
+    """The remaining work of a job, with its sellers, jury and deadline.
 
     `quote` covers the unfinished units. When it is read from the journal it has no blobs, since those are in the store.
     `after` is the last contract whose outcome the plan reflects.
@@ -70,7 +58,6 @@ class JobPlan:
     failures_excused: int = 0  # How many of them there were when the buyer last said to go on.
     worker_home: tuple[NodeId, ...] = ()  # The keys of the latest worker's home, which may not list that worker.
     was_evicted: bool = False  # Whether the last worker's owner ended the contract.
-    stop: Stop | None = None
     payment_blocker: Blocker | None = None  # What held up the current contract's computed work when last asked.
 
     @property
@@ -136,6 +123,13 @@ def forget_plan(journal: Journal, number: int) -> None:
     """Delete a job's plan together with its stages."""
     for key, _ in list(journal.items(_key(number))):
         journal.note(key, b"")
+
+
+def forget_expired_plans(journal: Journal, number: int) -> None:
+    """Delete the plans of the logs that were deleted when the log `number` began."""
+    for old_number in numbers_due(number):
+        if read_job_log(journal, old_number) is None:
+            forget_plan(journal, old_number)
 
 
 def write_stage(journal: Journal, number: int, first_unit: int, entry: dict[str, Any]) -> None:

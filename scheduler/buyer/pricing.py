@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container
 from dataclasses import dataclass, replace
-from functools import partial
 from statistics import median_low
 
 import structlog
@@ -212,9 +211,24 @@ class Pricing:
         Raises LocalError if no node can run the job, if there is neither a budget nor a live price, if too few jurors
         are online for `min_jurors`, or if `max_cost` is too low for every live node.
         """
-        job = self._like_previous_job(Quote.of(job))
-        request = await self.wait_for_provider(await self.resolved(job.request))
-        job = replace(job, request=request)
+        quote = self._like_previous_job(Quote.of(job))
+        wire = self.party.wire
+        if not is_patient(quote.request.terms, wire.policy):
+            return await self._priced_now(replace(quote, request=await self.resolved(quote.request)))
+        quote = replace(quote, request=replace(quote.request, terms=with_deadline(quote.request.terms, wire.clock)))
+        priced_quotes = list[Quote]()
+
+        async def find_blocker(has_waited: bool) -> Blocker | None:
+            resolved_quote = replace(quote, request=await self.resolved(quote.request))
+            if (blocker := await self.missing_provider(resolved_quote, has_waited)) is None:
+                priced_quotes.append(await self._priced_now(resolved_quote))
+            return blocker
+
+        await wait_while(find_blocker, quote.request.terms, wire.clock, log.warning, wire.policy)
+        return priced_quotes[0]
+
+    async def _priced_now(self, job: Quote) -> Quote:
+        request = job.request
         if (absence := await self.find_named(request)) is not None:
             raise absence
         base_quote = await self._survey_and_quote(self._without_optional_jury(Quote.of(job)))
@@ -241,10 +255,13 @@ class Pricing:
             return request
         request = replace(request, terms=with_deadline(request.terms, wire.clock))
         quote = self._like_previous_job(Quote.of(request))
-        quote = replace(quote, request=await self.resolved(quote.request))
-        await wait_while(
-            partial(self.missing_provider, quote), quote.request.terms, wire.clock, report or log.warning, wire.policy
-        )
+
+        async def find_blocker(has_waited: bool) -> Blocker | None:
+            nonlocal quote
+            quote = replace(quote, request=await self.resolved(quote.request))
+            return await self.missing_provider(quote, has_waited)
+
+        await wait_while(find_blocker, quote.request.terms, wire.clock, report or log.warning, wire.policy)
         return request.with_terms(sellers=quote.request.terms.sellers)
 
     async def missing_provider(self, quote: Quote, has_waited: bool) -> Blocker | None:

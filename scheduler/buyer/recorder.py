@@ -108,16 +108,19 @@ class JobRecorder:
     def __post_init__(self) -> None:
         self.job_log = JobLog(self.journal, 0)
 
-    def place(self, quote: Quote, results: str, *, is_in_server: bool = False) -> None:
-        """Start the log of a newly submitted job. A server's process is not named, so that nobody interrupts it."""
+    def place(self, quote: Quote, results: str, *, is_in_server: bool = False, number: int = 0) -> None:
+        """Start the log of a job that has its price, under the `number` of its draft if it had one.
+
+        A server's process is not named, so that nobody interrupts it.
+        """
         request = quote.request
         limits = quote.limits
-        self.job_log = begin_job_log(self.journal)
+        self.job_log = JobLog(self.journal, number) if number else begin_job_log(self.journal)
         self.programs.follow(self.job_log.number)
         description = clipped(request.what)
         process = 0 if is_in_server else os.getpid()
         event = Placed(
-            kind=request.kind if request.task is None else "infer",
+            kind=request.listed_kind,
             what=description,
             price_limit=quote.price_limit,
             results=results,

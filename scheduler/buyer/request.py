@@ -158,6 +158,11 @@ class JobRequest:
         return max_billable_tokens(self.order.task) if isinstance(self.order, AnswerOrder) else self.size.weighed_tokens
 
     @property
+    def listed_kind(self) -> JobKind:
+        """The kind that its buyer sees. Completions stay an inference job when they are bought as a conversation."""
+        return self.kind if self.task is None else "infer"
+
+    @property
     def what(self) -> str:
         """A short description of the job that reveals nothing confidential."""
         if isinstance(self.order, TrainOrder):

@@ -12,14 +12,15 @@ from contextlib import AbstractContextManager, asynccontextmanager, contextmanag
 from dataclasses import dataclass, field, replace
 from functools import partial
 
+import trio
+
 from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.contract.money import earned
 from ...protocol.errors import LocalError
 from ...protocol.job_kinds import traits
-from ...protocol.limits.trade import (
-    IGNORED_S,
-)
+from ...protocol.limits.job import STOPS_SEARCH_S
+from ...protocol.limits.trade import IGNORED_S
 from ...protocol.messages.deal import Progress
 from ...protocol.order import ConversationOrder, encode_order
 from ...protocol.units import JobId, NodeId
@@ -44,11 +45,13 @@ from .log.job_log import JobLog
 from .pricing import Pricing
 from .providers import Providers
 from .purchase.checkpoints import PaidWork, Save, fetch_paid_work
+from .purchase.link import ask_to_stop
 from .purchase.purchases import Purchases
 from .recorder import JobRecorder
 from .replacement import Successors
 from .request import JobRequest, JobResult, JobUpdate
 from .sale_turns import SaleTurns
+from .stop_delivery import StopDelivery
 
 
 async def _discard_result(result: bytes | memoryview) -> None:
@@ -79,6 +82,7 @@ class BuyerService(Pricing):
     successors: Successors
     runs: list[JobRun] = field(default_factory=list)
     adapter_uploads: list[JobId] = field(default_factory=list)  # see `adapter_job`
+    stops_attempted: trio.Event = field(default_factory=trio.Event)  # Set after the first pass of `deliver_stops`.
     _turns: SaleTurns = field(default_factory=SaleTurns)
 
     async def submit(self, request: JobRequest, results: str = "", save: Save = _discard_result) -> JobResult:
@@ -88,7 +92,7 @@ class BuyerService(Pricing):
         LocalError and chain errors can be raised before the job is announced.
         """
         with self.running(save) as run:
-            return await run.run(await self.priced(request), results)
+            return await run.submit(request, results)
 
     @asynccontextmanager
     async def converse(self, request: JobRequest, *, is_in_server: bool = False) -> AsyncIterator[Conversation]:
@@ -159,8 +163,30 @@ class BuyerService(Pricing):
 
     async def cancel(self) -> None:
         """Cancel all running jobs. Work that is already done is still claimed and paid."""
-        for run in tuple(self.runs):
+        runs = tuple(self.runs)
+        for run in runs:  # No job waits for the worker of another.
+            run.job.request_stop()
+        for run in runs:
             await run.cancel()
+
+    @property
+    def stop_delivery(self) -> StopDelivery:
+        return StopDelivery(self.party.journal, self.party.programs, self.party.ledger, self._tell_worker)
+
+    async def _tell_worker(self, worker: NodeId, job: JobId) -> bool:
+        wire = self.party.wire
+        if self.party.policy.cancels_by_notice:
+            return False
+        if worker not in wire.transport.connected():
+            await wire.find(worker)
+        return await ask_to_stop(wire, worker, job)
+
+    async def deliver_stops(self) -> None:
+        """Keep delivering the cancellations that other processes have stored, but have not delivered."""
+        while True:
+            await self.stop_delivery.attempt_all(but={run.job.log.number for run in self.runs})
+            self.stops_attempted.set()
+            await trio.sleep(STOPS_SEARCH_S)
 
     async def cancel_conversations(self) -> bool:
         """Cancel the auctions of conversations but no other job, and return whether there was any."""
@@ -192,7 +218,7 @@ class BuyerService(Pricing):
         finally:
             self.runs.remove(run)
             run.handed_over.set()
-            run.stop_delivered.set()
+            run.stop_handled.set()
             self.successors.release(recorder.job_log.number)
             self.funds.release(recorder.job_log.number)
             if not any(other.recorder.job_log.number == recorder.job_log.number for other in self.runs):
@@ -232,5 +258,7 @@ async def open_requester(
         juries = JuryFinder(party, presence, min_jury)
         providers = Providers(party, presence)
         successors = Successors(providers, juries, chain)
-        yield BuyerService(party, presence, juries, providers, purchases, sales, observe, funds, successors, runs)
+        buyer = BuyerService(party, presence, juries, providers, purchases, sales, observe, funds, successors, runs)
+        nursery.start_soon(supervised, NO_JOB, buyer.deliver_stops)
+        yield buyer
         nursery.cancel_scope.cancel()

@@ -9,15 +9,16 @@ from dataclasses import replace
 import trio
 
 from ...common.text import duration_text
-from ...protocol.errors import RpcRefused, TransientError
+from ...protocol.errors import CyxError, RpcRefused, TransientError
 from ...protocol.limits.job import PROVIDER_POLL_S
 from ...protocol.network_policy import NetworkPolicy
 from ...protocol.ports.machine import Clock
 from ..wire.supervision import plain_nursery
+from .draft import current_draft
 from .job import Job, timeout_error
 from .log.blocker import Blocker, chain_blocker
 from .log.phases import JobPhase, Outcome
-from .plan import Stop
+from .log.stops import Stop
 from .purchase.purchases import Purchases
 from .request import Stage
 from .terms import JobTerms
@@ -35,6 +36,11 @@ def is_patient(terms: JobTerms, policy: NetworkPolicy) -> bool:
     return bool(terms.wait_s) or (
         terms.waits_for_provider and policy.waits_for_peers and not ends_as_in_0_4(terms, policy)
     )
+
+
+def is_outage(error: CyxError) -> bool:
+    """Return whether an error is one that every wait for a sale sits out. A chain that refuses us is not."""
+    return isinstance(error, TransientError) and not isinstance(error, RpcRefused)
 
 
 def with_deadline(terms: JobTerms, clock: Clock) -> JobTerms:
@@ -57,16 +63,19 @@ async def wait_while(
 ) -> None:
     """Wait before a job is placed, until `find_blocker`, which is told whether the job has waited yet, finds none.
 
-    Each new blocker is reported. Raises LocalError at the job's deadline.
+    Each new blocker is reported, and shown in the job's draft. Raises LocalError at the job's deadline.
     """
     reported_blocker = None
+    draft = current_draft()
     while True:
         try:
             blocker = await find_blocker(reported_blocker is not None)
-        except RpcRefused:
-            raise
-        except TransientError:  # The founder's machine may be switched off as well.
+        except CyxError as error:
+            if not is_outage(error):
+                raise
             blocker = chain_blocker(policy)
+        if draft is not None:
+            draft.show(blocker)
         if blocker is None:
             return
         remaining_s = (terms.start_by_ms - clock.unix_ms()) / 1_000 if terms.start_by_ms else PROVIDER_POLL_S

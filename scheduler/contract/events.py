@@ -50,6 +50,7 @@ class Placed(BaseEvent, frozen=True, kw_only=True, tag="placed"):
     run: str = ""  # see `JobRequest.run`
     nodes: tuple[Bytes32, ...] = ()  # The nodes to which the job is limited, if any.
     is_deleted: bool = False  # Its user has deleted its run, of which only this log and the receipt remain.
+    is_draft: bool = False  # It has no price yet: see `buyer/draft.py`.
 
 
 class Named(BaseEvent, frozen=True, kw_only=True, tag="named"):

@@ -44,8 +44,8 @@ from ...protocol.tree import PartHashes
 from ...protocol.units import Buffer, JobId, NodeId, base58
 from ..data.service import DataService
 from ..wire.protocols import CLAIM_FILE, COMPUTED, JUDGED_ORDER
-from .cancellation import CONTRACTS_PREFIX
 from .instalments import digest_of, read_claim
+from .record_keys import CONTRACTS_PREFIX
 from .stored_script import StoredScript, Undelivered
 from .watcher import ContractWatcher, log
 
@@ -114,7 +114,7 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
     slot_count: int = 1  # The number of slots that compute the job together.
     mode: ComputeMode = ComputeMode.TUNED  # Worker only: the mode in which the job continues.
     contract: Contract | None = None  # Buyer only: the last state read from the chain.
-    cancelled: bool = False
+    cancelled: bool = False  # Only releases up to 0.7.0 set this: see `legacy/stops.py`.
     closed: bool = False  # Whether the buyer has processed the contract's outcome.
     inherited_blobs: tuple[str, ...] | None = None
     """The blobs that were stored before release 0.5.0, outside the buyer's namespace. None means all of them."""

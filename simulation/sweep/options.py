@@ -121,6 +121,13 @@ PLAN_OPTIONS = stacked(
         help="Jobs per decoy job of the treasury; 0 disables decoys.",
         group=Heading.FAULTS,
     ),
+    option(
+        "--cancellations",
+        default=0,
+        type=click.IntRange(0, 1_000),
+        help="Further jobs that a second process cancels, while their first process is suspended or killed.",
+        group=Heading.FAULTS,
+    ),
     _share_option("--real-jobs", Heading.WORKLOAD, "Fraction of jobs with the sizes of real models."),
     _share_option("--gpus", Heading.WORKLOAD, "Fraction of nodes with a GPU."),
     _share_option("--prompt-jobs", Heading.WORKLOAD, "Fraction of jobs that are LLM inference."),

@@ -53,7 +53,7 @@ def _by_faults(plan: Plan) -> Iterator[Plan]:
     if plan.endpoint_behavior != IDEAL_ENDPOINT:
         yield replace(plan, endpoint=IDEAL_ENDPOINT)
     yield from _without_each(plan, "interruptions", "long_jobs", "absent", "unattended", "machine_faults")
-    yield from _without_each(plan, "founder_sleeps", "accepts", "prompt_jobs")
+    yield from _without_each(plan, "founder_sleeps", "accepts", "prompt_jobs", "cancellations")
 
 
 def _by_sizes(plan: Plan) -> Iterator[Plan]:

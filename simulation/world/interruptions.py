@@ -85,7 +85,7 @@ class InterruptedJob:
         detach = self.interruption.kind in DETACHING_KINDS
 
         async def submit(service: BuyerService, run: JobRun) -> JobResult:
-            return await run.run(await service.priced(request), detach=detach)
+            return await run.submit(request, detach=detach)
 
         async def resume(service: BuyerService, run: JobRun) -> JobResult:
             job_log = read_job_log(self.buyer.journal, self._number)

@@ -58,8 +58,7 @@ async def finish_cancellation(buyer: Peer, job: MarketJob) -> JobResult | None:
     assert service is not None
     for _ in range(RESUMES_MAX):
         job_log = read_job_log(buyer.journal, max(numbers_kept(buyer.journal)))
-        record = None if job_log is None or job_log.job is None else service.purchases.records.get(job_log.job)
-        if job_log is None or record is None or not record.cancelled:
+        if job_log is None or job_log.stop is None or job_log.bound is None:
             break
         with suppress(CyxError):
             await _accept(service.decisions, job_log, job)

@@ -12,6 +12,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -36,6 +37,7 @@ from support.processes.commands import (
     processes,
     ready_line,
     started,
+    suspend_between_writes,
     until,
 )
 from support.processes.gates import Gate, Gates
@@ -192,6 +194,32 @@ def test_a_cancelled_job_costs_what_was_done(network: Network, tmp_path: Path) -
     assert 0 < receipt["units"]["paid"] < receipt["units"]["all"]
     assert 0 < end["paid"]["worker"] < receipt["price_micro_cyx"]
     assert network.balance("dora") == 50_000_000 - end["cost_micro_cyx"]
+
+
+def test_a_job_is_cancelled_while_its_submit_is_suspended(network: Network, tmp_path: Path) -> None:
+    """The suspended process holds the identity's only libp2p host, so `job cancel` must do without one."""
+    network.run("chain", "airdrop", "--name", "erin", "--cyx", "50")
+    order = str(job_file(tmp_path, epochs=str(CANCELLED_EPOCHS), budget="30"))
+    arguments = ("submit", "train", order, "--name", "erin", "--run-name", "typo", "--rpc", network.rpc, "--json")
+
+    def status() -> dict[str, Any]:
+        return json.loads(network.look("status", "typo", "--name", "erin").stdout)
+
+    with ExitStack() as stack:
+        with network.gates.closed(Gate.CANCEL):
+            submit = stack.enter_context(started(network.home, *arguments))
+            until(lambda: network.gates.held_pids(Gate.CANCEL) and status()["status"] == "running", "it is running")
+            suspend_between_writes(submit, network.home / "erin")
+            cancel = cyxnode(network.home, "job", "cancel", "typo", "--name", "erin")
+            assert (cancel.returncode, cancel.stderr) == (0, "")
+            assert status()["job_state"] == "cancelling"
+        node, job = network.working()[-1]
+        stages = partial(events, network.log(node), "contract")
+        until(lambda: any((event["job"], event["stage"]) == (job, "paid") for event in stages()), "the worker closes")
+        submit.send_signal(signal.SIGCONT)
+        end = json.loads(submit.communicate(timeout=HANG_S)[0])
+    units = json.loads(Path(end["receipt"]).read_text())["units"]
+    assert (end["status"], end["job_id"]) == ("cancelled", job) and 0 < units["paid"] < units["all"]
 
 
 def test_the_result_of_a_killed_submit_can_be_fetched_later(network: Network, tmp_path: Path) -> None:

@@ -163,6 +163,7 @@ class Sale:
     credentials: ScriptCredentials | None = field(default=None, repr=False)  # What a script's winners also get.
     on_credentials: Callable[[NodeId], None] = lambda node: None  # Called with each winner that gets them.
     on_pause_rules: Callable[[str], None] = lambda pauses: None  # Called with the occasions on which a winner pauses.
+    is_cancelled: Callable[[], bool] = lambda: False  # It is asked before each decision.
     admitted: set[NodeId] = field(default_factory=set)  # Winners that may fetch the order and its data.
     started: dict[NodeId, str] = field(default_factory=dict)  # The start transaction that each winner reported.
     start_reported: trio.Event = field(default_factory=trio.Event)
@@ -170,7 +171,6 @@ class Sale:
     _auction: Auction = field(init=False)
     _changed: trio.Event = field(default_factory=trio.Event)
     _signed_announce: bytes = b""
-    _cancelled: bool = False
     _awards: dict[tuple[NodeId, Terms], bytes] = field(default_factory=dict)  # a node that bids again has several
 
     @property
@@ -242,9 +242,8 @@ class Sale:
                 self.start_reported = trio.Event()
                 await self.start_reported.wait()
 
-    def cancel(self) -> None:
-        """Cancel the auction. `run` returns once all awards are void, or with Sold if a worker started first."""
-        self._cancelled = True
+    def notice_cancellation(self) -> None:
+        """Act on `is_cancelled` now. `run` returns once all awards are void, or with Sold if a worker started first."""
         self.sales.sales.pop(self.job, None)
         self._changed.set()
 
@@ -319,7 +318,7 @@ class Sale:
         start = partial(nursery.start_soon, supervised, self.job)
         while True:
             self._changed = trio.Event()
-            auction.cancelled = self._cancelled
+            auction.cancelled = self.is_cancelled()
             sellers = self.sellers.among(self.party.wire.members, auction.bidders.bids)
             ignored = self.sales.ignored.nodes(self._now_ms())
             if not self.party.policy.shuns_peers:

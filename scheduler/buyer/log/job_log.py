@@ -24,7 +24,6 @@ from ....protocol.job_kinds import traits
 from ....protocol.limits.job import JOB_LOG_NOTES_MAX, JOB_LOGS_MAX
 from ....protocol.ports.machine import Journal
 from ....protocol.units import JobId, base58, parse_id
-from ...contract.cancellation import is_cancelled
 from ...contract.events import (
     PAID,
     PAYMENT,
@@ -46,6 +45,7 @@ from ...contract.events import (
 )
 from ...contract.stage_facts import StageFacts
 from ...legacy.stage_flags import means_complete, with_stage_flags
+from ...legacy.stops import earlier_stop
 from .accepted import forget_accepted, read_accepted
 from .account import JobAccount, Limits
 from .archived import ARCHIVED, ArchivedJob
@@ -55,6 +55,7 @@ from .commands import forget_command
 from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
 from .delays import TASK_PREFIX, Delay, delay_blocker, read_delay, write_delay
 from .phases import EARLY_STOP, FINAL, PHASE_OUTCOMES, JobPhase, Outcome, phase_after
+from .stops import CANCELLED, Stop, forget_stop, read_stop
 from .verification import failed_claims, payments
 
 RECORDS = b"job/"
@@ -111,7 +112,7 @@ class JobLog:
     delay: Delay | None = None  # Why the current worker was not computing when it was last asked.
     is_delay_damaged: bool = False  # Unlike `damaged`, this leaves the cost known.
     task: str = ""  # What that worker was doing between two steps, in its own words.
-    is_cancelling: bool = False  # Its buyer had cancelled it when the log was read, but it had not ended.
+    stop: Stop | None = None  # as it was stored when the log was read
     interruption: str = ""  # Why its last worker has left it, or why no other took it. A new contract clears this.
     interruption_fix: str = ""
     checkpoint_uri: str = ""  # The last downloaded result of an instalment that left work to do, in any contract.
@@ -140,6 +141,11 @@ class JobLog:
             return self._named_units
         # Releases up to 0.5.0 stored only the paid units, which exceed the computed ones after a failed step.
         return sum(record.contract.paid_units for record in self.account.contracts if record.contract is not None)
+
+    @property
+    def is_cancelling(self) -> bool:
+        """Whether its buyer has cancelled it, but it has not ended."""
+        return self.stop is not None and self.stop.outcome is not Outcome.STOPPED_EARLY and not self.ended
 
     @property
     def is_deleted(self) -> bool:
@@ -410,7 +416,7 @@ def begin_job_log(journal: Journal) -> JobLog:
         if old_log.was_awarded and not (old_log.ended or old_log.is_conversation):
             journal.note(_overdue_key(old_log.number), b"1")
         else:
-            _delete(old_log)
+            delete_job_log(old_log)
     return JobLog(journal, number)
 
 
@@ -419,7 +425,7 @@ def numbers_due(number: int) -> range:
     return range(number - JOB_LOGS_MAX, 0, -JOB_LOGS_MAX)
 
 
-def _delete(job_log: JobLog) -> None:
+def delete_job_log(job_log: JobLog) -> None:
     journal = job_log.journal
     for event in job_log.jobs:
         journal.note(BY_ID + event.job, b"")
@@ -431,8 +437,16 @@ def _delete(job_log: JobLog) -> None:
         journal.note(key, b"")
     forget_costs(journal, job_log.number)
     forget_command(journal, job_log.number)
+    forget_stop(journal, job_log.number)
     journal.note(archive_key(job_log.number), b"")
     journal.note(_overdue_key(job_log.number), b"")
+
+
+def forget_events(job_log: JobLog) -> None:
+    """Delete all records of a log but its submission."""
+    for key, _ in list(job_log.journal.items(_prefix(job_log.number))):
+        if key != _submission_key(job_log.number):
+            job_log.journal.note(key, b"")
 
 
 def last_number(journal: Journal) -> int:
@@ -445,6 +459,16 @@ def numbers_kept(journal: Journal) -> list[int]:
     last = last_number(journal)
     overdue_numbers = (_number(key.removeprefix(OVERDUE)) for key, _ in journal.items(OVERDUE))
     return [*range(last, max(0, last - JOB_LOGS_MAX), -1), *sorted(overdue_numbers, reverse=True)]
+
+
+def newest_numbers(journal: Journal, limit: int) -> list[int]:
+    """Return the numbers of the newest `limit` logs. A submission that was refused has left a number without one."""
+
+    def has_log(number: int) -> bool:
+        keys = _submission_key(number), archive_key(number)
+        return any(map(journal.get, keys)) or any(journal.items(_prefix(number)))
+
+    return list(islice(filter(has_log, numbers_kept(journal)), limit))
 
 
 def read_job_log(journal: Journal, number: int) -> JobLog | None:
@@ -476,9 +500,20 @@ def read_job_log(journal: Journal, number: int) -> JobLog | None:
         if job_log.delay is not None and job_log.blocker is None:  # Release 0.6.0 logged its end apart from a wait's.
             job_log.blocker = delay_blocker(job_log.delay)
         job_log.task = (journal.get(TASK_PREFIX + job_log.job) or b"").decode(errors="replace")
-    if job_log.job is not None and not job_log.ended and EARLY_STOP not in job_log.stages:
-        job_log.is_cancelling = is_cancelled(journal, job_log.job)
+    job_log.stop = read_stop(journal, number) or _stop_of_earlier_release(job_log)
     return job_log
+
+
+def _stop_of_earlier_release(job_log: JobLog) -> Stop | None:
+    if job_log.ended and job_log.phase is not JobPhase.CANCELLED:
+        return None
+    if (stop := earlier_stop(job_log.journal, job_log.number, job_log.job)) is None:
+        return None
+    if stop.outcome:
+        return Stop(Outcome(stop.outcome), stop.reason)
+    return (
+        Stop(Outcome.STOPPED_EARLY, job_log.details.get(EARLY_STOP, "")) if EARLY_STOP in job_log.stages else CANCELLED
+    )
 
 
 def change_submission(job_log: JobLog, **changes: object) -> None:
@@ -518,9 +553,9 @@ def numbers_of_run(journal: Journal, run_name: str) -> list[int]:
     return [number for number, submission in read_submissions(journal) if submission.name == run_name]
 
 
-def read_submissions(journal: Journal) -> Iterator[tuple[int, Placed]]:
+def read_submissions(journal: Journal, limit: int | None = None) -> Iterator[tuple[int, Placed]]:
     """Yield each job's number and submission, newest first. Only each log's first record is read."""
-    for number in numbers_kept(journal):
+    for number in numbers_kept(journal)[:limit]:
         if value := journal.get(_submission_key(number)):
             with suppress(DamagedRecord):  # Such a job is still found by its id.
                 event = stored.decode(value, Record, "a record of a job").fact

@@ -20,6 +20,14 @@ from .awake import AwakeClock
 CONNECTIVITY_PEERS = 4  # How many other peers are tried to check whether the buyer itself is offline.
 
 
+async def ask_to_stop(wire: Wire, worker: NodeId, job: JobId) -> bool:
+    """Send a worker the cancellation of its contract, and return whether it has confirmed that."""
+    with suppress(CyxError):
+        await wire.deliver(worker, CANCEL, wire.seal(Cancel(job=job)), within_s=limits.REPORT_S)
+        return True
+    return False
+
+
 @dataclass(slots=True)
 class WorkerLink:
     """The buyer's direct requests to the worker of one contract."""
@@ -32,10 +40,7 @@ class WorkerLink:
 
     async def ask_to_stop(self) -> bool:
         """Ask the worker directly to stop, and return whether it has confirmed that."""
-        with suppress(CyxError):
-            await self.wire.deliver(self.worker, CANCEL, self.wire.seal(Cancel(job=self.job)), within_s=limits.REPORT_S)
-            return True
-        return False
+        return await ask_to_stop(self.wire, self.worker, self.job)
 
     async def redial(self) -> bool:
         """Reconnect to the worker, and return whether it responded.

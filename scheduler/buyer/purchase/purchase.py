@@ -50,6 +50,7 @@ class PurchaseOptions:
     delay: Delay | None = None  # see `WorkerStatus`
     payment_blocker: Blocker | None = None
     on_status: Callable[[WorkerStatus], None] = lambda status: None
+    is_cancelled: Callable[[], bool] = lambda: False  # Whether the job is to stop: see `log/stops.py`.
 
 
 class Purchase:
@@ -84,7 +85,7 @@ class Purchase:
 
     @property
     def is_cancelled(self) -> bool:
-        return self._records.of(self.job).cancelled
+        return self._options.is_cancelled()
 
     async def result(self) -> PaidWork | None:
         """Wait for the contract's outcome. Return the saved result, or None if the worker has left work to do.
@@ -98,11 +99,10 @@ class Purchase:
         return self.work if self._is_delivered else None
 
     async def cancel(self) -> None:
-        """Stop the job, and return once the worker has confirmed that or the notice is on the chain.
+        """Stop a cancelled job, and return once the worker has confirmed that or the notice is on the chain.
 
         A notice allows just one more claim, so with free money only a silent worker gets one.
         """
-        self._records.update(self.job, cancelled=True)
         self.notice_cause = self.notice_cause or "cancelled"
         if not self.chain.party.policy.cancels_by_notice and await self.link.redial() and await self.link.ask_to_stop():
             self.followed.hint()

@@ -106,6 +106,8 @@ class WorkerStatus:
         policy = self._chain.party.policy
         if self._is_silent:
             return silence_blocker(self._contract.worker, policy, is_chain_off=self._chain.is_unreachable)
+        if self.entry is not None and self.entry.state == "closed" and self._chain.is_unreachable:
+            return chain_blocker(policy)  # The job has left its queue, and only the chain can confirm that.
         if blocker := worker_blocker(self.entry, self.delay, self.payment_blocker, policy):
             return blocker
         is_resting = not self.is_computing and trio.current_time() - self._step_s > SILENCE_SHOWN_S

@@ -36,7 +36,7 @@ from cyxnode.protocol.ports.compute import Order
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 from cyxnode.scheduler.buyer.leaving import Leaving
 from cyxnode.scheduler.buyer.purchase.checkpoints import PaidWork, holders
-from cyxnode.scheduler.buyer.purchase.purchase import Purchase
+from cyxnode.scheduler.buyer.purchase.purchase import Purchase, PurchaseOptions
 from cyxnode.scheduler.buyer.purchase.purchases import Purchases
 from cyxnode.scheduler.buyer.replacement import WorkerDeadlines
 from cyxnode.scheduler.contract.events import Reached
@@ -120,10 +120,15 @@ class Deal:
     saved: list[bytes] = field(default_factory=list)
     _outcome: Delivered | Leaving | CyxError | None = None
     _concluded: trio.Event = field(default_factory=trio.Event)
+    _is_cancelled: bool = False
 
     @property
     def contract(self) -> Contract:
         return self.world.chain.program.contracts[self.job]
+
+    async def cancel(self) -> None:
+        self._is_cancelled = True
+        await self.world[self.buyer].purchases.running[self.job].cancel()
 
     def weights(self, units: int | None = None) -> bytes:
         """Return the weights of an uninterrupted run of the simulated training job."""
@@ -160,7 +165,9 @@ class Deal:
             contract = await buyer.purchases.find(self.job)
             assert contract is not None
             try:
-                purchase = buyer.purchases.follow(contract, save)
+                purchase = buyer.purchases.follow(
+                    contract, save, PurchaseOptions(is_cancelled=lambda: self._is_cancelled)
+                )
                 buyer.node.party.nursery.start_soon(_replace_when_overdue, purchase)
                 work = await purchase.result()
                 self._outcome = await Leaving.of(purchase) if work is None else Delivered(work)

@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from zlib import crc32
 
 import trio
 
+from cyxnode.client.programs import ProgramFiles
 from cyxnode.protocol.errors import CyxError
+from cyxnode.scheduler.buyer.draft import RunCancelled
+from cyxnode.scheduler.buyer.log.job_log import last_number
+from cyxnode.scheduler.buyer.log.stops import store_stop
+from cyxnode.scheduler.buyer.stop_delivery import StopDelivery
+from cyxnode.simulation.world.suspension import suspended
 from support.market.group_world import HANG_S, STEP_S, until
 from support.market.node_world import sample_request
 from support.market.session_world import SessionWorld, final_weights
@@ -17,6 +24,8 @@ from support.market.session_world import SessionWorld, final_weights
 STEPS = 400
 INSTALMENT_S = 10
 STEPS_AFTER_CANCEL_MAX = round(3 / STEP_S)  # A checkpoint lags by a report, and a message takes its time.
+STEPS_UNTIL_NOTICE_MAX = round(10 / STEP_S)  # A worker that nobody tells finds the notice at its next read.
+OUTAGE_S = 70
 BUYER_FOLDERS = ("/scheduler/buyer/", "/client/")
 WORKER_FOLDERS = ("/scheduler/worker/",)
 REQUEST = sample_request(STEPS).with_terms(instalment_s=INSTALMENT_S)
@@ -40,8 +49,11 @@ class Tripwire(trio.abc.Instrument):
     tripped: trio.Event = field(default_factory=trio.Event)
     _folders: tuple[str, ...] = ()
     _on_trip: Callable[[], None] | None = None
+    _skips_threads: bool = False
 
-    def arm(self, folders, on_trip=lambda: None):
+    def arm(self, folders, on_trip=lambda: None, *, skips_threads=False):
+        """Trip in these folders. Virtual time stands still during a thread, so its task must not be suspended."""
+        self._skips_threads = skips_threads
         self._folders = folders
         self._on_trip = on_trip
 
@@ -49,7 +61,9 @@ class Tripwire(trio.abc.Instrument):
         self._on_trip = None
 
     def after_task_step(self, task):
-        if self._on_trip is None:
+        if self._on_trip is None or (
+            self._skips_threads and trio.to_thread.current_default_thread_limiter().borrowed_tokens
+        ):
             return
         location = await_location(task, self._folders)
         if location and location not in self.locations and crc32(location.encode()) % self.stride == 0:
@@ -133,6 +147,55 @@ class InterruptedJob:
         await self._detach()
         await self.close_followed()
 
+    async def cancel_beside_suspended(self):
+        """Suspend the follower at one of its awaits, cancel the job from a second process, and resume the follower."""
+        scene = self.scene
+        process = await scene.start_process()
+        journal = scene.buyer.journal
+        earlier_number = last_number(journal)
+        with ExitStack() as suspension:
+            self.tripwire.arm(
+                BUYER_FOLDERS, lambda: suspension.enter_context(suspended(process.task)), skips_threads=True
+            )
+            await self._until_tripped(process, lambda: self._follow_unless_cancelled(process.session))
+            if self.tripwire.tripped.is_set() and (number := last_number(journal)) > earlier_number:
+                store_stop(journal, number)
+                programs = ProgramFiles(process.session.folder)
+                await StopDelivery(journal, programs, scene.world.ledger(scene.buyer.key), _no_answer).deliver(number)
+                self.is_cancelled = True
+                self.steps_at_cancel = scene.computed_steps + STEPS_UNTIL_NOTICE_MAX
+                await trio.sleep(STEPS * STEP_S)
+        await until(lambda: all(job.ended for job in process.session.jobs) and process.session.jobs)
+        await process.close()
+
+    async def _follow_unless_cancelled(self, session):
+        with suppress(RunCancelled):
+            await self._follow(session)
+
+    async def switch_chain_off(self):
+        """Switch the founder's PC off for a while, at an await of a job that may wait for hours."""
+        scene = self.scene
+        process = await scene.start_process()
+        session = process.session
+
+        async def sell():
+            self.name = await session.submit(REQUEST.with_terms(wait_s=12 * 3_600))
+            await session.wait_until_handed_over(self.name)
+
+        self.tripwire.arm(BUYER_FOLDERS, scene.world.stop_founder)
+        await self._until_tripped(process, sell)
+        if self.tripwire.tripped.is_set():
+            await trio.sleep(OUTAGE_S)
+            [summary] = await session.summaries(1)
+            blocker = summary.activity.blocker
+            assert scene.contracts or (blocker and (blocker.cause, blocker.ended_by) == ("chain", "founder")), (
+                summary.view
+            )
+            await scene.world.start_founder()
+            await until(lambda: self.name)
+        await session.ended(self.name)
+        await process.close()
+
     async def check_promises(self):
         """Let the network go on without the buyer, and then run `job result` in a new process."""
         scene = self.scene
@@ -170,6 +233,10 @@ class InterruptedJob:
             assert scene.computed_steps <= steps_max, f"it was cancelled at step {self.steps_at_cancel}, but went on"
         cost = -sum(scene.auditor.moved[contract.job][scene.buyer.node_id] for contract in scene.contracts)
         assert summary.cost_micro_cyx == cost, "its cost differs from the chain's"
+
+
+async def _no_answer(worker, job):
+    return False
 
 
 async def _cancel_after(event, scope):

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import trio
 
+from cyxnode.client.compose import _poll_cancel_requests
+from cyxnode.client.programs import ProgramFiles
 from cyxnode.client.requester.progress import JobProgress
 from cyxnode.client.requester.session import JobSession
 from cyxnode.executor.inprocess.hash_chain import parts_of, states
@@ -100,23 +102,26 @@ class SessionWorld:
     home: Path
     earlier_contracts: int = 0  # Those of the buyer's earlier jobs are left out of all figures.
 
-    async def start_process(self, buyer=None):
-        return await self.world.nursery.start(self._run_process, buyer or self.buyer)
+    async def start_process(self, buyer=None, **port_changes):
+        return await self.world.nursery.start(self._run_process, buyer or self.buyer, port_changes)
 
-    async def _run_process(self, buyer, task_status):
+    async def _run_process(self, buyer, port_changes, task_status):
         """Open and close a session in the same order as `open_session`."""
         buyer.lives += 1
-        ports = self.endpoint.connect(self.world.ports(buyer))
         folder = self.home / buyer.name / "default"
-        folder.mkdir(parents=True, exist_ok=True)
         progress = JobProgress()
-        requester = open_requester(ports, self.world.bootstrap, lambda event: None, self.world.min_jurors)
-        async with ports.transport.run(), requester as service, plain_nursery() as nursery:
-            session = JobSession(service, nursery, folder, lambda event: progress.update(event, trio.current_time()))
-            process = Process(session, trio.lowlevel.current_task(), progress)
-            await trio.sleep(2)
-            task_status.started(process)
-            await trio.sleep_forever()
+        with ProgramFiles(folder).joined() as programs:
+            ports = replace(self.endpoint.connect(self.world.ports(buyer)), programs=programs, **port_changes)
+            requester = open_requester(ports, self.world.bootstrap, lambda event: None, self.world.min_jurors)
+            async with ports.transport.run(), requester as service, plain_nursery() as nursery:
+                nursery.start_soon(_poll_cancel_requests, service)
+                session = JobSession(
+                    service, nursery, folder, lambda event: progress.update(event, trio.current_time())
+                )
+                process = Process(session, trio.lowlevel.current_task(), progress)
+                await trio.sleep(2)
+                task_status.started(process)
+                await trio.sleep_forever()
         process.closed.set()
 
     @property

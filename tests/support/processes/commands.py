@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
+from contextlib import ExitStack, closing, contextmanager, redirect_stderr, redirect_stdout
 from io import StringIO
 from pathlib import Path
 from typing import Any
@@ -19,6 +19,7 @@ from unittest.mock import patch
 
 import psutil
 
+from cyxnode.ledger.identity_journal import open_buyer_journal
 from support.harness.command_line import without_phases
 from support.harness.patience import HANG_S
 from support.processes.patient_views import patient_views
@@ -215,3 +216,10 @@ def assert_one_line(ended: subprocess.CompletedProcess[str], field: str, code: i
     assert lines[0].startswith(f"error: {field}: "), lines[0]
     assert "(fix: " in lines[0] and lines[0].endswith(")"), lines[0]
     assert ended.returncode == code
+
+
+def suspend_between_writes(process: subprocess.Popen[bytes], identity: Path) -> None:
+    """Stop a buyer's process as Ctrl-Z does, at a moment when it does not hold the lock of its journal."""
+    with closing(open_buyer_journal(identity / "journal")) as journal, journal.exclusive():
+        process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, process.pid, os.WSTOPPED)

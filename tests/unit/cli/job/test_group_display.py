@@ -18,6 +18,7 @@ from cyxnode.client.requester.result import read_result
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.protocol import stored
 from cyxnode.protocol.units import base58
+from cyxnode.scheduler.buyer.log.stops import undelivered_stops
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.contract.records import PREFIX, StoredContract
 from support.market.chronicles import JOB, STATES, write
@@ -85,21 +86,17 @@ async def test_a_node_that_only_verifies_is_not_quoted(autojump_clock, monkeypat
         assert estimate_of(service, Quote.of(sample_request(20))).providers == ("ann's CPU",)
 
 
-def test_cancel_turns_to_the_worker_while_the_chain_is_off(command, home, monkeypatch):
+def test_a_cancellation_that_reaches_nobody_is_stored_and_says_so(command, home, monkeypatch):
     join_and_buy(home, "running")
-    cancelled_jobs = []
-
-    async def cancel_job(folder, job):
-        cancelled_jobs.append(job)
-
-    monkeypatch.setattr("cyxnode.client.requester.without_chain.cancel_job", cancel_job)
+    monkeypatch.setattr("cyxnode.client.limits.CANCEL_COMMAND_TIMEOUT_S", 0)
     outcome = command("job", "cancel", base58(JOB), "--rpc", RPC, "--bootstrap", BOOTSTRAP)
-    assert (outcome.code, cancelled_jobs) == (0, [JOB]), outcome.err
-    assert "is cancelled" in outcome.out and "job result" in outcome.out
+    assert outcome.code == 4 and "has not reached its worker or the chain yet" in outcome.err
+    with closing(open_buyer_journal(home / "requester" / "journal")) as journal:
+        assert list(undelivered_stops(journal)) == [1]
 
 
 @pytest.mark.parametrize(("state", "cancelled"), [("running", True), ("running", False), ("settled", True)])
-def test_the_list_marks_an_open_job_that_was_cancelled(command, home, state, cancelled):
+def test_the_list_marks_an_open_job_that_release_0_7_has_cancelled(command, home, state, cancelled):
     join_and_buy(home, state)
     record = StoredContract(requester=bytes(32), worker=bytes(32), until_ms=0, cancelled=cancelled)
     with closing(open_buyer_journal(home / "requester" / "journal")) as journal:

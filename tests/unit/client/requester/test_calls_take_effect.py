@@ -59,7 +59,7 @@ async def test_a_cancellation_that_reaches_nobody_warns_and_is_delivered_later(a
             await session.cancel_and_confirm(name)
         await group.world.start_founder()
         with trio.fail_after(HANG_S):
-            await session.jobs[0].run.stop_delivered.wait()
+            await session.jobs[0].run.stop_handled.wait()
         assert (await session.service.party.ledger.contract(session.job_index.find(name).job)).notice_slot
 
 

@@ -13,6 +13,7 @@ from cyxnode.client.requester.explanation import Explanation, explain
 from cyxnode.protocol.limits.job import JOB_LOG_NOTES_MAX
 from cyxnode.scheduler.buyer.log.costs import ContractRecord
 from cyxnode.scheduler.buyer.log.phases import FINAL
+from cyxnode.scheduler.buyer.log.stops import CANCELLED
 from cyxnode.scheduler.contract.events import Reached, Troubled
 from support.market.chronicles import (
     AT_MS,
@@ -140,7 +141,7 @@ def test_the_lack_of_jurors_is_stated_once(running):
 
 
 def test_a_cancelled_job_whose_contract_has_closed_is_not_offered_again():
-    job_log = replace(job_log_of(STATES["running"]), is_cancelling=True)
+    job_log = replace(job_log_of(STATES["running"]), stop=CANCELLED)
     explanation = explain_with_chain(job_log, "closed")
     assert (explanation.view.state, explanation.then) == ("cancelling", "it ends")
     assert ["cyxnode job result" in advice for advice in explanation.advice] == [True]
@@ -149,7 +150,7 @@ def test_a_cancelled_job_whose_contract_has_closed_is_not_offered_again():
 @pytest.mark.parametrize("running", [True, False])
 @pytest.mark.parametrize("stages", [(), (Reached("queued", "position 1"),), (Reached("worker silent", "no answer"),)])
 def test_a_cancelled_job_with_an_open_contract_only_waits_for_its_end(stages, running):
-    job_log = replace(job_log_of((*STATES["running"], *stages)), is_cancelling=True)
+    job_log = replace(job_log_of((*STATES["running"], *stages)), stop=CANCELLED)
     explanation = explain(job_log, NOW_MS, running=running)
     assert explanation.why.startswith("it is cancelled") and explanation.then == "it ends"
     assert "the end of the notice period" in explanation.waits_for

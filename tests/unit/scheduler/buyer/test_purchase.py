@@ -89,7 +89,7 @@ async def test_after_notice_finished_work_is_paid_up_to_two_instalments(autojump
     async with open_deals(juror=lambda: SimulatedCompute(judge_s=60)) as world:
         deal = await world.start(instalments=3)
         await trio.sleep(after_s)
-        await world["buyer"].purchases.running[deal.job].cancel()
+        await deal.cancel()
         outcome = await deal.outcome()
         worked = int(world["worker"].reached("worked")[-1].split()[0])
         assert isinstance(outcome, Delivered) and deal.saved == [deal.weights(worked)]

@@ -24,7 +24,7 @@ from cyxnode.scheduler.buyer.job import Job
 from cyxnode.scheduler.buyer.log.delays import PREFIX as DELAY_PREFIX
 from cyxnode.scheduler.buyer.log.job_log import read_job_log, read_job_logs
 from cyxnode.scheduler.buyer.log.phases import JobPhase, Outcome
-from cyxnode.scheduler.buyer.plan import Stop
+from cyxnode.scheduler.buyer.log.stops import Stop
 from cyxnode.scheduler.contract.events import Declined
 from cyxnode.scheduler.wire.wire import Wire
 from cyxnode.scheduler.worker.bidding.throughput import Throughput
@@ -252,7 +252,8 @@ async def test_a_job_for_a_device_or_region_that_the_group_lacks_is_refused_by_t
 )
 def test_a_job_that_times_out_gets_the_advice_for_a_lasting_decline_first(reason, advice):
     job_log = job_log_of((*NAMED_ONLY, Declined(node=b"1" * 32, reason=reason.name, hint="")))
-    stopped_job = Job(SimpleNamespace(job_log=job_log), stop=Stop(Outcome.UNSOLD, "it did not start"))
+    stopped_job = Job(SimpleNamespace(job_log=job_log, journal=job_log.journal))
+    stopped_job.request_stop(Stop(Outcome.UNSOLD, "it did not start"))
     assert stopped_job.timeout.fix.startswith(advice)
 
 

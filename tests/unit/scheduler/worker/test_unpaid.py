@@ -220,7 +220,7 @@ async def test_a_notice_ends_a_refused_claim(autojump_clock):
         deal = await start_refused(world)
         deal.follow()
         await trio.sleep(1)
-        await world["buyer"].purchases.running[deal.job].cancel()
+        await deal.cancel()
         await deal.closed(within_s=10)
         assert world.gains("buyer", "worker") == (0, -deposit_of(PRICE // 3))
 

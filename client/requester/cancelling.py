@@ -1,0 +1,105 @@
+"""Cancels a job without a `JobSession`, which cannot be opened while the chain is off or a process is suspended.
+
+The processes of an identity share one libp2p host. If the suspended one runs it, only the chain and, in a group, a
+second key of the home can reach the worker.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from ...ledger.client.http import open_http_rpc
+from ...ledger.client.ledger import LedgerClient
+from ...ledger.client.policy import SendPolicy
+from ...ledger.identity_journal import open_buyer_journal
+from ...protocol.errors import CyxError, LocalError, with_fix
+from ...protocol.ports.ledger import Ledger
+from ...protocol.ports.machine import Journal
+from ...protocol.ports.programs import Programs
+from ...protocol.units import JobId, NodeId
+from ...scheduler.buyer.log.costs import last_endpoint
+from ...scheduler.buyer.log.job_log import JobLog
+from ...scheduler.buyer.log.stops import store_stop
+from ...scheduler.buyer.purchase.link import ask_to_stop
+from ...scheduler.buyer.stop_delivery import StopDelivery, is_delivered
+from ..account import Account
+from ..network.membership import current_rpc
+from ..network.outage import joined_policy, open_without_chain
+from ..profile import DEFAULT_RPC
+from ..programs import ProgramFiles, tell_earlier_follower
+from .finishing import warn_of
+from .job_index import JobIndex
+
+
+def store_cancellation(identity: Path, journal: Journal, programs: Programs, job_log: JobLog) -> None:
+    """Store that a job is cancelled, unless it has ended. Raises LocalError if that cannot be written."""
+    if job_log.ended:
+        return
+    try:
+        store_stop(journal, job_log.number)
+    except LocalError as error:
+        raise LocalError(
+            f"{job_log.name} is not cancelled: {error.message}", field=error.field, fix=error.fix
+        ) from None
+    if programs.follows_elsewhere(job_log.number):
+        tell_earlier_follower(identity, job_log.number)
+
+
+def store_cancellation_of(identity: Path, name: str) -> tuple[JobLog, bool]:
+    """Store the cancellation of the job with this name. Return its log, and whether another process follows it."""
+    with closing(open_buyer_journal(identity / "journal")) as journal:
+        job_index = JobIndex(identity, journal)
+        job_log = job_index.find(name)
+        store_cancellation(identity, journal, ProgramFiles(identity), job_log)
+        return job_log, job_index.running(job_log)
+
+
+def is_cancellation_delivered(identity: Path, job_log: JobLog) -> bool:
+    with closing(open_buyer_journal(identity / "journal")) as journal:
+        return is_delivered(journal, job_log.number)
+
+
+def undelivered_text(name: str) -> tuple[str, str]:
+    """Return the message and the fix for a cancellation that is stored, but has not taken effect."""
+    message = f"the cancellation of {name} has not reached its worker or the chain yet, so the job may still be running"
+    return message, f"the next job command or client of this identity delivers it, such as cyxnode job cancel {name}"
+
+
+def warn_of_undelivered(name: str) -> None:
+    message, fix = undelivered_text(name)
+    warn_of(with_fix(message, fix), fix)
+
+
+def delivery_without_session(identity: Path, journal: Journal, ledger: Ledger, rpc: str) -> StopDelivery:
+    return StopDelivery(journal, ProgramFiles(identity), ledger, partial(_tell_worker, identity.parent, rpc))
+
+
+async def deliver_without_session(account: Account, job_log: JobLog, timeout_s: float) -> bool:
+    """Deliver a job's stored cancellation, and return whether it has taken effect within `timeout_s`."""
+    with closing(open_buyer_journal(account.folder / "journal")) as journal:
+        if job_log.jobs and not job_log.ended:
+            rpc = _endpoint(account, journal)
+            with trio.move_on_after(timeout_s):
+                # Unlike `open_ledger`, this sends no request yet, since the chain may be off.
+                async with open_http_rpc(rpc, account.policy or SendPolicy()) as client:
+                    ledger = LedgerClient(client, account.profile.identity()[0], job_log.jobs[-1].program)
+                    await delivery_without_session(account.folder, journal, ledger, rpc).deliver(job_log.number)
+        return is_delivered(journal, job_log.number)
+
+
+def _endpoint(account: Account, journal: Journal) -> str:
+    """Return the RPC URL that the user has set, or else the one that the identity last used for a job."""
+    rpc = account.profile.rpc
+    return (current_rpc(account.profile.home, last_endpoint(journal)) or rpc) if rpc == DEFAULT_RPC else rpc
+
+
+async def _tell_worker(home: Path, rpc: str, worker: NodeId, job: JobId) -> bool:
+    with suppress(CyxError):
+        if joined_policy(home, rpc).is_group:
+            async with open_without_chain(home) as presence:
+                return await ask_to_stop(presence.wire, worker, job)
+    return False
