@@ -75,7 +75,7 @@ class Desktop:
             return True
         weights = node.data.weights
         is_downloading = any(map(weights.progress, weights.reservations))
-        if not (is_downloading or node.bidder.active_leases or node.worker.runs or node.queued.jobs):
+        if not (is_downloading or node.leaser.active_leases or node.worker.runs or node.queued.jobs):
             return False
         paused_slots = node.juror.capacity.paused_slots
         return any(not slot.failure and slot.name not in paused_slots for slot in node.compute.slots)

@@ -36,7 +36,7 @@ async def report_earnings(observer: NodeObserver, notify: Callable[[str], None])
         current = observer.earnings
         lines = list(earnings_lines(previous, current)) if previous is not None and current is not None else []
         # A contract that waits for its jurors occupies no slot, but still counts as work.
-        if lines or observer.node.bidder.busy or observer.node.worker.runs:
+        if lines or observer.node.leaser.busy or observer.node.worker.runs:
             reasons = set()
             if lines and not Display(observer.node.party.wire.policy).shows_prices:
                 lines = []
@@ -71,7 +71,7 @@ async def _has_enough_jurors(node: Node) -> bool:
     if node.presence.cell.shards == 1 and len(node.presence.alive()) < min_jurors:
         return False  # The chain need not be asked.
     jurors = await registered_jurors(node) or ()
-    online_count = sum(node.bidder.is_live(juror, 0) for juror in jurors)
+    online_count = sum(node.quoter.is_live(juror, 0) for juror in jurors)
     return missing_jurors(OtherJurors(len(jurors), online_count), min_jurors) is None
 
 

@@ -22,7 +22,7 @@ TIMEOUT_S = 30.0
 async def measure_new_node(node: Node, cpu_settings: CpuSettings) -> None:
     """Measure and announce the main slot's throughput, unless it is known."""
     slot = main_slot(node.compute.slots)
-    throughput = node.bidder.throughput_of(slot)
+    throughput = node.leaser.throughput_of(slot)
     is_known = throughput.baseline("float32") != REFERENCE_MFLOP_PER_S
     if is_known or slot.kind != "cpu" or node.offers.paused or not node.party.wire.policy.is_group:
         return

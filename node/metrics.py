@@ -142,7 +142,7 @@ class Gauges:
             "cyxnode_partition_alarm": {(): float(bool(self.presence.split.alarm))},
             "cyxnode_partition_alarms_total": {(): self.presence.split.alarms},
             "cyxnode_partition_differing_peers": {(): self.presence.split.differing},
-            "cyxnode_jobs_running": {(): len(node.bidder.active_leases)},
+            "cyxnode_jobs_running": {(): len(node.leaser.active_leases)},
             "cyxnode_contracts_open": {(): len(node.worker.runs)},
             "cyxnode_jobs_started_total": {(): counts["jobs_started"]},
             "cyxnode_jobs_ended_total": _labelled(counts, "jobs_ended/"),

@@ -162,7 +162,7 @@ async def open_provider(
             nursery.start_soon(follower.run, node.presence)
         cpu = next((slot for slot in compute.slots if slot.kind == "cpu"), None)
         if config.simulated is None and config.ray is None and not config.judge_only and cpu is not None:
-            nursery.start_soon(measure_cpu, node.bidder, cpu, cpu_settings_of(config), lambda: bool(node.offers.paused))
+            nursery.start_soon(measure_cpu, node.leaser, cpu, cpu_settings_of(config), lambda: bool(node.offers.paused))
         sleep_warning = await Desktop(node, enforcer, devices).start(nursery, allow_sleep=config.owner.allow_sleep)
         yield Provider(node, ports, devices.models, observer, url, forwarding, sleep_warning)
         nursery.cancel_scope.cancel()

@@ -26,7 +26,7 @@ from ..protocol.order import encode_order
 from ..protocol.ports.compute import Compute, Order
 from ..protocol.precision import parse_precision
 from ..protocol.slots import DeviceSlot, Placement, device_text, judging_mb
-from ..scheduler.worker.bidding.bidding import Bidder
+from ..scheduler.worker.bidding.leaser import SlotLeaser
 from .expected_gpu import CHECKED_FOLDER
 
 MEASURED_AFTER_S = 60.0
@@ -143,12 +143,12 @@ async def _find_defects(
 
 
 async def measure_cpu(
-    bidder: Bidder, slot: DeviceSlot, cpu_settings: CpuSettings, is_paused: Callable[[], bool] = lambda: False
+    leaser: SlotLeaser, slot: DeviceSlot, cpu_settings: CpuSettings, is_paused: Callable[[], bool] = lambda: False
 ) -> None:
     """Measure a CPU slot once the node and its machine are idle. Until then, bids use the earlier estimate."""
     while True:
         await trio.sleep(MEASURED_AFTER_S)
-        if bidder.busy or is_paused() or os.getloadavg()[0] > (os.cpu_count() or 1):
+        if leaser.busy or is_paused() or os.getloadavg()[0] > (os.cpu_count() or 1):
             continue
         try:
             throughputs = await measure_slot(slot, cpu_settings)
@@ -160,7 +160,7 @@ async def measure_cpu(
             return
         log.info("speed measured", mflop_per_s=throughputs)
         for precision, mflop_per_s in throughputs.items():
-            bidder.throughput_of(slot).measured(mflop_per_s, parse_precision(precision))
+            leaser.throughput_of(slot).measured(mflop_per_s, parse_precision(precision))
         return
 
 

@@ -48,7 +48,10 @@ from .worker.awards.awards import AwardHandler
 from .worker.awards.market_jobs import MarketJobs
 from .worker.awards.queued_contracts import QueuedContracts
 from .worker.bidding.bidding import Bidder
+from .worker.bidding.chain_cache import ChainCache
+from .worker.bidding.leaser import SlotLeaser
 from .worker.bidding.offers import NodeSettings, OfferSource
+from .worker.bidding.quoter import Quoter
 from .worker.bidding.rule_pricing import RulePricer
 from .worker.bidding.throughput import Throughput
 from .worker.claims.cooldown import BuyerCooldown
@@ -109,23 +112,26 @@ class Node:
         self.registrar = JurorRegistrar(chain, self.juror.capacity, data.store, settings.judges_least)
         self.offers = OfferSource(settings, data, conversations is not None, lambda: self.worker.shortage())
         throughput = Throughput(party.journal, party.wire.clock, settings.mflop_per_s, main_slot(compute.slots).kind)
-        self.bidder = self.offers.bidder = Bidder(
+        self.leaser = self.offers.leaser = SlotLeaser(party.wire, compute, self.offers.offer, throughput, chain.config)
+        chain_cache = ChainCache(party)
+        self.quoter = Quoter(
             party,
-            compute,
-            self.offers.offer,
-            throughput,
+            self.leaser,
+            chain_cache,
             settings.judges_least,
             chain.config,
             self._is_live,
             stake_keeper.free,
             settings.stake_grows,
-            settings.compute_mode,
+        )
+        self.bidder = Bidder(
+            party, self.quoter, chain_cache, self.offers.offer, private_pools=self.offers.private_pools
         )
         if settings.price_rule is not None:
             cost = settings.rate_micro_per_s if settings.cost_micro_per_s is None else settings.cost_micro_per_s
-            self.bidder.rule_pricer = RulePricer(settings.price_rule, party.wire, cost, self.bidder.count_slots)
+            self.quoter.rule_pricer = RulePricer(settings.price_rule, party.wire, cost, self.leaser.count_slots)
         cooldown = BuyerCooldown(party, settings.allowed_buyers)
-        self.bidder.cooldown_s = cooldown.remaining_s
+        self.quoter.cooldown_s = cooldown.remaining_s
         policy = WorkerPolicy(
             cooldown,
             stake_keeper.free,
@@ -136,27 +142,37 @@ class Node:
         )
         self.queue = JobQueue(
             records,
-            self.bidder.leases,
+            self.leaser.leases,
             lambda: compute.slots,
             self.offers.pause_reason,
-            partial(suitable_slots, self.bidder),
+            partial(suitable_slots, self.leaser),
             self.juror.needs_device,
             conversations,
         )
-        self.queued = QueuedContracts(self.queue, self.bidder, lambda award: queue_bidder.check_award(award))
-        self.worker: Worker = Worker(chain, records, compute, policy, self.queue, self.queued, self.bidder.observe)
+        self.queued = QueuedContracts(
+            self.queue, party, self.leaser, settings.compute_mode, lambda award: queue_bidder.check_award(award)
+        )
+        self.worker: Worker = Worker(chain, records, compute, policy, self.queue, self.queued, self.leaser.observe)
         self.listing = QueueListing(party.wire, self.queue, self.queued, self.worker.runs)
         self.sharing = SlotSharing(self.queue, self.listing)
-        self.bidder.sharing_obstacle = self.sharing.obstacle
-        queue_bidder = QueueBidder(self.bidder, self.offers, self.queue, self.queued, self.listing)
+        self.leaser.sharing_obstacle = self.sharing.obstacle
+        queue_bidder = QueueBidder(self.bidder, self.quoter, self.offers, self.queue, self.queued, self.listing)
         self.bidder.respond_with_queue = queue_bidder.respond
         self.offers.queue_ends_at_ms = self.listing.ends_at_ms
         party.wire.serve(QUEUE, QueueRequest, self.listing.serve_without_scripts)
         party.wire.serve(QUEUE_WITH_SCRIPTS, QueueRequest, self.listing.serve)
         open_jobs = ChainMap[JobId, Any](self.queued.jobs, self.worker.runs)
-        self.market_jobs = MarketJobs(self.bidder, data)
+        self.market_jobs = MarketJobs(party, self.leaser, self.bidder.quote, self.quoter.ignored, data)
         self.awards = AwardHandler(
-            self.bidder, MarketTopics(party), self.market_jobs, self._run_contract, self.queued, open_jobs
+            self.bidder,
+            self.leaser,
+            self.quoter,
+            MarketTopics(party),
+            self.market_jobs,
+            self._run_contract,
+            self.queued,
+            open_jobs,
+            settings.compute_mode,
         )
         self.listing.downloading_awards = self.market_jobs.downloads.awards
         known_peers = KnownPeers(party.journal, party.wire.clock, party.wire.genesis)
@@ -177,7 +193,8 @@ class Node:
         )
         worker.scripts = scripts
         self.queued.scripts = scripts
-        self.bidder.script_obstacle = scripts.why_declined
+        self.quoter.script_obstacle = scripts.why_declined
+        self.leaser.has_script_host = True
         scripts.start()
         return scripts
 
@@ -187,7 +204,7 @@ class Node:
         The set changes when models are added or removed, and when a slot's measured throughput qualifies it for the
         large pools.
         """
-        pools = self.bidder.pools
+        pools = self.leaser.pools
         for old_pool in self._selling.keys() - {*pools}:
             self._selling.pop(old_pool).cancel()
         for pool in pools:
@@ -200,7 +217,7 @@ class Node:
         # Release 0.4.0 may have left a registration there, and a juror who cannot verify holds up honest claims.
         self.registrar.leave({model_pool(offer.model) for offer in offers if offer.engine})
         slots = [slot for slot in self.compute.slots if not slot.failure]
-        unverified_pools |= set(filter(is_large, pools)).difference(*map(self.bidder.juror_pools_of, slots))
+        unverified_pools |= set(filter(is_large, pools)).difference(*map(self.leaser.juror_pools_of, slots))
         self.registrar.set_pools([pool for pool in pools if pool not in unverified_pools])
 
     async def _sell(self, pool: bytes, scope: trio.CancelScope) -> None:
@@ -209,7 +226,7 @@ class Node:
 
     def _spare_ram_bytes(self) -> int:
         slots = self.compute.slots
-        return spare_ram_bytes(slots, lambda slot: self.offers.pause_reason((slot,)), self.bidder.leases.has_job)
+        return spare_ram_bytes(slots, lambda slot: self.offers.pause_reason((slot,)), self.leaser.leases.has_job)
 
     def _is_live(self, node: NodeId, disk_mb: int) -> bool:
         """Return whether a node is presumed online with at least `disk_mb` of free disk.
@@ -224,12 +241,12 @@ class Node:
         """Carry out a contract that this node has started on the chain."""
         self.party.counts["jobs_started"] += 1
         decoded = decode_order(order.encoded)
-        ignore_list = self.bidder.ignored["converse"]
+        ignore_list = self.quoter.ignored["converse"]
         began_ms = self.bidder.now_ms()
         if not isinstance(decoded, ConversationOrder):
             return await self.worker.fulfil(contract, order, session)
         assert self.conversations is not None, "a conversation was sold without models"
-        if await self.conversations.serve(contract, decoded, self.bidder):
+        if await self.conversations.serve(contract, decoded, self.leaser):
             return ignore_list.record_success(contract.requester)
         ignore_list.record_failure(contract.requester, self.bidder.now_ms(), began_ms)
 
@@ -243,7 +260,7 @@ class Node:
     async def _resume_now(self) -> None:
         served = dict.fromkeys(stored_conversations(self.party.journal))
         # Pass a live view: before a slow endpoint responds, we may start a new contract that its response lists.
-        await self.worker.resume(but=ChainMap[JobId, Any](self.bidder.active_leases, self.queued.jobs, served))
+        await self.worker.resume(but=ChainMap[JobId, Any](self.leaser.active_leases, self.queued.jobs, served))
         await supervised(NO_JOB, self.queued.resume, self.awards.serve)
 
     async def follow_restores(self, faucet: Faucet | None) -> None:
@@ -336,7 +353,7 @@ class Node:
         slots_due_s = trio.current_time()
         while True:
             addresses = self.party.wire.transport.addresses()
-            throughput = self.bidder.throughput
+            throughput = self.leaser.throughput
             speeds = [
                 (f"{throughput.current(precision):.1e}", throughput.is_measured(precision)) for precision in PRECISIONS
             ]
@@ -344,14 +361,14 @@ class Node:
             previous = snapshot
             if (
                 (offers, self.compute.pools) != previous_offers
-                or self.bidder.busy
+                or self.leaser.busy
                 or trio.current_time() >= slots_due_s
             ):
                 slots = [slot for slot in self.compute.slots if not slot.failure]
-                pools = self.bidder.pools, set(map(self.bidder.juror_pools_of, slots))
-                snapshot = offers, self.bidder.free_at_ms, pools
+                pools = self.leaser.pools, set(map(self.leaser.juror_pools_of, slots))
+                snapshot = offers, self.leaser.free_at_ms, pools
                 previous_offers = offers, self.compute.pools
-                slots_due_s = trio.current_time() + (0 if self.bidder.busy else IDLE_SLOTS_POLL_S)
+                slots_due_s = trio.current_time() + (0 if self.leaser.busy else IDLE_SLOTS_POLL_S)
             if previous not in (None, snapshot):
                 self.update_pools()
                 await self.presence.announce_capability()

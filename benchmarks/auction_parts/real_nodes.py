@@ -57,12 +57,12 @@ def _watch(world: World, node: Node, observations: Observations) -> None:
 
     async def measure_hold(job: JobId, work_s: float) -> None:
         started_at_s = trio.current_time()
-        while job in node.bidder.active_leases:  # noqa: ASYNC110
+        while job in node.leaser.active_leases:  # noqa: ASYNC110
             await trio.sleep(POLL_S)
         observations.holds_s.append(trio.current_time() - started_at_s - work_s)
 
     async def record_start(contract: Contract, order: Order, session: SessionHandle | None) -> None:
-        lease = node.bidder.active_leases[contract.job]
+        lease = node.leaser.active_leases[contract.job]
         assert lease.announce is not None
         wait_s = trio.current_time() - observations.submitted_at_s[order.encoded]
         observations.sold[order.encoded] = SoldJob(contract.terms.work_price, wait_s)
@@ -74,9 +74,9 @@ def _watch(world: World, node: Node, observations: Observations) -> None:
 
 
 async def _occupy(node: Node, seconds: float) -> None:
-    assert node.bidder.take(EARLIER_JOB, "train", node.compute.pools[0])
+    assert node.leaser.take(EARLIER_JOB, "train", node.compute.pools[0])
     await trio.sleep(seconds)
-    node.bidder.leave(EARLIER_JOB)
+    node.leaser.leave(EARLIER_JOB)
 
 
 async def _submit(scenario: Scenario, number: int, buyer: Peer, observations: Observations) -> None:

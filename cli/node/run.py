@@ -193,7 +193,7 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
     ]
     fields: dict[str, Any] = dict(
         node=node_id,
-        pools=[pool.hex() for pool in node.bidder.pools],
+        pools=[pool.hex() for pool in node.leaser.pools],
         addresses=addresses,
         sandbox=description["sandbox"],
         device=description["device"],

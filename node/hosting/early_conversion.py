@@ -98,7 +98,7 @@ class EarlyConverter:
     def __init__(self, node: Node, resources: Resources, awaited_bases: Callable[[], list[Repository]]) -> None:
         self._compute = node.compute
         self._records = node.records
-        self._leases = node.bidder.leases
+        self._leases = node.leaser.leases
         self._resources = resources
         self._data = resources.data
         self._awaited_bases = awaited_bases

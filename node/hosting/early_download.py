@@ -110,7 +110,7 @@ class EarlyDownloader:
         """Return whether downloading `files`, with this much more disk space, takes nothing from the owner or a job."""
         cids = {file.cid for file in files}
         other_files = [file for file in self._weights.pinned_files() if file.cid not in cids]
-        job_bytes = MICRO * sum(lease.disk_mb for lease in self._node.bidder.active_leases.values())
+        job_bytes = MICRO * sum(lease.disk_mb for lease in self._node.leaser.active_leases.values())
         return (
             self._accepts_jobs()
             and not (self._allowance.is_exhausted or self._node.offers.shortage())

@@ -54,7 +54,7 @@ class RuleEnforcer:
         for index, rule in enumerate(self._rules):
             self._stops[index] = rule.check(trio.current_time())
             if isinstance(rule, HoursRule):
-                self._node.bidder.seconds_left = rule.seconds_left
+                self._node.quoter.seconds_left = rule.seconds_left
                 self._node.queue.working_period = rule.working_period
         self._node.queue.resumes_at_ms = self._resumes_at_ms
         if self._node.scripts is not None:

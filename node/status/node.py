@@ -158,7 +158,7 @@ class NodeObserver:
         paused = bool(slots) and all(slot.paused for slot in slots)
         return NodeReport(
             node=base58(node.party.me),
-            state=_node_state(working=node.bidder.busy, paused=paused, judging=bool(judging)),
+            state=_node_state(working=node.leaser.busy, paused=paused, judging=bool(judging)),
             version=__version__,
             started_at_ms=self._started_at_ms,
             peers=len(node.party.wire.transport.connected()),
@@ -179,7 +179,7 @@ class NodeObserver:
         error = self._error
         jurors = None
         if self._jurors is not None:
-            jurors = OtherJurors(len(self._jurors), sum(node.bidder.is_live(juror, 0) for juror in self._jurors))
+            jurors = OtherJurors(len(self._jurors), sum(node.quoter.is_live(juror, 0) for juror in self._jurors))
         chain_error = "" if error is None or isinstance(error, LocalError) else str(error)
         silent_s = trio.current_time() - self._syncing_since_s
         if silent_s > CHAIN_SILENT_S:  # the client is still retrying
@@ -191,7 +191,7 @@ class NodeObserver:
             sells=node.settings.provider,
             serves_models=bool(node.compute.offers()),
             has_free_slot=any(not slot.jobs for slot in slots),
-            working=node.bidder.busy,
+            working=node.leaser.busy,
             paused=[(slot.id, slot.paused) for slot in slots if slot.paused],
             awaiting_rules=node.offers.slots_awaiting_rules(),
             all_paused=all(slot.paused for slot in slots),
@@ -256,7 +256,7 @@ class NodeObserver:
         """Return whether the node has had no work, payment, viewer or error for IDLE_AFTER_S."""
         node = self.node
         tasks_started = node.party.counts["jobs_started"] + node.party.counts["verifications_started"]
-        has_work = node.bidder.busy or node.worker.runs or node.duties() or tasks_started != self._tasks_started
+        has_work = node.leaser.busy or node.worker.runs or node.duties() or tasks_started != self._tasks_started
         self._tasks_started = tasks_started
         if has_work or self._wake.is_set() or self._error is not None:
             self._idle_from_s = trio.current_time() + IDLE_AFTER_S

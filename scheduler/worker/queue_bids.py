@@ -28,8 +28,10 @@ from ..wire.protocols import QUEUE_BID
 from .awards.awarded_job import AwardedJob
 from .awards.queued_contracts import QueuedContracts
 from .bidding.bidding import AnnounceState, Bidder
+from .bidding.leaser import SlotLeaser
 from .bidding.leases import slots_needed
 from .bidding.offers import OfferSource
+from .bidding.quoter import Quoter
 from .bidding.quoting import Unfit
 from .queue.queue import JobQueue, working_disk_mb
 from .queue_listing import QueueListing
@@ -42,6 +44,7 @@ class QueueBidder:
     """Answers members' announces with an expected start, whether this node is idle, busy or paused."""
 
     bidder: Bidder
+    quoter: Quoter
     offers: OfferSource
     queue: JobQueue
     queued: QueuedContracts
@@ -80,7 +83,7 @@ class QueueBidder:
         """Return the responses of an idle node with an empty queue, so that waiting would not change a decline."""
         queued_mb = _data_mb(entry for entry in self.queued.jobs.values() if entry.blob_sizes is not None)
         offer = partial(self.offers.offer_at_turn, queued_mb=queued_mb)
-        return await self.bidder.quotes_at_turn(job, announce, buyer, offer)
+        return await self.quoter.quotes_at_turn(job, announce, buyer, offer)
 
     def _best_response(
         self, job: JobId, signed: Signed[Announce], responses: Sequence[Bid | NoBid], renewals: int
@@ -132,30 +135,32 @@ class QueueBidder:
         arriving_mb = _data_mb(entry for entry in entries if entry.blob_sizes is None) + _upload_mb(announce)
         announces = (announce, *(entry.award.announce for entry in entries))
         needs_mb = [other.hub_mb + working_disk_mb(other) for other in announces]
-        needs_mb.append(sum(lease.disk_mb for lease in self.bidder.active_leases.values()))
+        needs_mb.append(sum(lease.disk_mb for lease in self.queue.leases.by_job.values()))
         if arriving_mb + max(needs_mb) > self.offers.disk_at_turn_mb:
             return "the jobs in this node's queue need the rest of its disk"
         return ""
 
 
-def suitable_slots(bidder: Bidder, announce: Announce, work_ms: int, slots: Sequence[DeviceSlot]) -> list[DeviceSlot]:
+def suitable_slots(
+    leaser: SlotLeaser, announce: Announce, work_ms: int, slots: Sequence[DeviceSlot]
+) -> list[DeviceSlot]:
     """Implement `SlotFilter`. If no slot is as fast as the bid any more, the fastest ones are returned."""
     precision = precision_of(announce.pool) or "float32"
 
     def duration_ms(slot: DeviceSlot) -> int:
-        speed = bidder.throughput_of(slot).current(precision)
+        speed = leaser.throughput_of(slot).current(precision)
         return computing_ms(
             announce.work_mflop, announce.units, speed, slot.kind, announce.ranks, announce.host_launches
         )
 
     def fits(slot: DeviceSlot) -> bool:
         has_hardware = announce.device in ("", slot.kind) and announce.memory_mb <= slot.idle_memory_mb
-        return has_hardware and bidder.can_work_in(announce.pool, slot)
+        return has_hardware and leaser.can_work_in(announce.pool, slot)
 
-    if len(bidder.compute.pools) > 1:  # Language models run on the first slot, so it is taken last.
+    if len(leaser.compute.pools) > 1:  # Language models run on the first slot, so it is taken last.
         slots = slots[::-1]
     fitting_slots = sorted(filter(fits, slots), key=duration_ms)
-    groups = bidder.leases.groups(fitting_slots, slots_needed(announce))
+    groups = leaser.leases.groups(fitting_slots, slots_needed(announce))
     if not groups:
         return []
     bid_ms = 0 if traits(announce.kind).counts_seconds else work_ms  # A script's bid is its time limit on any slot.

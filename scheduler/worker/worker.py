@@ -51,7 +51,7 @@ def _ending_by_pause(run: ContractRun, cause: str) -> str:
 class Worker:
     """The service that runs a node's open contracts (`runs`).
 
-    `computed` tells the bidder how many units a job has completed without interruption.
+    `computed` tells the slot leaser how many units a job has completed without interruption.
     """
 
     chain: ContractWatcher

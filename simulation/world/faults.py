@@ -109,7 +109,7 @@ async def _switch_founder_off(world: World) -> None:
 
 async def _vanish(world: World, peer: Peer) -> None:
     """Switch a node off once it has no contract of its own, so that its absence affects only juries."""
-    while peer.node is None or peer.node.worker.runs or peer.node.bidder.active_leases:  # noqa: ASYNC110
+    while peer.node is None or peer.node.worker.runs or peer.node.leaser.active_leases:  # noqa: ASYNC110
         await trio.sleep(1)
     world.trace.event("absent", peer.name)
     await world.crash(peer, max(night_s(world), 60 * world.plan.minutes))

@@ -35,7 +35,7 @@ from ....protocol.limits.trade import BID_MAX_BYTES, CHAIN_REREAD_S, JOBS_HEARD_
 from ....protocol.messages.deal import Started
 from ....protocol.messages.trade import Announce, Award, Bid, Reason
 from ....protocol.pool_ids import SCRIPT_POOL
-from ....protocol.ports.compute import Order
+from ....protocol.ports.compute import ComputeMode, Order
 from ....protocol.units import JobId, base58
 from ...contract.market import MarketTopics
 from ...wire.party import Party
@@ -43,6 +43,8 @@ from ...wire.protocols import STARTED
 from ...wire.supervision import plain_nursery, supervised
 from ..bidding.bidding import Bidder
 from ..bidding.counterbids import Counterbidder
+from ..bidding.leaser import SlotLeaser
+from ..bidding.quoter import Quoter
 from ..bidding.quoting import Unfit
 from ..training.faults import Faults
 from ..training.session import SessionHandle
@@ -65,11 +67,14 @@ class AwardHandler:
     """
 
     bidder: Bidder
+    leaser: SlotLeaser
+    quoter: Quoter
     market: MarketTopics
     market_jobs: MarketJobs
     engage: Callable[[Contract, Order, SessionHandle | None], Awaitable[None]]
     queued: QueuedContracts | None = None
     open_jobs: Container[JobId] = ()  # Their awards may be repeated after a restart.
+    compute_mode: ComputeMode = ComputeMode.TUNED  # The mode of each job's first trial.
     _handled_awards: BoundedDict[tuple[JobId, int | None], None] = field(
         default_factory=lambda: BoundedDict(2 * JOBS_HEARD_MAX)
     )
@@ -81,7 +86,7 @@ class AwardHandler:
     _counterbidder: Counterbidder = field(init=False)
 
     def __post_init__(self) -> None:
-        self._counterbidder = Counterbidder(self.bidder)
+        self._counterbidder = Counterbidder(self.bidder, self.leaser)
 
     async def run(self, pool: bytes) -> None:
         """Handle a pool's announces and awards until cancelled."""
@@ -94,8 +99,7 @@ class AwardHandler:
             party = self.bidder.party
             signed_award = Signed(signed.sender, signed.message, signed.raw)
             self.bidder.bid_log.awarded(signed_award, party.me, party.wire.genesis)
-            if self.bidder.rule_pricer is not None:
-                self.bidder.rule_pricer.on_award(signed_award)
+            self.quoter.on_award(signed_award)
         match signed.message:
             case Announce() as announce if announce.pool == pool and self.bidder.sells_to(signed.sender, announce):
                 signed_announce = Signed(signed.sender, announce, signed.raw)
@@ -116,17 +120,17 @@ class AwardHandler:
         is_tried = attempt in self._handled_awards or (job, None) in self._handled_awards
         if job in self.open_jobs:
             return
-        if bid.sender != party.me or bid.message.job != job or is_tried or job in self.bidder.active_leases:
+        if bid.sender != party.me or bid.message.job != job or is_tried or job in self.leaser.active_leases:
             return
         audited = audit(signed.raw, genesis, party.ledger.program)
-        if audited.announce.pool not in self.bidder.pools:
+        if audited.announce.pool not in self.leaser.pools:
             return
         if not self.bidder.sells_to(audited.requester, audited.announce):  # A bid does not name its pool.
             return
         self._handled_awards[attempt] = self._handled_awards[job, None] = None
         if not traits(audited.announce.kind).is_interactive and precision_of(audited.announce.pool):
-            self.bidder.compute.prepare()  # PyTorch loads while the order downloads.
-        faults = Faults(job, self.bidder.compute_mode)
+            self.leaser.compute.prepare()  # PyTorch loads while the order downloads.
+        faults = Faults(job, self.compute_mode)
         is_queued = self.bidder.has_offered_queue(job) or audited.announce.pool == SCRIPT_POOL
         awarded_job = AwardedJob(audited, faults, is_queued, self.bidder.now_ms())
         party.nursery.start_soon(supervised, job, self.serve, awarded_job)
@@ -135,7 +139,7 @@ class AwardHandler:
         """Carry out an awarded job, or one that a restart has interrupted in the queue. Return when it has ended."""
         waiting_jobs = self.queued if job.is_queued and self.queued is not None else self.market_jobs
         await supervised(job.award.job, self._admit_and_run, job, waiting_jobs)
-        self.bidder.leave(job.award.job)
+        self.leaser.leave(job.award.job)
         await waiting_jobs.remove(job)
 
     async def _admit_and_run(self, job: AwardedJob, waiting_jobs: WaitingJobs) -> None:
@@ -157,7 +161,8 @@ class AwardHandler:
                 if job.contract is None:
                     job.contract = await start_contract(party, award)
                     self.market_jobs.record_start(job)
-                self.bidder.begin(award.job, award.announce, award.bid.work_ms)
+                self.quoter.on_start(award.job, award.announce, award.bid.work_ms)
+                self.leaser.begin(award.job, award.announce, award.bid.work_ms)
                 await supervised(award.job, self.engage, job.contract, order, session)
                 nursery.cancel_scope.cancel()
         except CyxError as error:
@@ -171,7 +176,7 @@ class AwardHandler:
             with trio.CancelScope() as job.trial_scope:
                 try:
                     order = replace(await waiting_jobs.take_turn(job), mode=job.faults.mode)
-                    return order, await run_trial(self.bidder, job, order, nursery, waiting_jobs.confirm_trial)
+                    return order, await run_trial(self.leaser, job, order, nursery, waiting_jobs.confirm_trial)
                 except CyxError as error:
                     await waiting_jobs.wait_to_retry(job, error)
 
@@ -184,7 +189,7 @@ class AwardHandler:
             self.queued.close(award.job, ending, str(error))
             return
         if unfit.blamed:
-            bidder.ignored[award.announce.kind].ignore(buyer, bidder.now_ms())
+            self.quoter.ignored[award.announce.kind].ignore(buyer, bidder.now_ms())
         elif not job.is_queued:
             self.market_jobs.record_decline(job, unfit.reason)
         log.info("award declined", job=base58(award.job), peer=base58(buyer), cause=str(error), blamed=unfit.blamed)

@@ -24,13 +24,14 @@ from ....protocol.messages.deal import Update
 from ....protocol.messages.queue import QueueEnding
 from ....protocol.messages.trade import Reason
 from ....protocol.order import decode_order
-from ....protocol.ports.compute import Order
+from ....protocol.ports.compute import ComputeMode, Order
 from ....protocol.units import JobId
 from ...contract.watcher import NO_JOB, FollowedContract
 from ...data.service import gather_order
+from ...wire.party import Party
 from ...wire.protocols import UPDATE
 from ...wire.supervision import supervised
-from ..bidding.bidding import Bidder
+from ..bidding.leaser import SlotLeaser
 from ..queue.queue import JobQueue, working_disk_mb
 from ..queue.queue_store import StoredJob
 from ..queue.turn_order import Ticket
@@ -46,13 +47,21 @@ Serve = Callable[[AwardedJob], Awaitable[None]]
 class QueuedContracts:
     """The jobs that wait for their first turn. `check_award` raises Unfit if the queue no longer takes a job."""
 
-    def __init__(self, queue: JobQueue, bidder: Bidder, check_award: Callable[[AwardAudit], Awaitable[None]]) -> None:
+    def __init__(
+        self,
+        queue: JobQueue,
+        party: Party,
+        leaser: SlotLeaser,
+        compute_mode: ComputeMode,
+        check_award: Callable[[AwardAudit], Awaitable[None]],
+    ) -> None:
         self._queue = queue
-        self._bidder = bidder
+        self._leaser = leaser
+        self._compute_mode = compute_mode
         self._check_award = check_award
         self._records = queue.records
         self._chain = queue.records.chain
-        self._party = bidder.party
+        self._party = party
         self._is_watching = False
         self.data = queue.records.data
         self.scripts: ScriptService | None = None
@@ -75,7 +84,7 @@ class QueuedContracts:
 
     def interrupt_trials(self, slots: Container[str]) -> None:
         """Send the jobs whose trial runs on these slots back to the head of the queue."""
-        for job, lease in self._bidder.active_leases.items():
+        for job, lease in self._leaser.active_leases.items():
             if job in self.jobs and any(name in slots for name in lease.slots):
                 self.jobs[job].trial_scope.cancel()
 
@@ -129,7 +138,7 @@ class QueuedContracts:
             except CyxError as error:  # For example, the award belongs to another network.
                 self._chain.warn(job, f"a queued job cannot be restored: {error}")
                 continue
-            entry = AwardedJob(award, Faults(job, self._bidder.compute_mode), is_queued=True, state="downloading")
+            entry = AwardedJob(award, Faults(job, self._compute_mode), is_queued=True, state="downloading")
             ticket = self._add(entry)
             ticket.arrival = stored_job.arrival
             ticket.had_turn = stored_job.had_turn
@@ -223,7 +232,7 @@ class QueuedContracts:
         award = entry.award
         job = award.job
         while True:
-            self._bidder.leave(job)  # After a pause or a failed trial, the turn is given out again.
+            self._leaser.leave(job)  # After a pause or a failed trial, the turn is given out again.
             await self._queue.wait_for_turn(job)
             entry.faults.error = None
             with self._chain.unless_unreachable():
@@ -232,7 +241,7 @@ class QueuedContracts:
             data = self._records.data_of(job, award.requester)
             order = await gather_order(data, job, entry.encoded_order, (award.requester,))
             await trio.lowlevel.checkpoint_if_cancelled()
-            if not self._queue.pause_reason(self._bidder.group_of(job)):
+            if not self._queue.pause_reason(self._leaser.group_of(job)):
                 return order
 
     async def wait_to_retry(self, entry: AwardedJob, error: CyxError) -> None:
@@ -255,7 +264,7 @@ class QueuedContracts:
         self._queue.store.delete(job)
         del self.jobs[job]
         del self._queue.tickets[job]
-        self._bidder.active_leases[job].stake = largest_deposit(entry.award.terms, self._bidder.config)
+        self._leaser.active_leases[job].stake = largest_deposit(entry.award.terms, self._leaser.config)
         self._party.nursery.start_soon(self._tell_buyer, entry)
 
     async def remove(self, entry: AwardedJob) -> None:

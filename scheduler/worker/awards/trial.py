@@ -15,7 +15,7 @@ from ....protocol.limits.trade import GPU_STARTS_IN_MS, RANKS_START_MS, UNSOLD_A
 from ....protocol.messages.trade import Reason
 from ....protocol.ports.compute import Order, TrialResult
 from ....protocol.slots import Placement
-from ..bidding.bidding import Bidder
+from ..bidding.leaser import SlotLeaser
 from ..bidding.quoting import Unfit, objection, overstated, too_slow
 from ..bidding.throughput import serial_slowdown
 from ..training.self_checks import perturbed_runs
@@ -26,7 +26,7 @@ SETUP_MAX_MS = GPU_STARTS_IN_MS + RANKS_START_MS
 
 
 async def run_trial(
-    bidder: Bidder, job: AwardedJob, order: Order, nursery: trio.Nursery, confirm: Callable[[AwardedJob], None]
+    leaser: SlotLeaser, job: AwardedJob, order: Order, nursery: trio.Nursery, confirm: Callable[[AwardedJob], None]
 ) -> SessionHandle | None:
     """Run the trial on the job's slots, `confirm` it, and return its session. Any failure closes the session.
 
@@ -34,22 +34,22 @@ async def run_trial(
     """
     award = job.award
     if not traits(award.announce.kind).is_tried_first:
-        _check_still_served(bidder, award)
+        _check_still_served(leaser, award)
         confirm(job)
         return None
-    policy = bidder.party.policy
-    placement = Placement(bidder.active_leases[award.job].slots)
+    policy = leaser.wire.policy
+    placement = Placement(leaser.active_leases[award.job].slots)
     order = replace(order, placement=placement, has_jury=bool(award.terms.min_jury), limits_speed=policy.limits_speed)
     # After `attempt_ms` the buyer also awards the next bid, if there is one. Our award stays valid for longer.
     bid_without_wait = msgspec.structs.replace(award.bid, starts_in_ms=min(award.bid.starts_in_ms, SETUP_MAX_MS))
     timeout_s = max(attempt_ms(award.announce, bid_without_wait) / 1_000, UNSOLD_AFTER_S) * 2**job.timeouts
-    runs = perturbed_runs(award.terms, bidder.config)
+    runs = perturbed_runs(award.terms, leaser.config)
     with trio.move_on_after(timeout_s) as timeout:
-        handle = await open_session(nursery, bidder.compute.work, order)
+        handle = await open_session(nursery, leaser.compute.work, order)
         try:
             attempt = await handle.session.attempt(runs if policy.guards_worker else min(1, runs))
             timeout.deadline = math.inf
-            _check_attempt(bidder, award, attempt)
+            _check_attempt(leaser, award, attempt)
             await trio.lowlevel.checkpoint_if_cancelled()
             confirm(job)
         except BaseException:
@@ -60,14 +60,14 @@ async def run_trial(
     raise Unfit(Reason.SLOW, f"the first steps take more than {timeout_s:.0f} s on this node: the machine may be busy")
 
 
-def _check_still_served(bidder: Bidder, award: AwardAudit) -> None:
-    if award.announce.pool not in bidder.pools:
+def _check_still_served(leaser: SlotLeaser, award: AwardAudit) -> None:
+    if award.announce.pool not in leaser.pools:
         raise Unfit(Reason.DRAINING, "this node no longer serves the model")
 
 
-def _check_attempt(bidder: Bidder, award: AwardAudit, attempt: TrialResult) -> None:
-    _check_still_served(bidder, award)
-    group = bidder.group_of(award.job)
+def _check_attempt(leaser: SlotLeaser, award: AwardAudit, attempt: TrialResult) -> None:
+    _check_still_served(leaser, award)
+    group = leaser.group_of(award.job)
     if problem := objection(award.announce, attempt):
         # Without the tokenizer, a buyer cannot know whether its prompt fits the model.
         is_honest_mistake = traits(award.announce.kind).counts_tokens and bool(attempt.objection)
@@ -76,7 +76,7 @@ def _check_attempt(bidder: Bidder, award: AwardAudit, attempt: TrialResult) -> N
         raise Unfit(Reason.FEE, problem)
     if len(group) == 1:
         work_mflop = attempt.computed_mflop or attempt.work_mflop
-        bidder.throughput_of(group[0]).observe_job(award.announce, 1, attempt.unit_ms, work_mflop)
+        leaser.throughput_of(group[0]).observe_job(award.announce, 1, attempt.unit_ms, work_mflop)
     problem = too_slow(award.announce, award.bid, attempt, serial_slowdown(group))
-    if problem and bidder.party.policy.limits_speed:
+    if problem and leaser.wire.policy.limits_speed:
         raise Unfit(Reason.SLOW, problem)

@@ -19,6 +19,7 @@ from ....protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from ....protocol.units import JobId, NodeId
 from ...wire.supervision import supervised
 from .bidding import Bidder
+from .leaser import SlotLeaser
 from .open_auctions import Leader, OpenAuction, OpenAuctions
 
 TAKEN = "this node accepted another job first"
@@ -29,6 +30,7 @@ class Counterbidder:
     """Follows the auctions of large pools. It asks for a full quote only for a job that this node would win."""
 
     bidder: Bidder
+    leaser: SlotLeaser
     auctions: OpenAuctions = field(default_factory=OpenAuctions)
     _own_costs: BoundedDict[JobId, int | None] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
     """The effective cost of our bid for each job that we have considered. None means that we will not counterbid."""
@@ -79,7 +81,7 @@ class Counterbidder:
         for job, auction in self.auctions.by_job.items():
             pool = auction.announce.message.pool
             is_large = self.bidder.chain.known_pool_size(pool) > limits.FIRST_ASKED
-            is_open = auction.winner is None and job not in self.bidder.active_leases
+            is_open = auction.winner is None and job not in self.leaser.active_leases
             if is_large and is_open and party.me in auction.bids:
                 auction.remove_bid(party.me)
                 declines[pool].append(party.wire.seal(self.bidder.decline_award(job, Reason.BUSY, TAKEN)))
@@ -117,7 +119,7 @@ class Counterbidder:
         return is_due and pool_size > limits.FIRST_ASKED and self.bidder.may_bid_first(job)
 
     def _free_slots(self) -> int:
-        slots, busy_slots = self.bidder.count_slots()
+        slots, busy_slots = self.leaser.count_slots()
         return slots - busy_slots
 
     def _saving(self, job: JobId, leader: Leader | None) -> float:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Container, Mapping
 from dataclasses import dataclass, field, replace
 
 from .... import __version__
@@ -19,7 +19,7 @@ from ....protocol.ports.price_rule import PriceRule
 from ....protocol.slots import DeviceSlot, SlotKind, SlotStatus, device_text, judging_mb, main_slot
 from ....protocol.units import NodeId, base58
 from ...data.service import DataService
-from .bidding import Bidder
+from .leaser import SlotLeaser
 from .leases import Group
 from .quoting import Offer
 
@@ -47,13 +47,14 @@ class NodeSettings:
 
 @dataclass(slots=True)
 class OfferSource:
-    """Builds a node's offers and capability record. `bidder` is assigned later, since it depends on this object."""
+    """Builds a node's offers and capability record. `leaser` is assigned later, since it depends on this object."""
 
     settings: NodeSettings
     data: DataService
     serves_models: bool
     shortage: Callable[[], str]  # Returns why a job waits for disk or memory. The node does not bid meanwhile.
-    bidder: Bidder = field(init=False)
+    leaser: SlotLeaser = field(init=False)
+    private_pools: dict[bytes, Container[NodeId]] = field(default_factory=dict, init=False)  # see `Bidder`
     away: str = ""  # The reason why the node accepts no work, or empty if it does.
     finishing: str = ""  # The reason why the node only finishes the jobs that have begun.
     needs_owner: Collection[str] = field(default=(), init=False)  # the slots that only the owner can resume
@@ -64,7 +65,7 @@ class OfferSource:
     @property
     def uplink_bytes_per_s(self) -> int:
         """The upload rate that bids assume: the configured one, else the measured one, else a cautious default."""
-        measured = main_slot(self.bidder.compute.slots).uplink_bytes_per_s
+        measured = main_slot(self.leaser.compute.slots).uplink_bytes_per_s
         return self.settings.uplink_bytes_per_s or measured or UPLINK_DEFAULT_BYTES_PER_S
 
     def offer(self, pool: bytes, group: Group) -> Offer:
@@ -72,7 +73,7 @@ class OfferSource:
         slot = group[0]
         precision = "float32" if pool == SCRIPT_POOL else precision_of(pool)
         hubs = self.data.hub.hubs
-        offers = self.bidder.compute.offers() if self.serves_models else ()
+        offers = self.leaser.compute.offers() if self.serves_models else ()
         model = next((model_offer for model_offer in offers if pool in model_offer.pools), None)
         kinds = ("train", "predict") if precision else ("infer", *(("converse",) if model else ()))
         return Offer(
@@ -80,7 +81,7 @@ class OfferSource:
             memory_mb=min(member.memory_mb for member in group) if precision else slot.judging_mb,
             disk_mb=self._disk_for(group),
             away=self.pause_reason(group) or self.shortage(),
-            mflop_per_s=self.bidder.throughput_of(slot).current(precision) if precision else REFERENCE_MFLOP_PER_S,
+            mflop_per_s=self.leaser.throughput_of(slot).current(precision) if precision else REFERENCE_MFLOP_PER_S,
             rate_micro_per_s=self.settings.rate_micro_per_s,
             region=self.settings.region,
             model=model,
@@ -111,18 +112,18 @@ class OfferSource:
 
     def capability(self, sequence: int, now_ms: int) -> Capability:
         """Return the capability record that this node publishes."""
-        bidder = self.bidder
-        compute = self.bidder.compute
+        leaser = self.leaser
+        compute = self.leaser.compute
         working = (slot for slot in compute.slots if not slot.failure)
-        slot = max(working, key=lambda slot: bidder.throughput_of(slot).mflop_per_s, default=main_slot(compute.slots))
-        throughput = bidder.throughput_of(slot)
+        slot = max(working, key=lambda slot: leaser.throughput_of(slot).mflop_per_s, default=main_slot(compute.slots))
+        throughput = leaser.throughput_of(slot)
         return Capability(
             sequence=sequence,
             sent_at_ms=now_ms,
             execution_class=compute.pools[0],
             version=__version__,
             device=slot.kind,
-            free_at_ms=max(bidder.free_at_ms, self.queue_ends_at_ms()),
+            free_at_ms=max(leaser.free_at_ms, self.queue_ends_at_ms()),
             sandbox=compute.description.get("sandbox", "none")[:64],
             memory_mb=judging_mb(compute.slots),
             region=self.settings.region,
@@ -131,7 +132,7 @@ class OfferSource:
             bf16_mflop_per_s=throughput.current("bf16") if "bf16" in slot.precisions else 0,
             disk_mb=self.disk_at_turn_mb,
             uplink_kb_per_s=self.uplink_bytes_per_s // 1_000,
-            addresses=bidder.party.wire.transport.addresses(),
+            addresses=leaser.wire.transport.addresses(),
             models=self.public_models(),
             display_name=self.settings.display_name,
             hardware=self.hardware(),
@@ -140,14 +141,14 @@ class OfferSource:
 
     def public_models(self) -> tuple[ModelOffer, ...]:
         """Return the offers to advertise, which exclude the models that buyers have requested."""
-        private_pools = self.bidder.private_pools.keys()
-        offers = self.bidder.compute.offers()
+        private_pools = self.private_pools.keys()
+        offers = self.leaser.compute.offers()
         return tuple(offer for offer in offers if private_pools.isdisjoint(offer.pools))[:MODELS_OFFERED_MAX]
 
     def hardware(self) -> tuple[SlotGroup, ...]:
         """Return a public summary of the slots, GPUs first, without host names, jobs or pause reasons."""
         groups: dict[tuple[SlotKind, str], list[DeviceSlot]] = {}
-        for slot in sorted(self.bidder.compute.slots, key=lambda slot: slot.kind != "cuda"):
+        for slot in sorted(self.leaser.compute.slots, key=lambda slot: slot.kind != "cuda"):
             groups.setdefault((slot.kind, slot.model[:64]), []).append(slot)
         return tuple(
             SlotGroup(
@@ -155,7 +156,7 @@ class OfferSource:
                 model=model,
                 slots=len(slots),
                 memory_mb=min(COUNT_MAX, max(slot.unshared_memory_mb for slot in slots)),
-                busy=sum(bool(self.bidder.leases.on(slot)) for slot in slots),
+                busy=sum(bool(self.leaser.leases.on(slot)) for slot in slots),
                 paused=sum(bool(slot.failure or self.pause_reason((slot,))) for slot in slots),
             )
             for (kind, model), slots in groups.items()
@@ -163,7 +164,7 @@ class OfferSource:
 
     def activity(self) -> object:
         """Return a cheap value that changes whenever a slot becomes busy, free or paused."""
-        return frozenset(self.bidder.active_leases), bool(self.away or self.finishing), frozenset(self.paused)
+        return frozenset(self.leaser.active_leases), bool(self.away or self.finishing), frozenset(self.paused)
 
     def slot_status(self) -> tuple[SlotStatus, ...]:
         """Return the detailed status of each slot, for the node's owner."""
@@ -179,17 +180,17 @@ class OfferSource:
                 ram_reserved_mb=slot.reserved_ram_mb,
                 vram_free_mb=slot.vram_mb,
                 vram_reserved_mb=slot.reserved_vram_mb,
-                mflop_per_s=0 if slot.failure else self.bidder.throughput_of(slot).mflop_per_s,
-                jobs=tuple(map(base58, self.bidder.leases.on(slot))),
+                mflop_per_s=0 if slot.failure else self.leaser.throughput_of(slot).mflop_per_s,
+                jobs=tuple(map(base58, self.leaser.leases.on(slot))),
                 utilization=slot.utilization,
                 paused=slot.failure or self.pause_reason((slot,)),
             )
-            for slot in self.bidder.compute.slots
+            for slot in self.leaser.compute.slots
         )
 
     def slots_awaiting_rules(self) -> set[str]:
         """Return the paused slots that resume by themselves, once the owner's rules allow it."""
-        usable_slots = {slot.name for slot in self.bidder.compute.slots if not (slot.failure or self.away)}
+        usable_slots = {slot.name for slot in self.leaser.compute.slots if not (slot.failure or self.away)}
         return usable_slots.intersection(self.paused).difference(self.needs_owner)
 
     def pause_reason(self, group: Group) -> str:
@@ -202,13 +203,13 @@ class OfferSource:
     def _disk_share_mb(self, group: Group) -> int:
         if not self.settings.checkpoints_bytes:
             return COUNT_MAX
-        return self.settings.checkpoints_bytes * len(group) // max(1, len(self.bidder.compute.slots)) // MICRO
+        return self.settings.checkpoints_bytes * len(group) // max(1, len(self.leaser.compute.slots)) // MICRO
 
     def _disk_for(self, group: Group) -> int:
         """Return the disk space in MB that a group of slots may use.
 
-        Reservations on other slots are added to the group's share, because the bidder subtracts them again.
+        Reservations on other slots are added to the group's share, because the quoter subtracts them again.
         """
         share_mb = self._disk_share_mb(group)
-        other_leases = (lease for lease in self.bidder.active_leases.values() if group[0].name not in lease.slots)
+        other_leases = (lease for lease in self.leaser.active_leases.values() if group[0].name not in lease.slots)
         return min(self._disk_mb, share_mb + sum(lease.disk_mb for lease in other_leases))

@@ -45,7 +45,7 @@ from ...peers.versions import too_old_text
 from ...wire.protocols import CONVERSATION, OUTDATED_CONVERSATION
 from ...wire.supervision import plain_nursery, supervised
 from ...wire.wire import Wire
-from ..bidding.bidding import Bidder
+from ..bidding.leaser import SlotLeaser
 from .response import PendingResponse
 
 _RECORD_PREFIX = b"conversation/sold/"
@@ -66,7 +66,7 @@ class ServedConversation:
     """The worker's side of one conversation.
 
     `signature` is the buyer's signature for the total in `usage`. `response` is the response that is being generated or
-    awaits a signature. If there is a `bidder`, the conversation leases a slot from it.
+    awaits a signature. If there is a `leaser`, the conversation leases a slot from it.
     """
 
     chain: ContractWatcher
@@ -75,7 +75,7 @@ class ServedConversation:
     models: Models
     contract: Contract
     usage: UsageMeter
-    bidder: Bidder | None = None
+    leaser: SlotLeaser | None = None
     signature: bytes = b""
     response: PendingResponse | None = None
     ended: trio.Event = field(default_factory=trio.Event)
@@ -112,8 +112,8 @@ class ServedConversation:
                 return
             if now_s < self._last_activity_s + limits.IDLE_RESERVATION_S:
                 deadline = min(deadline, self._last_activity_s + limits.IDLE_RESERVATION_S)
-            elif self.bidder is not None and self._buyer_timeout_s < math.inf:
-                self.bidder.leave(self.contract.job)
+            elif self.leaser is not None and self._buyer_timeout_s < math.inf:
+                self.leaser.leave(self.contract.job)
             with trio.move_on_at(deadline):
                 await self._activity.wait()
 
@@ -227,7 +227,7 @@ class ServedConversation:
         """Start generating the response to a valid prompt."""
         response = PendingResponse(self.usage, self._salted(prompt))
         pool = model_pool(self.usage.order.model)
-        if self.bidder is not None and not self.bidder.take_for_prompt(self.contract.job, pool):
+        if self.leaser is not None and not self.leaser.take_for_prompt(self.contract.job, pool):
             self.end()  # Another buyer has taken the slot in the meantime.
         else:
             self.response = response
@@ -303,11 +303,11 @@ class ConversationWorker:
     _conversations: dict[JobId, ServedConversation] = field(default_factory=dict)
 
     async def serve(
-        self, contract: Contract, order: ConversationOrder | None = None, bidder: Bidder | None = None
+        self, contract: Contract, order: ConversationOrder | None = None, leaser: SlotLeaser | None = None
     ) -> bool:
         """Serve a conversation until its contract is closed, and return whether the buyer signed for every response.
 
-        Without `order`, the conversation resumes from the journal. A slot of `bidder` is held only while the buyer is
+        Without `order`, the conversation resumes from the journal. A slot of `leaser` is held only while the buyer is
         active.
         """
         if order is not None:
@@ -324,7 +324,7 @@ class ConversationWorker:
             self.models,
             contract,
             usage,
-            bidder,
+            leaser,
             record.signature,
             node_held_bytes=self._held_bytes,
         )

@@ -40,7 +40,10 @@ from cyxnode.scheduler.wire.wire import Wire
 from cyxnode.scheduler.worker.awards.awards import AwardHandler
 from cyxnode.scheduler.worker.awards.market_jobs import MarketJobs
 from cyxnode.scheduler.worker.bidding.bidding import Bidder
+from cyxnode.scheduler.worker.bidding.chain_cache import ChainCache
 from cyxnode.scheduler.worker.bidding.jurors import JurorCount
+from cyxnode.scheduler.worker.bidding.leaser import SlotLeaser
+from cyxnode.scheduler.worker.bidding.quoter import Quoter
 from cyxnode.scheduler.worker.bidding.quoting import Offer, Situation, objection, overstated
 from cyxnode.scheduler.worker.bidding.throughput import Throughput
 from cyxnode.simulation.world.clock import SeededRandomness, VirtualClock
@@ -138,6 +141,8 @@ class Seller:
     party: Party
     market: MarketTopics
     bidder: Bidder
+    leaser: SlotLeaser
+    quoter: Quoter
     awards: AwardHandler
     compute: ModelCompute
     data: ModelData
@@ -188,7 +193,10 @@ class World:
         self.chain.fund(party.me, stake=stake, pools=(POOL,))
         offer = Offer(frozenset(["train"]), 8_000, 50_000, "", 1_000, rate, has_hub_token=has_hub_token)
         throughput = Throughput(party.journal, party.wire.clock, 1_000)
-        bidder = Bidder(party, compute, lambda *_: offer, throughput, 3, CONFIG)  # type: ignore[arg-type]
+        leaser = SlotLeaser(party.wire, compute, lambda *_: offer, throughput, CONFIG)  # type: ignore[arg-type]
+        chain_cache = ChainCache(party)
+        quoter = Quoter(party, leaser, chain_cache, 3, CONFIG)
+        bidder = Bidder(party, quoter, chain_cache, lambda *_: offer)
         engaged: list[tuple[Contract, Order]] = []
 
         async def work(contract: Contract, order: Order, _session: WorkSession) -> None:
@@ -197,12 +205,14 @@ class World:
                 await engage(contract)
 
         market = MarketTopics(party)
-        awards = AwardHandler(bidder, market, MarketJobs(bidder, data), work)
+        awards = AwardHandler(
+            bidder, leaser, quoter, market, MarketJobs(party, leaser, bidder.quote, quoter.ignored, data), work
+        )
         if silent:
             self.nursery.start_soon(self._only_bid, market, bidder)
         else:
             self.nursery.start_soon(awards.run, pool)
-        return Seller(party, market, bidder, awards, compute, data, engaged)
+        return Seller(party, market, bidder, leaser, quoter, awards, compute, data, engaged)
 
     async def _only_bid(self, market: MarketTopics, bidder: Bidder) -> None:
         def on_message(signed: Signed[msgspec.Struct]) -> None:

@@ -58,7 +58,7 @@ async def test_a_failing_record_is_reported_and_does_not_stop_the_node(autojump_
 async def test_a_worker_whose_claim_is_being_verified_is_not_idle(autojump_clock, contracts, expected):
     observer = SimpleNamespace(
         earnings=None,
-        node=SimpleNamespace(bidder=SimpleNamespace(busy=False), worker=SimpleNamespace(runs=contracts)),
+        node=SimpleNamespace(leaser=SimpleNamespace(busy=False), worker=SimpleNamespace(runs=contracts)),
         synced=SimpleNamespace(wait=partial(trio.sleep, 10)),
         read_jurors=trio.lowlevel.checkpoint,
         slots=trio.lowlevel.checkpoint,

@@ -26,8 +26,8 @@ CPU = DeviceSlot("cpu", ("cpu",), 1_000, 1_000, precisions=("float32", "bf16"))
 
 
 @dataclass
-class FakeBidder:
-    """The part of a bidder that hardware measurement uses."""
+class FakeLeaser:
+    """The part of a slot leaser that hardware measurement uses."""
 
     busy: bool = False
     throughputs: dict = field(default_factory=dict)
@@ -43,10 +43,10 @@ class FakeBidder:
 async def test_an_idle_machine_is_measured_in_each_precision(monkeypatch):
     monkeypatch.setattr(hardware, "MEASURED_AFTER_S", 0.0)
     monkeypatch.setattr(hardware.os, "getloadavg", lambda: (0.0, 0.0, 0.0))
-    bidder = FakeBidder()
+    leaser = FakeLeaser()
     with trio.fail_after(HANG_S):
-        await hardware.measure_cpu(bidder, CPU, DEFAULT_CPU_SETTINGS)
-    assert bidder.throughputs.keys() == {"float32", "bf16"} and min(bidder.throughputs.values()) > 1
+        await hardware.measure_cpu(leaser, CPU, DEFAULT_CPU_SETTINGS)
+    assert leaser.throughputs.keys() == {"float32", "bf16"} and min(leaser.throughputs.values()) > 1
 
 
 @pytest.mark.long
@@ -75,7 +75,7 @@ async def test_a_busy_machine_is_not_measured(busy, load, autojump_clock, monkey
     monkeypatch.setattr(hardware.os, "getloadavg", lambda: (load, load, load))
     monkeypatch.setattr(hardware, "measure_slot", lambda *_: pytest.fail("it was measured"))
     with trio.move_on_after(3_600):
-        await hardware.measure_cpu(FakeBidder(busy=busy), CPU, DEFAULT_CPU_SETTINGS)
+        await hardware.measure_cpu(FakeLeaser(busy=busy), CPU, DEFAULT_CPU_SETTINGS)
 
 
 class Gpu:

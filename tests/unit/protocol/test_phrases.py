@@ -65,7 +65,8 @@ def test_every_cause_and_wait_is_read_from_a_decline_that_workers_send():
         "bidding/rule_pricing",
         "awards/order_fetch",
         "awards/unpaid_downloads",
-        "bidding/bidding",
+        "bidding/leaser",
+        "bidding/quoter",
         "bidding/quoting",
     )
     declines = [decline for module in modules for decline in Source(f"scheduler/worker/{module}").declines()]

@@ -108,7 +108,7 @@ async def test_a_chat_fails_over_when_its_idle_slot_was_taken(
             worker = next(
                 node for node in here.nodes.values() if node.party.me == chat.conversations[0].contract.worker
             )
-            assert worker.bidder.take(JobId(b"of somebody else"), "train", b"")
+            assert worker.leaser.take(JobId(b"of somebody else"), "train", b"")
 
         sampling = {"node": frozenset(), "system": "", "temperature": "0", "top_k": 40, "num_predict": 20, "seed": 0}
         options = ChatOptions(model="sim", profile=None, bootstrap=None, budget=None, faucet=False, **sampling)  # type: ignore[arg-type]

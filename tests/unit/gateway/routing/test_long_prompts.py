@@ -51,7 +51,7 @@ async def test_a_waiting_request_gets_a_node_that_has_become_free(autojump_clock
     async with open_router(serve=lambda _: SlowPrefill(250, [])) as (router, world), trio.open_nursery() as nursery:
         _, *others = world.nodes.values()
         job = JobId(b"of somebody else")
-        assert all(node.bidder.take(job, "train", b"") for node in others)
+        assert all(node.leaser.take(job, "train", b"") for node in others)
         nursery.start_soon(say, router, "long")
         await trio.sleep(30)
         (busy_worker,) = workers(router)
@@ -62,7 +62,7 @@ async def test_a_waiting_request_gets_a_node_that_has_become_free(autojump_clock
             await pool.changed.wait()
         assert pool.capacity == 1
         for node in others:
-            del node.bidder.active_leases[job]
+            del node.leaser.active_leases[job]
         assert (await say(router, "short", tokens=3)).worker != busy_worker
         nursery.cancel_scope.cancel()
 

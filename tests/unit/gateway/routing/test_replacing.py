@@ -43,7 +43,7 @@ async def test_a_worker_whose_idle_slot_was_taken_is_not_blamed(autojump_clock: 
         await trio.sleep(2 * IDLE_RESERVATION_S)
         _, second = workers(here)
         node = next(node for node in world.nodes.values() if node.party.me == second)
-        assert node.bidder.take(JobId(b"of somebody else"), "train", b"")
+        assert node.leaser.take(JobId(b"of somebody else"), "train", b"")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(say, here, LONG)
             assert (await say(here, "b")).worker != second
@@ -114,7 +114,7 @@ async def test_old_contracts_that_have_ended_do_not_count_as_failures(autojump_c
         *others, last = workers(here)
         assert len(others) == 4
         for node in world.nodes.values():
-            assert node.party.me == last or node.bidder.take(JobId(b"of somebody else"), "train", b"")
+            assert node.party.me == last or node.leaser.take(JobId(b"of somebody else"), "train", b"")
         response_stream = ResponseStream((), print)
         response_stream.take("Good")  # by a worker that was replaced
         response = await here.answer(InferenceRequest("sim", InferTask(prompts=("a",), num_predict=9)), response_stream)
@@ -162,7 +162,7 @@ async def test_a_response_keeps_its_token_limit_across_a_failover(
 async def test_a_full_network_gives_status_503(autojump_clock: MockClock) -> None:
     async with open_router() as (here, world):
         for node in world.nodes.values():
-            assert node.bidder.take(JobId(b"of somebody else"), "train", b"")
+            assert node.leaser.take(JobId(b"of somebody else"), "train", b"")
         with pytest.raises(CyxError, match="no worker accepted the job") as caught:
             await say(here, "a")
         assert status_of(caught.value) == 503

@@ -110,13 +110,13 @@ async def test_insufficient_funds_give_status_402_immediately(autojump_clock: Mo
 async def test_nobody_waits_for_nodes_that_are_busy_for_long(autojump_clock: MockClock, hint: str) -> None:
     async with open_router() as (here, world):
         for minutes, node in enumerate(world.nodes.values(), 29):
-            node.bidder.sharing_obstacle = lambda pool, minutes=minutes: hint.format(minutes)
+            node.leaser.sharing_obstacle = lambda pool, minutes=minutes: hint.format(minutes)
         start_time = trio.current_time()
         with pytest.raises(NodesBusy, match=r"serve sim is busy until about \d\d:\d\d.*: another job is") as busy:
             await say(here, "a")
         assert trio.current_time() < start_time + 5 and busy.value.wait_s == 29 * 60
         free_at = trio.current_time() + 20
-        node.bidder.sharing_obstacle = lambda pool: "a job is starting" if trio.current_time() < free_at else ""
+        node.leaser.sharing_obstacle = lambda pool: "a job is starting" if trio.current_time() < free_at else ""
         assert (await say(here, "a")).worker == node.party.me, "a node that is busy only briefly is waited for"
 
 
@@ -179,7 +179,7 @@ async def test_a_model_server_serves_prompts_up_to_its_max_concurrency(autojump_
             responses.append(await here.answer(InferenceRequest("big", task), ResponseStream((), lambda text: count())))
 
         def count() -> None:
-            jobs.update(len(node.bidder.active_leases) for node in world.nodes.values())
+            jobs.update(len(node.leaser.active_leases) for node in world.nodes.values())
 
         async with trio.open_nursery() as nursery:
             for _ in range(40):

@@ -39,7 +39,7 @@ async def begin_training(here, buyer):
     order = TrainOrder(program=cid, train=cid, first_state=cid, hub=files, **settings)
     here.node.records.open(JOB, buyer.party.me, here.node.party.me, order=encode_order(order))
     await here.node.records.data_of(JOB, buyer.party.me).blobs.put(program_of(), until_ms=LATER_MS)
-    lease = here.node.bidder.leases.by_job[JOB] = Lease((here.node.compute.slots[0].name,))
+    lease = here.node.leaser.leases.by_job[JOB] = Lease((here.node.compute.slots[0].name,))
     return order, lease
 
 
@@ -81,7 +81,7 @@ async def test_only_spare_resources_are_used_and_the_chat_converts_only_its_adap
             await converter.consider(JOB)
             assert steps == ["plan", "model"]
 
-            here.node.bidder.leases.release(JOB)
+            here.node.leaser.leases.release(JOB)
             assert (await here.prepare(buyer, replace(await here.adapter(buyer), revision=COMMIT))).state == "ready"
             assert steps == ["plan", "model", "adapter"]
 

@@ -168,14 +168,14 @@ async def test_an_award_that_is_being_tried_goes_to_the_next_bidder_without_blam
         assert node.compute.sessions == 1
         owner.stops = [StopReason("its owner plays")]
         await trio.sleep(1)
-        assert not node.compute.sessions and not node.bidder.busy and not node.bidder.ignored["train"].nodes(0)
+        assert not node.compute.sessions and not node.leaser.busy and not node.quoter.ignored["train"].nodes(0)
         await assert_whole(laptop)
 
 
 @pytest.mark.parametrize(("left_s", "bids"), [(80, False), (100, True)])
 async def test_no_bid_for_work_that_would_outlast_the_hours(autojump_clock, left_s, bids):
     async with owned_node() as (laptop, node, _):
-        node.bidder.seconds_left = lambda: left_s
+        node.quoter.seconds_left = lambda: left_s
         laptop.submit(sample_request(STEPS))
         await laptop.reaches("started")
         (bid_entry,) = node.bidder.bid_log.latest.values()
@@ -184,7 +184,7 @@ async def test_no_bid_for_work_that_would_outlast_the_hours(autojump_clock, left
 
 async def test_a_response_that_is_being_written_is_given_up_for_free_and_earlier_ones_are_paid(autojump_clock):
     async with talkers() as here, here.service.converse(CONVERSATION_REQUEST) as conversation:
-        node = next(node for node in here.nodes.values() if node.bidder.busy)
+        node = next(node for node in here.nodes.values() if node.leaser.busy)
         paid = await conversation.ask(InferTask(prompts=("a",), num_predict=20), lambda text: None)
         with pytest.raises(TransientError):
             await conversation.ask(

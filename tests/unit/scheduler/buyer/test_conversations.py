@@ -119,13 +119,13 @@ async def test_an_idle_conversation_does_not_block_a_paying_buyer(autojump_clock
         await idle.ask(InferTask(prompts=("a",), num_predict=20))
         worker = next(node for node in network.nodes.values() if node.party.me == idle.contract.worker)
         await trio.sleep(IDLE_RESERVATION_S / 2)
-        assert worker.bidder.busy
+        assert worker.leaser.busy
         await trio.sleep(IDLE_RESERVATION_S)
-        assert not worker.bidder.busy
+        assert not worker.leaser.busy
         await idle.ask(InferTask(prompts=("b",), num_predict=20))
-        assert worker.bidder.busy, "who comes back has its place again"
+        assert worker.leaser.busy, "who comes back has its place again"
         await trio.sleep(2 * IDLE_RESERVATION_S)
-        assert worker.bidder.take(JobId(b"of somebody who pays"), "train", b"")
+        assert worker.leaser.take(JobId(b"of somebody who pays"), "train", b"")
         with pytest.raises(TransientError):
             await idle.ask(InferTask(prompts=("c",), num_predict=20))
         await trio.sleep(5)

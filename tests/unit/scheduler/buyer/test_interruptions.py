@@ -67,7 +67,7 @@ async def test_a_detached_job_is_one_contract_that_runs_to_its_end_and_frees_its
         (contract,) = await laptop.accounts()
         worker = laptop.worker()
         assert (contract.closed, contract.paid_units, contract.claims) == (True, LONG, 3)
-        assert not worker.compute.sessions and not worker.node.bidder.busy and not worker.compute.checkpoints
+        assert not worker.compute.sessions and not worker.node.leaser.busy and not worker.compute.checkpoints
         laptop.resume()
         result = await assert_bought_once(laptop, LONG)
         assert sum(result.receipt["paid"].values()) - result.receipt["paid"]["returned"] == await laptop.spent()

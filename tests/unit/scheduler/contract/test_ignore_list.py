@@ -70,7 +70,7 @@ async def test_a_buyer_is_not_ignored_when_our_model_has_gone_since_we_bid(autoj
         for number in range(1, EMPTY_AWARDS_MAX + 1):
             seller.compute.pools = (POOL,)
             assert await decline_hints(buyer, number) == ["it declined: this node no longer serves the model"]
-        assert not seller.bidder.ignored["converse"].nodes(seller.bidder.now_ms())
+        assert not seller.quoter.ignored["converse"].nodes(seller.bidder.now_ms())
 
 
 @asynccontextmanager

@@ -86,9 +86,9 @@ async def test_a_slow_upload_holds_the_slot_no_longer_than_a_fast_one_may(autoju
         async with trio.open_nursery() as nursery:
             nursery.start_soon(order, slow, job_with(8))  # takes 64 s, of which 13 are at 1 MB/s
             await trio.sleep(5)
-            assert seller.bidder.active_leases
+            assert seller.leaser.active_leases
             await trio.sleep(12)
-            assert not seller.bidder.active_leases
+            assert not seller.leaser.active_leases
             await order(quick, sample_request())
         assert outcomes == [("quick", JobPhase.SETTLED), ("slow", JobPhase.SETTLED)]
 

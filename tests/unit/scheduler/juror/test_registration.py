@@ -46,14 +46,14 @@ async def registered(world, peer):
 async def test_a_node_locks_stake_once_for_all_its_pools(machine, pools, autojump_clock):
     async with open_world(PLAN) as world:
         peer = await started(world, machine, 300)
-        assert (len(peer.node.bidder.pools), await registered(world, peer)) == (len(pools), (pools, 200))
+        assert (len(peer.node.leaser.pools), await registered(world, peer)) == (len(pools), (pools, 200))
 
 
 async def test_a_node_joins_and_leaves_a_large_pool_by_its_measurement(autojump_clock):
     async with open_world(PLAN) as world:
         peer = await started(world, MACHINE, 300)
         for mflop_per_s, pools in (300_000, {"float32", "float32-large"}), (5_000, {"float32"}):
-            peer.node.bidder.throughput.measured(mflop_per_s)
+            peer.node.leaser.throughput.measured(mflop_per_s)
             await trio.sleep(5)
             assert await registered(world, peer) == (pools, 200)
 

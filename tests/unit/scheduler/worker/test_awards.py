@@ -120,7 +120,7 @@ async def test_the_next_takes_over_at_once_after_a_busy_winner(autojump_clock: o
         async with trio.open_nursery() as nursery:
             nursery.start_soon(one.run)
             await trio.sleep(0.2)  # it has bid, and now another job comes first
-            busy.bidder.take(JobId(bytes(32)), "train", b"")
+            busy.leaser.take(JobId(bytes(32)), "train", b"")
         assert [len(busy.engaged), len(honest.engaged)] == [0, 1]
         first, second = times(events, "awarded")
         assert second - first < 0.1
@@ -168,7 +168,7 @@ async def test_a_winner_that_fetches_the_order_and_stalls_is_skipped(autojump_cl
 async def test_a_busy_node_sells_again_when_its_work_is_done(autojump_clock: object) -> None:
     async def work(contract: Contract) -> None:
         await trio.sleep(100)
-        seller.bidder.leave(contract.job)
+        seller.leaser.leave(contract.job)
         await trio.sleep_forever()
 
     async with world() as market:
@@ -279,7 +279,7 @@ async def test_an_unconfirmed_start_is_resolved_by_reading_the_chain(lands: bool
         assert isinstance(outcome, Sold) and outcome.contract.worker == (cheap if lands else other).me
         await trio.sleep(1)
         assert [len(cheap.engaged), len(other.engaged)] == ([1, 0] if lands else [0, 1])
-        assert not cheap.bidder.busy
+        assert not cheap.leaser.busy
 
 
 async def test_a_start_that_never_lands_frees_the_slot_when_its_award_expires(autojump_clock: object) -> None:
@@ -288,7 +288,7 @@ async def test_a_start_that_never_lands_frees_the_slot_when_its_award_expires(au
         outcome = await sale(await market.buyer(), announce())[0].run()
         assert isinstance(outcome, Unsold) and not seller.engaged
         await trio.sleep(1)
-        assert not seller.bidder.busy
+        assert not seller.leaser.busy
 
 
 async def test_a_sale_can_be_cancelled(autojump_clock: object) -> None:
@@ -313,8 +313,8 @@ async def cancel_after(cancel: object, seconds: float) -> None:
 async def test_the_only_bidder_has_a_minute_to_start_on_a_busy_machine(autojump_clock, starts_s, is_sold):
     async with world() as market:
         seller = await market.seller()
-        seller.bidder.compute.starts_s = starts_s
-        seller.bidder.compute.attempt = TrialResult(9, 900_000, 1_000, "")
+        seller.leaser.compute.starts_s = starts_s
+        seller.leaser.compute.attempt = TrialResult(9, 900_000, 1_000, "")
         outcome = await sale(await market.buyer(), announce(work_mflop=1_000))[0].run()
         assert isinstance(outcome, Unsold) != is_sold and bool(seller.engaged) == is_sold
 
@@ -339,10 +339,10 @@ async def test_a_node_bids_only_while_enough_jurors_are_online(autojump_clock: o
     async with world() as market:
         seller = await market.seller()
         sales = await market.buyer()
-        seller.bidder.is_live = lambda node, disk_mb: node != bytes(32)
+        seller.quoter.is_live = lambda node, disk_mb: node != bytes(32)
         outcome = await sale(sales, announce())[0].run()
         assert isinstance(outcome, Unsold) and "2 of 3 capable jurors are online" in outcome.why
-        seller.bidder.is_live = lambda node, disk_mb: True
+        seller.quoter.is_live = lambda node, disk_mb: True
         assert isinstance(await sale(sales, announce(2))[0].run(), Sold)
 
 
@@ -359,7 +359,7 @@ async def test_one_crash_does_not_get_a_buyer_ignored_however_many_awards_it_end
                 async with trio.open_nursery() as nursery:
                     for number in range(3):
                         nursery.start_soon(sale(sales, announce(1 + 3 * crash + number))[0].run)
-            assert len(seller.bidder.active_leases) == 3
+            assert len(seller.leaser.active_leases) == 3
             await trio.sleep(10)
         seller.data.drips = False
         assert isinstance(await sale(sales, announce(9))[0].run(), Sold if crashes == 1 else Unsold)
@@ -382,7 +382,7 @@ async def test_a_winner_that_loses_the_chain_during_the_download_declines(autoju
     revalidate_bid = MarketJobs._revalidate_bid
 
     async def fail_for_the_cheapest(handler, award) -> None:
-        if handler.bidder.party.me == cheapest.me:
+        if handler.party.me == cheapest.me:
             raise ChainUnreachable("no answer")
         await revalidate_bid(handler, award)
 

@@ -253,7 +253,7 @@ async def test_a_hand_over_while_a_claim_is_judged_begins_no_instalment_and_free
         await deal.until(lambda now: now.claim)
         worker.node.worker.hand_over("its owner is back")
         await trio.sleep(60)
-        assert not worker.node.bidder.busy and not worker.compute.sessions and not deal.contract.paid_units
+        assert not worker.node.leaser.busy and not worker.compute.sessions and not deal.contract.paid_units
         assert (await deal.outcome()).work.units == 10 and len(worker.reached("worked")) == 1
 
 

@@ -128,10 +128,10 @@ async def test_a_node_that_is_taken_withdraws_its_other_bids_and_bids_again_when
         market.nursery.start_soon(job_sale.run)
         while not seller.bidder.bid_log.counts["bid"]:  # noqa: ASYNC110
             await trio.sleep(0.01)
-        seller.bidder.take(JOB_1, "train", POOL)
+        seller.leaser.take(JOB_1, "train", POOL)
         await trio.sleep(3)
         assert "awarded" not in [event.stage for _, event in events if isinstance(event, Reached)]
-        seller.bidder.leave(JOB_1)
+        seller.leaser.leave(JOB_1)
         await trio.sleep(5)
         assert len(seller.engaged) == 1
 

@@ -123,7 +123,7 @@ async def test_without_a_faucet_a_node_stakes_nothing_unasked(autojump_clock):
     async with without_faucet(A100) as world:
         [peer] = world.peers
         await trio.sleep(600)
-        assert not await peer.node.bidder.free_stake(250 * CYX)
+        assert not await peer.node.quoter.free_stake(250 * CYX)
         assert (await world.ledger(peer.key).purse(peer.node_id)).stake == 300 * CYX
 
 
@@ -131,7 +131,7 @@ async def test_without_a_faucet_a_stake_of_300_cyx_covers_every_pool_and_later_m
     async with without_faucet(A100) as world:
         [peer] = world.peers
         models = [bytes([number]) * 32 for number in range(6)]
-        peer.node.registrar.set_pools([*peer.node.bidder.pools, *models])
+        peer.node.registrar.set_pools([*peer.node.leaser.pools, *models])
         await trio.sleep(5)
         ledger = world.ledger(peer.key)
         for pool in *PROGRAM_POOLS, *models:

@@ -32,7 +32,7 @@ async def test_a_buyer_is_ignored_for_a_failing_order_but_not_for_a_failing_devi
             assert [(event.code, event.hint) for _, event in events if isinstance(event, Declined)] == [
                 (reason, f"it declined: {error}")
             ]
-        assert bool(seller.bidder.ignored["train"].nodes(seller.bidder.now_ms())) == ignored
+        assert bool(seller.quoter.ignored["train"].nodes(seller.bidder.now_ms())) == ignored
         assert not market.chain.program.contracts
 
 

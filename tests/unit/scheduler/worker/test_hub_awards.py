@@ -68,7 +68,7 @@ async def test_a_misstated_hub_size_is_held_against_the_buyer(hub_mb, autojump_c
         buyer = await market.buyer()
         seller = await seller_with_hub(market, SlowHub(), buyer)
         assert "differs from the announcement" in await decline_hints(buyer, hub_mb=hub_mb)
-        ignored_buyers = seller.bidder.ignored["train"].nodes(seller.bidder.now_ms())
+        ignored_buyers = seller.quoter.ignored["train"].nodes(seller.bidder.now_ms())
         assert ignored_buyers
 
 
@@ -86,7 +86,7 @@ async def test_a_slow_download_frees_the_slot_shows_progress_and_ends_in_a_contr
         seller = await seller_with_hub(market, SlowHub(chunk_s=12), buyer)
         auction, events = sale(buyer, ANNOUNCE, WITH_HUB)
         reports = []
-        auction.on_download = lambda entry: reports.append((entry.downloaded_bytes, len(seller.bidder.active_leases)))
+        auction.on_download = lambda entry: reports.append((entry.downloaded_bytes, len(seller.leaser.active_leases)))
         outcome = await auction.run()
         assert isinstance(outcome, Sold)
         assert (FILE.size // 2, 0) in reports

@@ -138,7 +138,7 @@ async def test_a_worker_declines_an_order_that_belongs_to_another_pool(changes, 
         assert "it declined: the order belongs to a different pool" in next(
             n.hint for _, n in events if isinstance(n, Declined)
         )
-        assert not seller.compute.opened and seller.bidder.ignored["train"].nodes(seller.bidder.now_ms())
+        assert not seller.compute.opened and seller.quoter.ignored["train"].nodes(seller.bidder.now_ms())
 
 
 @pytest.mark.parametrize("name", [*CPU_WORKLOADS, *GPU_WORKLOADS])

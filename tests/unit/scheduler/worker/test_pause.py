@@ -28,7 +28,7 @@ def resume(world):
 
 
 def is_free(world):
-    return not world["worker"].compute.sessions and not world["worker"].node.bidder.busy
+    return not world["worker"].compute.sessions and not world["worker"].node.leaser.busy
 
 
 def slow_juror():

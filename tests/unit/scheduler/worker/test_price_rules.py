@@ -22,7 +22,7 @@ async def seller_with_rule(market, answers, **options):
             raise answer
         return answer
 
-    seller.bidder.rule_pricer = RulePricer(rule, seller.party.wire, 4_000, seller.bidder.count_slots)
+    seller.quoter.rule_pricer = RulePricer(rule, seller.party.wire, 4_000, seller.leaser.count_slots)
     return seller, calls
 
 
@@ -63,7 +63,7 @@ async def test_a_price_holds_only_for_the_terms_that_the_rule_has_seen(autojump_
         buyer = (await market.buyer()).party.me
         assert (await seller.bidder.quote(bytes(32), announce(), buyer)).price == CYX
         await trio.sleep(61)
-        seller.bidder.take(bytes(32), "train", POOL)
+        seller.leaser.take(bytes(32), "train", POOL)
         assert (await seller.bidder.quote(bytes(32), announce(repetition=5), buyer)).price == CYX
         assert (await seller.bidder.quote(bytes(32), announce(**changes), buyer)).price == 3 * CYX
 
@@ -79,11 +79,11 @@ async def test_a_key_without_an_escrow_account_does_not_reach_the_rule(autojump_
 async def test_a_busy_node_asks_its_rule_only_when_it_is_free(autojump_clock):
     async with world() as market:
         seller, calls = await seller_with_rule(market, [2.0])
-        seller.bidder.take(bytes(32), "train", POOL)
+        seller.leaser.take(bytes(32), "train", POOL)
         market.nursery.start_soon(sell, await market.buyer(), 1)
         await trio.sleep(10)
         assert not calls and not seller.engaged
-        seller.bidder.leave(bytes(32))
+        seller.leaser.leave(bytes(32))
         await trio.sleep(10)
         assert [contract.terms.work_price for contract, _ in seller.engaged] == [2 * CYX]
 

@@ -65,7 +65,7 @@ async def test_a_script_is_paid_for_its_seconds_and_gets_a_receipt_of_version_7(
             verify_receipt(VERSION_6.sign(receipt | {"version": 6}, group.buyer.key))
         assert not is_secret_stored(peer, group.buyer)
         assert not peer.scripts.sandbox.secrets and not peer.scripts.sandbox.logs
-        assert not peer.node.bidder.active_leases
+        assert not peer.node.leaser.active_leases
 
 
 @pytest.mark.parametrize(

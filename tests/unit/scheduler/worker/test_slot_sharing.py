@@ -91,7 +91,7 @@ async def test_chats_start_on_a_node_that_has_become_slow(tmp_path, autojump_clo
     async with gaming_pc(tmp_path) as (machine, card, ada, bob), chat(bob, card, "small"):
         change_offers(monkeypatch, lambda: {"at_once": 8})
         async with chat(ada, card, second_model) as second:
-            assert len(machine.node.bidder.active_leases) == 2
+            assert len(machine.node.leaser.active_leases) == 2
             assert (await second.ask(QUESTION)).text
 
 
@@ -111,7 +111,7 @@ async def test_two_models_share_the_slot_and_give_it_to_a_training_at_once(tmp_p
     ):
         for conversation in (first, second) * 2:
             assert (await conversation.ask(QUESTION)).text
-        assert card.on_gpu == {"small": 2.0, "large": 8.0} and len(machine.node.bidder.active_leases) == 2
+        assert card.on_gpu == {"small": 2.0, "large": 8.0} and len(machine.node.leaser.active_leases) == 2
         with trio.fail_after(IDLE_RESERVATION_S - 3):
             await machine.submit(ada, training(5, memory_gb=10))
             await machine.until(lambda: machine.turns)

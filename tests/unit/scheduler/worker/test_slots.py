@@ -62,11 +62,11 @@ async def peak_concurrency(node, laptops, request=sample_request(STEPS)):  # noq
     until_s = trio.current_time() + 120
     for laptop in laptops[:2]:
         laptop.submit(request)
-    while node.bidder.busy or not all(one.done.is_set() for one in laptops):
+    while node.leaser.busy or not all(one.done.is_set() for one in laptops):
         await trio.sleep(0.5)
         assert trio.current_time() < until_s, [(one.outcome, one.stages[-2:]) for one in laptops]
         assert all(len(slot.jobs) <= 1 for slot in node.offers.slot_status())
-        peak = max(peak, sum(lease.announce is not None for lease in node.bidder.active_leases.values()))
+        peak = max(peak, sum(lease.announce is not None for lease in node.leaser.active_leases.values()))
         if peak and late:
             late.pop().submit(request)
     assert [one.outcome.reason for one in laptops if one.outcome.phase is not JobPhase.SETTLED] == []

@@ -28,9 +28,9 @@ async def test_bids_converge_on_the_real_throughput_after_an_overestimate(autoju
         sales = await market.buyer()
         offer = seller.bidder.offer
         seller.compute.attempt = attempt(500)
-        seller.bidder.throughput.measured(1_000)
+        seller.leaser.throughput.measured(1_000)
         seller.bidder.offer = lambda *arguments: replace(
-            offer(*arguments), mflop_per_s=seller.bidder.throughput.mflop_per_s
+            offer(*arguments), mflop_per_s=seller.leaser.throughput.mflop_per_s
         )
         bids = list[Bid]()
         for number in range(1, 7):

@@ -249,12 +249,12 @@ async def test_the_cooldown_covers_the_buyers_home_for_a_day_unless_the_owner_al
         await restart_worker(world)
         node = world["worker"].node
         buyer = world["buyer"].me
-        assert DAY_S - 60 < node.bidder.cooldown_s(buyer) == node.bidder.cooldown_s(SECOND_BUYER_KEY) < DAY_S
-        assert not node.bidder.cooldown_s(world["juror0"].me)
+        assert DAY_S - 60 < node.quoter.cooldown_s(buyer) == node.quoter.cooldown_s(SECOND_BUYER_KEY) < DAY_S
+        assert not node.quoter.cooldown_s(world["juror0"].me)
         assert not BuyerCooldown(node.party, [buyer]).remaining_s(buyer)
         world.kill(*world.machines)
         await world.restart("worker", after_s=DAY_S)
-        assert not world["worker"].node.bidder.cooldown_s(buyer)
+        assert not world["worker"].node.quoter.cooldown_s(buyer)
 
 
 async def test_a_claim_is_not_repeated_after_one_refusal_even_if_that_juror_has_left(autojump_clock):
@@ -277,7 +277,7 @@ async def test_an_order_on_which_all_jurors_fail_costs_one_deposit(autojump_cloc
         set_verdicts(world, ClaimStatus.UNAVAILABLE)
         await (await world.start(judging_slots=500)).closed()
         assert world.gains("worker") == (-deposit_of(PRICE),)
-        assert world["worker"].node.bidder.cooldown_s(world["buyer"].me)
+        assert world["worker"].node.quoter.cooldown_s(world["buyer"].me)
 
 
 @pytest.mark.parametrize("is_private", [False, True])
@@ -299,4 +299,4 @@ async def test_jurors_that_never_return_are_replaced_and_the_steps_stay(autojump
             await world.add(f"juror{number + 1}")
         contract = await deal.closed()
         assert len(claims) == 1 and (contract.claims, contract.paid_units) == ((3, 30) if is_private else (2, 0))
-        assert not world["worker"].node.bidder.cooldown_s(world["buyer"].me)
+        assert not world["worker"].node.quoter.cooldown_s(world["buyer"].me)

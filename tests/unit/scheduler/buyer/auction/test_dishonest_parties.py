@@ -89,7 +89,7 @@ async def test_an_announcement_of_an_unfunded_buyer_gets_no_response(autojump_cl
             )
             await trio.sleep(1)
         assert [type(one.message) for one in messages] == [Announce] * 3
-        assert not seller.bidder.busy and not seller.compute.opened
+        assert not seller.leaser.busy and not seller.compute.opened
 
 
 def now_ms(party: Party) -> int:
@@ -122,7 +122,7 @@ async def test_a_buyer_whose_order_differs_from_its_announcement_is_ignored_for_
         outcome = await one.run()
         assert isinstance(outcome, Unsold) and not seller.engaged and not market.chain.program.contracts
         assert [one.hint[:12] for _, one in events if isinstance(one, Declined)] == ["it declined:"]
-        ignored_s = seller.bidder.ignored["train"].remaining_s(sales.party.me, seller.bidder.now_ms())
+        ignored_s = seller.quoter.ignored["train"].remaining_s(sales.party.me, seller.bidder.now_ms())
         assert IGNORED_S - 300 < ignored_s <= IGNORED_S
         compute.attempt = honest
         seller.awards.market_jobs.data = ModelData()
@@ -141,7 +141,7 @@ async def test_a_buyer_is_ignored_after_its_second_failed_data_transfer(lie: str
             seller.data.blobs = dict.fromkeys(seller.data.blobs, bytes(1_200_000))
         for number, ignored in (1, set()), (2, {sales.party.me}):
             assert isinstance(await sale(sales, announce(number, data_mb=int(lie != "no data")))[0].run(), Unsold)
-            assert seller.bidder.ignored["train"].nodes(seller.bidder.now_ms()) == ignored
+            assert seller.quoter.ignored["train"].nodes(seller.bidder.now_ms()) == ignored
         assert not seller.compute.opened
 
 
@@ -161,9 +161,9 @@ async def test_a_double_award_starts_one_contract_and_the_loser_records_a_failur
         assert len(market.chain.program.contracts) == 1
         assert [one.message.reason for one in messages if isinstance(one.message, NoBid)] == [Reason.CHAIN]
         loser = next(seller for seller in sellers if not seller.engaged)
-        assert not loser.bidder.busy and not loser.bidder.ignored["train"].nodes(0)
-        loser.bidder.ignored["train"].record_failure(buyer.me, 0)  # the second time
-        assert loser.bidder.ignored["train"].nodes(0) == {buyer.me}
+        assert not loser.leaser.busy and not loser.quoter.ignored["train"].nodes(0)
+        loser.quoter.ignored["train"].record_failure(buyer.me, 0)  # the second time
+        assert loser.quoter.ignored["train"].nodes(0) == {buyer.me}
 
 
 async def test_a_winner_does_not_start_if_conditions_changed_since_its_bid(
@@ -179,7 +179,7 @@ async def test_a_winner_does_not_start_if_conditions_changed_since_its_bid(
             job = job_id(buyer.me, number)
             sales.sales[job] = for_sale()
             seller.bidder.offer = offer
-            seller.bidder.ignored["train"] = IgnoreList()
+            seller.quoter.ignored["train"] = IgnoreList()
             announcement = announce(number, addresses=buyer.wire.transport.addresses(), sent_at_ms=now_ms(buyer))
             raw = await publish_as(buyer, buyer.wire.key, announcement)
             await trio.sleep(2)
@@ -224,7 +224,7 @@ async def test_a_repeated_award_for_the_running_job_is_ignored(autojump_clock: o
         seller.awards._handled_awards.clear()  # as a thousand other awards do
         seller.awards._on_award(open_as(outcome.award, CONFIG.genesis, Award))
         await trio.sleep(60)
-        assert seller.bidder.busy and seller.compute.opened == 1
+        assert seller.leaser.busy and seller.compute.opened == 1
 
 
 # bidders ------------------------------------------------------------------------------------------------------------
