@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 
 import structlog
 import trio
@@ -65,4 +66,6 @@ def contained(action: Callable[..., object], *arguments: object) -> None:
 
 
 def _name(action: Callable[..., object]) -> str:
-    return str(getattr(action, "__name__", action))
+    """Return a name for the log. The text of a `partial` would contain all objects that its function can reach."""
+    function = action.func if isinstance(action, partial) else action
+    return str(getattr(function, "__name__", type(function).__name__))
