@@ -11,7 +11,7 @@ from ..contract.footprint import upload_s
 from ..job_kinds import traits
 from ..limits import trade as limits
 from ..messages.trade import Announce, Bid
-from .ranking import longest_ms, size_of, terms_of
+from .ranking import counts, longest_ms, size_of, terms_of
 
 
 def max_upload_ms(announce: Announce) -> int:
@@ -41,3 +41,9 @@ def instalment_ms(announce: Announce, bid: Bid) -> int:
 
 def within_limits(announce: Announce, bid: Bid) -> bool:
     return bid.upload_ms <= max_upload_ms(announce) and instalment_ms(announce, bid) <= max_instalment_ms(announce)
+
+
+def is_acceptable(announce: Announce, bid: Bid, *, is_queued: bool = False) -> bool:
+    """Return whether a bid passes all checks of a buyer that need no chain. A queued one may start at any time."""
+    starts_in_time = is_queued or bid.starts_in_ms <= 1_000 * limits.STARTS_IN_MAX_S
+    return starts_in_time and counts(announce, bid) and within_limits(announce, bid)

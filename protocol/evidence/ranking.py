@@ -2,7 +2,7 @@
 
 Ranking and terms use only gossiped messages and integer arithmetic, so every node gets the same result. The cheapest
 bid wins, where a poor track record can double a price and each second costs the buyer's value of time. An award
-contains the bids that it considered, so the worker can audit it before starting, and anybody can do so later.
+contains the winner's bid and the better ones, so the worker can audit it before starting, and anybody can do so later.
 """
 
 from __future__ import annotations
@@ -76,6 +76,11 @@ def cost(announce: Announce, bid: Bid) -> int:
     total_micro_cyx = bid.done + bid.failed + TRUST_HALF_MICRO_CYX
     seconds_cost = announce.worth_micro_per_s * (bid.starts_in_ms + bid.work_ms) // 1_000
     return terms_of(announce, bid, 0).price * (2 * total_micro_cyx - bid.done) // total_micro_cyx + seconds_cost
+
+
+def undercuts(own_cost: int, rival_cost: int) -> bool:
+    """Return whether a cost is low enough for a counterbid, or for a late bid to take the lead."""
+    return own_cost < rival_cost * (1 - limits.COUNTERBID_SAVING_MIN)
 
 
 def longest_ms(announce: Announce) -> int:

@@ -34,6 +34,9 @@ class Announce(Message, frozen=True):
 
     The signer and `number` determine the job's id (`statements.job_id`). It is repeated every second, each time
     addressing more nodes, until a bid arrives.
+
+    A repetition that is sent again later reopens the bidding, and its `cost_limit` is the effective cost to beat
+    (`ranking.cost`). Release 0.7.0 takes it for a copy.
     """
 
     number: Number
@@ -149,7 +152,7 @@ class Award(JobMessage, frozen=True):
     """The buyer's permission for `worker` to start a contract.
 
     `signature` covers `statements.award_message` for the terms derived from this award. `bids` are the envelopes that
-    were considered, so anybody can recompute the ranking from the award alone.
+    were considered, at least down to the winner's, so anybody can recompute its rank from the award alone.
     """
 
     announce: Annotated[bytes, Meta(max_length=ANNOUNCE_MAX_BYTES)]  # the envelope of one of its repetitions

@@ -72,7 +72,7 @@ class SaleMachine(RuleBasedStateMachine):
 
     def check_award(self, award: PublishAward) -> None:
         assert award.worker not in [earlier.worker for earlier in self.awards]
-        assert not self.state.cancelled and self.state.open_awards <= OPEN_AWARDS_MAX
+        assert self.state.end_cause is None and self.state.open_awards <= OPEN_AWARDS_MAX
         order = ranked(JOB, announce(), award.bids)
         assert tuple(order) == award.bids and order[award.turn].sender == award.worker
         bid = order[award.turn].message
@@ -127,7 +127,7 @@ class SaleMachine(RuleBasedStateMachine):
     @rule(really=st.integers(0, 9))
     def cancels(self, really: int) -> None:
         if really == 0:
-            self.state.cancelled = True
+            self.state.cancel()
             self.tell()
 
     @invariant()

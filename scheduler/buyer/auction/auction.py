@@ -5,15 +5,20 @@ An award locks no money. The winner first tries the job, and only then starts th
 well decline or vanish, so the buyer must be able to award the next bid while the first award is still valid. That is
 safe because all awards of an auction share one contract number, which the chain accepts only once.
 
-    announcing -> gathering bids -> awarding -> sold
-       |  ^                            |
-       |  '------ no bid is left ------'
-       '-> voiding the awards, if any -> unsold
+                     .-- a leader has fallen --.
+                     v                         |
+    ANNOUNCING -> GATHERING --------------> AWARDING -> SOLD
+       |  ^                                    |
+       |  '---------- no bid is left ----------'
+       '-> VOIDING the awards, if any -> UNSOLD
+
+A cancellation leads to VOIDING from each open state, and a winner that starts leads to SOLD from each of them.
 
 Without a viable bid, the announce is repeated every second. That usually lasts a minute, but only seconds if nodes
 decline for reasons that waiting cannot change (see `declines.py`). Bidding closes 0.3 s after the first bid, or once
 all invited nodes have responded. A large pool gets up to 3 s for the counterbids that `worker/bidding/open_auctions.py`
-explains. A bid wins only if the chain confirms its node's track record and stake.
+explains. A bid wins only if the chain confirms its node's track record and stake. If a cheaper bid has come to nothing,
+it may have kept other nodes silent, and the buyer reopens the bidding before it pays more (see `reopening.py`).
 
 For example, three of four invited nodes bid for a small job, and the fourth stays silent. The buyer puts no value on
 time. Bids rank by `ranking.cost`, which doubles a newcomer's price, and adds half for a node that has been paid
@@ -42,6 +47,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 
 from ....protocol.contract.accounts import NUMBERS_KEPT, Contract, JurorRegistry, Purse, Terms
 from ....protocol.envelope.envelope import Signed
@@ -61,6 +67,7 @@ from ...contract.events import Declined, Reached, clipped
 from .bids import READ_TIMEOUT_MS, RECHECK_INTERVAL_MS, BidBook, BidEntry
 from .busy import is_long_wait
 from .declines import QUEUEING_REASONS, TEMPORARY_REASONS, bid_timeout_s, why_unsold
+from .reopening import Reopenings
 
 ANNOUNCE_MS = int(1_000 * limits.ANNOUNCE_INTERVAL_S)
 UNSOLD_MS = int(1_000 * limits.UNSOLD_AFTER_S)
@@ -69,6 +76,7 @@ SILENT_MS = int(1_000 * limits.SILENT_WINNER_S)
 QUEUE_WINDOW_MS = int(1_000 * QUEUE_BIDS_WINDOW_S[0])
 COUNTERBID_MS = int(1_000 * limits.COUNTERBID_ARRIVES_S)
 COUNTERBIDS_MAX_MS = int(1_000 * limits.COUNTERBIDS_MAX_S)
+REOPENED_MS = int(1_000 * limits.REOPENED_S)
 WAITING_WINDOW_MS = int(1_000 * QUEUE_BIDS_WINDOW_S[1])
 CHUNKS_PER_MB = 4
 NUMBER_SPENT_READS = 3
@@ -76,11 +84,40 @@ NUMBER_SPENT_READS = 3
 """
 
 
+class AuctionState(Enum):
+    """The states that the module's docstring draws."""
+
+    ANNOUNCING = auto()  # No bid can win, so the announce is repeated.
+    GATHERING = auto()  # The bidding window is open, and no award is made.
+    AWARDING = auto()  # A bid is being checked, or a winner has not started yet.
+    VOIDING = auto()  # No more awards are made, and the earlier ones are still valid.
+    SOLD = auto()
+    UNSOLD = auto()
+
+
+SELLING_STATES = frozenset({AuctionState.ANNOUNCING, AuctionState.GATHERING, AuctionState.AWARDING})
+ENDED_STATES = frozenset({AuctionState.SOLD, AuctionState.UNSOLD})
+
+
+class EndCause(Enum):
+    """Why an auction has stopped selling."""
+
+    GAVE_UP = auto()
+    CANCELLED = auto()
+
+
 @dataclass(frozen=True, slots=True)
 class PublishAnnounce:
     """Effect: publish the job's announce."""
 
     repetition: int
+
+
+@dataclass(frozen=True, slots=True)
+class ReopenBidding:
+    """Effect: ask for the bid of every node that saves at least COUNTERBID_SAVING_MIN of this effective cost."""
+
+    cost_to_beat: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +174,7 @@ class Unsold:
         return self.problem.text
 
 
-Effect = PublishAnnounce | ReadPurse | PublishAward | VoidAwards | Reached | Declined
+Effect = PublishAnnounce | ReopenBidding | ReadPurse | PublishAward | VoidAwards | Reached | Declined
 
 
 @dataclass(slots=True)
@@ -162,20 +199,20 @@ class Auction:
     ignored_bids: dict[NodeId, Signed[Bid]] = field(default_factory=dict)  # The bids of ignored nodes.
     announced: int = 0
     announced_ms: float = -math.inf
-    gather_until_ms: int | None = None
-    """The end of the bidding window that a first bid opens, or None outside that window."""
+    reopenings: Reopenings = field(default_factory=Reopenings)
+    state: AuctionState = AuctionState.ANNOUNCING
     awarded: list[BidEntry] = field(default_factory=list)
     reasons: dict[NodeId, str] = field(default_factory=dict)
     declines: dict[NodeId, NoBid] = field(default_factory=dict)  # The latest NoBid of each node.
     last_failure: str = ""  # why the last winner was passed over
     last_slot: int = 0  # All awards expire after this slot.
     timeout_count: int = 0  # The number of winners that timed out.
-    spent_reads: int = 0
-    cancelled: bool = False
-    voiding: bool = False  # The awards are being cancelled, and no more are made.
-    outcome: Contract | Unsold | None = None
-    _first_bid_ms: int = 0
-    _is_overtaken: bool = False
+    end_cause: EndCause | None = None  # Set from VOIDING on.
+    outcome: Contract | Unsold | None = None  # Set in SOLD and UNSOLD.
+    _first_bid_ms: int = 0  # When the latest bidding window opened. A reopening does not change it.
+    _closes_at_ms: int = 0  # When GATHERING ends.
+    _newest_number: int = 0  # The buyer's latest contract number on the chain.
+    _spent_reads: int = 0
     _declined_at: dict[NodeId, int] = field(default_factory=dict)  # The announce count when each winner declined.
     _effects: list[Effect] = field(default_factory=list)
 
@@ -192,12 +229,19 @@ class Auction:
     @property
     def has_candidates(self) -> bool:
         """Whether an open award or a viable bid can still lead to a contract."""
-        return not (self.cancelled or self.voiding) and (self.open_awards > 0 or self.bidders.has_candidates)
+        return self.state in SELLING_STATES and (self.open_awards > 0 or self.bidders.has_candidates)
+
+    @property
+    def _is_overtaken(self) -> bool:
+        """Whether so many later jobs have started that the chain no longer takes this one's number."""
+        return self._newest_number >= self.bidders.announce.number + NUMBERS_KEPT
 
     def next_wake_ms(self, now_ms: int) -> float:
-        if self.outcome is not None:
+        if self.state in ENDED_STATES:
             return math.inf
-        deadlines = [self.announced_ms + ANNOUNCE_MS, self._give_up_at_ms(), self.gather_until_ms or 0]
+        deadlines = [self.announced_ms + ANNOUNCE_MS, self._give_up_at_ms()]
+        if self.state is AuctionState.GATHERING:
+            deadlines.append(self._closes_at_ms)
         deadlines += [entry.due_ms for entry in self.awarded if not entry.is_passed_over]
         for node, entry in self.bidders.bids.items():
             deadlines.append(
@@ -214,28 +258,34 @@ class Auction:
             self.on_bid(bid, now_ms)
 
     def on_bid(self, bid: Signed[Bid], now_ms: int) -> None:
+        self.reopenings.on_bid(self.bidders.announce, bid)
         if bid.sender in self.ignored and self.bidders.sellers.admit(bid.sender):
             self._record_reason(bid.sender, "ignored after a timeout on an earlier award")
             self.ignored_bids[bid.sender] = bid
             return
         if self._was_busy(bid.sender):
             self.bidders.remove(bid.sender)
-        is_first = self.gather_until_ms is None and not self.has_candidates
+        is_first = self.state in SELLING_STATES - {AuctionState.GATHERING} and not self.has_candidates
         queue_bid = self.queue_bids.get(bid.sender)
-        if self.bidders.add(bid, queue_bid):
-            self.declines.pop(bid.sender, None)
-            if is_first:
-                self._first_bid_ms = now_ms
-                window_ms = max(WINDOW_MS, self.counterbids_ms) if queue_bid is None else QUEUE_WINDOW_MS
-                self.gather_until_ms = now_ms + window_ms
-            elif self.gather_until_ms is not None and self.bidders.leader is self.bidders.bids[bid.sender]:
-                self._wait_for_counterbids(now_ms)
+        is_late = not is_first and queue_bid is None and now_ms > self._first_bid_ms + WINDOW_MS
+        if not self.bidders.add(bid, queue_bid, is_late=is_late):
+            return
+        self.declines.pop(bid.sender, None)
+        if is_first:
+            self._first_bid_ms = now_ms
+            self._gather(now_ms + (max(WINDOW_MS, self.counterbids_ms) if queue_bid is None else QUEUE_WINDOW_MS))
+        elif self.state is AuctionState.GATHERING and self.bidders.leader is self.bidders.bids[bid.sender]:
+            self._wait_for_counterbids(now_ms)
+
+    def _gather(self, until_ms: int) -> None:
+        self.state = AuctionState.GATHERING
+        self._closes_at_ms = until_ms
 
     def _wait_for_counterbids(self, now_ms: int) -> None:
         """Keep the bidding open until the nodes can have answered a change of the leader."""
         if self.counterbids_ms:
             until_ms = min(now_ms + COUNTERBID_MS, self._first_bid_ms + COUNTERBIDS_MAX_MS)
-            self.gather_until_ms = max(self.gather_until_ms or 0, until_ms)
+            self._closes_at_ms = max(self._closes_at_ms, until_ms)
 
     def _was_busy(self, node: NodeId) -> bool:
         """Return whether a winner declined because it was busy and we have announced again since, so it may rebid."""
@@ -330,20 +380,31 @@ class Auction:
     ) -> None:
         """Record the chain's state: our escrow account's latest contract number, and whether it has used this one."""
         self.slot = max(self.slot, slot)
-        self._is_overtaken = newest_number >= self.bidders.announce.number + NUMBERS_KEPT
-        self.voiding |= self._is_overtaken
-        is_number_used = self.voiding and (
-            is_used or self._is_overtaken or newest_number == self.bidders.announce.number
-        )
-        self.spent_reads = self.spent_reads + 1 if is_number_used else 0
-        self.outcome = self.outcome or contract
-        if self.outcome is None and self.spent_reads >= NUMBER_SPENT_READS:
+        self._newest_number = newest_number
+        if self.state in ENDED_STATES:
+            return
+        if contract is not None:
+            self.state = AuctionState.SOLD
+            self.outcome = contract
+            return
+        if self._is_overtaken:  # The awards need no transaction to be void.
+            self.state = AuctionState.VOIDING
+            self.end_cause = self.end_cause or EndCause.GAVE_UP
+        is_number_used = is_used or self._is_overtaken or newest_number == self.bidders.announce.number
+        self._spent_reads = self._spent_reads + 1 if is_number_used and self.state is AuctionState.VOIDING else 0
+        if self._spent_reads >= NUMBER_SPENT_READS:
             self.voided()
+
+    def cancel(self) -> None:
+        """Stop selling. A winner can still start until its award is void."""
+        if self.state not in ENDED_STATES:
+            self._stop_selling(EndCause.CANCELLED)
 
     def voided(self) -> None:
         """End the auction as unsold, because no award can lead to a contract any more."""
-        if self.outcome is None:
-            self._end("cancelled" if self.cancelled else self._unsold_cause())
+        if self.state not in ENDED_STATES:
+            self.state = AuctionState.UNSOLD
+            self.outcome = self._unsold()
 
     def _record_reason(self, node: NodeId, reason: str) -> bool:
         """Record why a node is not taking the job, and return whether the reason has changed."""
@@ -356,33 +417,51 @@ class Auction:
 
     def advance(self, now_ms: int) -> list[Effect]:
         """Advance the auction to `now_ms`, and return the effects that are due. There are none after it has ended."""
-        if self.outcome is None:
-            self._advance(now_ms)
-            effects = self._effects
-            self._effects = []
-            return effects
-        return []
-
-    def _advance(self, now_ms: int) -> None:
+        if self.state in ENDED_STATES:
+            return []
         for node in self.ignored_bids.keys() - self.ignored:
             self.on_bid(self.ignored_bids.pop(node), now_ms)
+        self._pass_over_late_winners(now_ms)
+        if self.state in SELLING_STATES:
+            self._sell(now_ms)
+        if self.state is AuctionState.VOIDING and not self._has_valid_awards:
+            self.voided()
+        effects = self._effects
+        self._effects = []
+        return effects
+
+    def _pass_over_late_winners(self, now_ms: int) -> None:
         for entry in self.awarded:
             if not entry.is_passed_over and now_ms >= entry.due_ms:
                 cause = "it fetched the order but did not start" if entry.has_order else "it did not fetch the order"
                 self.timeout_count += 1
                 entry.timed_out = True
                 self._pass_over(entry, cause, PASSED_OVER)
-        if not self.cancelled and not self.voiding:
-            self._check_and_award(now_ms)
-        if self.has_candidates:
-            return
-        if not self.cancelled and not self.voiding and now_ms < self._give_up_at_ms():
-            self._announce_if_due(now_ms)
-        elif not self.awarded or self.slot > self.last_slot + limits.VOID_SLOTS:
-            self.voided()
-        elif not self.voiding:
-            self.voiding = True
+
+    def _sell(self, now_ms: int) -> None:
+        self._effects += map(ReadPurse, self.bidders.to_read(now_ms))
+        if self.state is AuctionState.GATHERING:
+            self._close_bidding_if_due(now_ms)
+        if self.state is not AuctionState.GATHERING:
+            self.state = AuctionState.AWARDING if self.has_candidates else AuctionState.ANNOUNCING
+        if self.state is AuctionState.AWARDING:
+            self._award_best_bids(now_ms)
+        elif not self.has_candidates:  # Also while GATHERING, once all its bids have been rejected or withdrawn.
+            if now_ms < self._give_up_at_ms():
+                self._announce_if_due(now_ms)
+            else:
+                self._stop_selling(EndCause.GAVE_UP)
+
+    def _stop_selling(self, cause: EndCause) -> None:
+        if self.state is not AuctionState.VOIDING and self._has_valid_awards:
             self._effects.append(VoidAwards())
+        self.state = AuctionState.VOIDING
+        self.end_cause = cause
+
+    @property
+    def _has_valid_awards(self) -> bool:
+        """Whether a contract may still appear on the chain."""
+        return bool(self.awarded) and self.slot <= self.last_slot + limits.VOID_SLOTS
 
     def _announce_if_due(self, now_ms: int) -> None:
         if now_ms >= self.announced_ms + ANNOUNCE_MS:
@@ -415,23 +494,26 @@ class Auction:
         waits = [decline for decline in declines if decline.reason in QUEUEING_REASONS | TEMPORARY_REASONS]
         return tuple(decline.hint for decline in waits) if all(map(is_long_wait, waits)) else ()
 
-    def _check_and_award(self, now_ms: int) -> None:
-        self._effects += map(ReadPurse, self.bidders.to_read(now_ms))
-        if self.gather_until_ms is not None:
-            awaited = self.invited - self.judge_only_nodes
-            all_responded = awaited and all(node in self.bidders.bids or node in self.reasons for node in awaited)
-            if self.bidders.best_must_wait and not all_responded:  # A free node may have missed the announce.
-                self.gather_until_ms = self._first_bid_ms + WAITING_WINDOW_MS
-                self._announce_if_due(now_ms)
-            if now_ms < self.gather_until_ms and (self.counterbids_ms or not all_responded):
-                return
-            self.gather_until_ms = None
+    def _close_bidding_if_due(self, now_ms: int) -> None:
+        awaited = self.invited - self.judge_only_nodes
+        all_responded = awaited and all(node in self.bidders.bids or node in self.reasons for node in awaited)
+        if self.bidders.best_must_wait and not all_responded:  # A free node may have missed the announce.
+            self._closes_at_ms = self._first_bid_ms + WAITING_WINDOW_MS
+            self._announce_if_due(now_ms)
+        if now_ms >= self._closes_at_ms or (all_responded and not self.counterbids_ms):
+            self.state = AuctionState.AWARDING
             self._effects.append(Reached("bids", f"{len(self.bidders.bids)} received"))
+
+    def _award_best_bids(self, now_ms: int) -> None:
         while self.open_awards < min(limits.OPEN_AWARDS_MAX, max(1, self.timeout_count)):
             rank = self.bidders.best(now_ms)
             if rank is None:
                 break
             winner = self.bidders.ranking[rank]
+            if winner.bid.sender not in self.bidders.sellers.first and self.reopenings.take(winner.cost):
+                self._effects.append(ReopenBidding(winner.cost))
+                self._gather(now_ms + REOPENED_MS)
+                break
             award = self._award(rank)
             winner.due_ms = now_ms + (SILENT_MS if winner.queue_bid is None else WAITING_WINDOW_MS)
             self.awarded.append(winner)
@@ -480,8 +562,10 @@ class Auction:
             return "no node bid" if self.reasons else "no node that may take the job answered"
         return "no bid is valid" if self.bidders.bids else "no node bid"
 
-    def _end(self, cause: str) -> None:
-        """End the auction as unsold, with the reason of every node that declined, timed out or was rejected."""
+    def _unsold(self) -> Unsold:
+        """Return the outcome with the reason of every node that declined, timed out or was rejected."""
+        is_cancelled = self.end_cause is EndCause.CANCELLED
+        cause = "cancelled" if is_cancelled else self._unsold_cause()
         bids = self.bidders.bids
         sellers = self.bidders.sellers
         rejected = {
@@ -493,12 +577,12 @@ class Auction:
         rejected |= {node: "excluded after a failed claim" for node in bids if node in sellers.failed}
         reasons = {**self.reasons, **rejected}
         declined = {node: Reason(decline.reason) for node, decline in self.declines.items()}
-        cause, fix = why_unsold(cause, reasons, self.declines, cancelled=self.cancelled)
+        cause, fix = why_unsold(cause, reasons, self.declines, cancelled=is_cancelled)
         codes = sorted(Reason.__members__.keys() & reasons.values())
         has_bid = not sellers.only.isdisjoint(bids) if sellers.only else bool(bids)
-        if not self.cancelled and (self.awarded or not (self.reasons or has_bid)):
+        if not is_cancelled and (self.awarded or not (self.reasons or has_bid)):
             codes.append(CauseCode.NO_RESPONSE)
-        self.outcome = Unsold(cause, declined, fix, self._is_overtaken, self._busy_hints(), tuple(codes))
+        return Unsold(cause, declined, fix, self._is_overtaken, self._busy_hints(), tuple(codes))
 
 
 def initial_invitees(job: JobId, registry: JurorRegistry, slot: int) -> frozenset[NodeId]:

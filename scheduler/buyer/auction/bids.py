@@ -2,6 +2,9 @@
 
 A bid states a track record and requires stake, and both are checked on the chain before an award. A failed check is
 repeated after CHAIN_REREAD_S, because the RPC endpoint may lag. Other bids go first in the meantime.
+
+Gossiped bids are public, so the last bidder could win by one micro-CYX. A late bid therefore gets ahead only of those
+that it beats by COUNTERBID_SAVING_MIN. The ranking in an award stays the one that every release can recompute.
 """
 
 from __future__ import annotations
@@ -16,8 +19,8 @@ from msgspec.structs import replace
 from ....protocol.contract.accounts import Config, Purse
 from ....protocol.contract.money import min_deposit
 from ....protocol.envelope.envelope import Signed
-from ....protocol.evidence.bid_limits import within_limits
-from ....protocol.evidence.ranking import cost, counts, rank, terms_of
+from ....protocol.evidence.bid_limits import is_acceptable
+from ....protocol.evidence.ranking import cost, rank, terms_of, undercuts
 from ....protocol.job_kinds import traits
 from ....protocol.limits import trade as limits
 from ....protocol.messages.queue import QueueBid
@@ -34,6 +37,7 @@ class BidEntry:
     """A bid and its state. `rejection` is why the bid is invalid, empty if it is valid, or None until it is checked."""
 
     bid: Signed[Bid]
+    cost: int  # see `ranking.cost`
     rejection: str | None = None
     checked_ms: float = math.inf  # When its escrow account was last requested or read.
     due_ms: int = 0  # The deadline for fetching the order, and then for starting. 0 without an award.
@@ -55,29 +59,41 @@ class BidBook:
     sellers: Sellers = ANYBODY
     bids: dict[NodeId, BidEntry] = field(default_factory=dict)
     ranking: list[BidEntry] = field(default_factory=list)  # the best first
+    precedence: list[BidEntry] = field(default_factory=list)  # The ranking, with late bids moved back.
     reading: set[NodeId] = field(default_factory=set)  # Bidders whose escrow account is being read.
     backlogs_ms: Mapping[NodeId, int] = field(default_factory=dict)  # see `queues.own_backlogs_ms`
     ranks_by_price: bool = True  # see `NetworkPolicy`
 
-    def add(self, bid: Signed[Bid], queue_bid: QueueBid | None = None) -> bool:
+    def add(self, bid: Signed[Bid], queue_bid: QueueBid | None = None, *, is_late: bool = False) -> bool:
         """Add a node's first valid bid, and return whether it was added. A full book evicts a bid that cannot win."""
         message = bid.message
-        starts_in_time = queue_bid is not None or message.starts_in_ms <= 1_000 * limits.STARTS_IN_MAX_S
-        in_time = starts_in_time and within_limits(self.announce, message)
-        if message.job != self.job or not counts(self.announce, message) or not in_time or bid.sender in self.bids:
+        if message.job != self.job or bid.sender in self.bids:
+            return False
+        if not is_acceptable(self.announce, message, is_queued=queue_bid is not None):
             return False
         if len(self.bids) >= limits.BIDS_HEARD_MAX:
             evictable = (node for node, entry in self.bids.items() if not entry.due_ms and self._cannot_win(entry))
             if (evicted := next(evictable, None)) is None:
                 return False
             self.remove(evicted)
-        self.bids[bid.sender] = bidder = BidEntry(bid, queue_bid=queue_bid)
-        insort(self.ranking, bidder, key=lambda entry: rank(self.job, self.announce, entry.bid))
+        self.bids[bid.sender] = bidder = BidEntry(bid, cost(self.announce, message), queue_bid=queue_bid)
+        insort(self.ranking, bidder, key=self._rank)
+        beaten = (index for index, entry in enumerate(self.precedence) if self._beats(bidder, entry, is_late=is_late))
+        self.precedence.insert(next(beaten, len(self.precedence)), bidder)
         return True
+
+    def _rank(self, entry: BidEntry) -> tuple[int, int, NodeId]:
+        return rank(self.job, self.announce, entry.bid)
+
+    def _beats(self, entry: BidEntry, rival: BidEntry, *, is_late: bool) -> bool:
+        if is_late:
+            return undercuts(entry.cost, rival.cost)
+        return entry.cost < rival.cost or (entry.cost == rival.cost and self._rank(entry) < self._rank(rival))
 
     def remove(self, node: NodeId) -> None:
         if (entry := self.bids.pop(node, None)) is not None:
             self.ranking.remove(entry)
+            self.precedence.remove(entry)
 
     def _cannot_win(self, entry: BidEntry) -> bool:
         return bool(entry.rejection) or not self.sellers.admit(entry.bid.sender)
@@ -87,8 +103,8 @@ class BidBook:
 
     @property
     def leader(self) -> BidEntry | None:
-        """The best remaining bid of the ranking."""
-        return next((entry for entry in self.ranking if self._may_win(entry) and not entry.rejection), None)
+        """The best remaining bid, before the buyer's preferences."""
+        return next((entry for entry in self.precedence if self._may_win(entry) and not entry.rejection), None)
 
     @property
     def best_must_wait(self) -> bool:
@@ -115,7 +131,7 @@ class BidBook:
 
     def _in_award_order(self) -> list[BidEntry]:
         """Return the bids in award order, with the buyer's preferences applied."""
-        entries = sorted(self.ranking, key=self._ends_in_ms) if self.prefers_earliest_end else self.ranking
+        entries = sorted(self.ranking, key=self._ends_in_ms) if self.prefers_earliest_end else self.precedence
         if not self.sellers.has_preference:
             return entries
         return sorted(

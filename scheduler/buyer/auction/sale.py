@@ -29,7 +29,7 @@ from ....protocol.evidence.ranking import counterbids_window_ms, slow_download_m
 from ....protocol.job_kinds import traits
 from ....protocol.limits.data import DOWNLOAD_POLL_S
 from ....protocol.limits.deal import CHAIN_BACKOFF_S
-from ....protocol.limits.shared import GOSSIP_MESSAGE_MAX_BYTES, SLOT_MS
+from ....protocol.limits.shared import AMOUNT_MAX, GOSSIP_MESSAGE_MAX_BYTES, SLOT_MS
 from ....protocol.limits.trade import BID_MAX_BYTES, CHAIN_REREAD_S, OPEN_AWARDS_MAX
 from ....protocol.messages.deal import OrderAnswer, OrderRequest, Started
 from ....protocol.messages.queue import QueueBid, QueueEntry
@@ -47,7 +47,18 @@ from ...wire.party import Party
 from ...wire.protocols import ORDER, QUEUE_BID, SCRIPT_CREDENTIALS, STARTED
 from ...wire.supervision import plain_nursery, supervised
 from ..queues import ask_queue
-from .auction import Auction, PublishAnnounce, PublishAward, ReadPurse, Sold, Unsold, VoidAwards, initial_invitees
+from .auction import (
+    Auction,
+    EndCause,
+    PublishAnnounce,
+    PublishAward,
+    ReadPurse,
+    ReopenBidding,
+    Sold,
+    Unsold,
+    VoidAwards,
+    initial_invitees,
+)
 from .bids import BidBook
 from .sellers import ANYBODY, Sellers
 
@@ -170,8 +181,10 @@ class Sale:
     _auction: Auction = field(init=False)
     _changed: trio.Event = field(default_factory=trio.Event)
     _signed_announce: bytes = b""
+    _latest_announce: Announce = field(init=False)
     _cancelled: bool = False
     _awards: dict[tuple[NodeId, Terms], bytes] = field(default_factory=dict)  # a node that bids again has several
+    _gossiped_awards: dict[NodeId, bytes] = field(default_factory=dict)  # The latest of each winner.
 
     @property
     def job(self) -> JobId:
@@ -211,6 +224,8 @@ class Sale:
         auction.judge_only_nodes = self.judge_only_nodes
         if takes_counterbids(self.party.policy, self.announce) and not self.sellers.only:
             auction.counterbids_ms = counterbids_window_ms(len(registry.places))
+        if auction.counterbids_ms:
+            auction.reopenings.registered_nodes = frozenset(registration.key for registration in registry.places)
         self.sales.sales[self.job] = self
         try:
             async with self.sales.market.subscribe(pool, self.on_response), plain_nursery() as nursery:
@@ -226,7 +241,8 @@ class Sale:
         for node in auction.timed_out_winners:
             ignore_list.record_failure(node, self._now_ms())
         if isinstance(outcome, Unsold):
-            if self.sales.release_mismatch and not auction.cancelled and (mismatch := self.sales.release_mismatch()):
+            is_cancelled = auction.end_cause is EndCause.CANCELLED
+            if self.sales.release_mismatch and not is_cancelled and (mismatch := self.sales.release_mismatch()):
                 cause, fix = mismatch
                 return Unsold(cause, fix=fix)
             return outcome
@@ -275,6 +291,8 @@ class Sale:
                 self._auction.on_queue_bid(bid, queue_bid, self._now_ms())
         elif isinstance(message, NoBid) and message.job == self.job:
             self._auction.on_decline(signed.sender, message)
+        elif isinstance(message, Award) and message.job != self.job:
+            self._auction.reopenings.on_other_award(NodeId(message.worker))
         else:
             return
         self._changed.set()
@@ -319,7 +337,8 @@ class Sale:
         start = partial(nursery.start_soon, supervised, self.job)
         while True:
             self._changed = trio.Event()
-            auction.cancelled = self._cancelled
+            if self._cancelled:
+                auction.cancel()
             sellers = self.sellers.among(self.party.wire.members, auction.bidders.bids)
             ignored = self.sales.ignored.nodes(self._now_ms())
             if not self.party.policy.shuns_peers:
@@ -333,6 +352,8 @@ class Sale:
                         start(self._publish_announce, repetition)
                         if repetition % AWARD_REPEAT_ANNOUNCES == 1 and auction.timed_out_winners:
                             start(self._repeat_awards)
+                    case ReopenBidding(cost_to_beat):
+                        start(self._reopen_bidding, cost_to_beat)
                     case ReadPurse(node):
                         start(self._read_purse, node)
                     case PublishAward():
@@ -353,6 +374,7 @@ class Sale:
         now_ms = wire.clock.unix_ms()
         addresses = wire.transport.addresses()
         announce = replace(self.announce, repetition=min(255, repetition), sent_at_ms=now_ms, addresses=addresses)
+        self._latest_announce = announce
         self._signed_announce = wire.seal(announce)
         await wire.post(trade_topic(announce.pool), self._signed_announce)
         if not repetition:
@@ -363,9 +385,16 @@ class Sale:
             declined = "".join(f"; {counted(count, label)}" for label, count in labels.most_common(3))
             self.on_event(Reached("announced", f"{repetition + 1} times, to a growing set of nodes{declined}"))
 
+    async def _reopen_bidding(self, cost_to_beat: int) -> None:
+        """Publish the latest repetition again with the cost to beat, which invites no further random nodes."""
+        wire = self.party.wire
+        sent_at_ms = max(wire.clock.unix_ms(), self._latest_announce.sent_at_ms + 1)
+        announce = replace(self._latest_announce, sent_at_ms=sent_at_ms, cost_limit=min(AMOUNT_MAX, cost_to_beat))
+        await wire.publish(trade_topic(announce.pool), announce)
+
     async def _repeat_awards(self) -> None:
         """Publish the awards of silent winners again, because gossip can be lost and no other bid is left."""
-        latest_awards = {worker: raw for (worker, _), raw in self._awards.items()}
+        latest_awards = self._gossiped_awards
         for worker in self._auction.timed_out_winners[:OPEN_AWARDS_MAX]:
             if worker in latest_awards and worker not in self.admitted and self._auction.bidders.sellers.admit(worker):
                 await self.party.wire.post(trade_topic(self.announce.pool), latest_awards[worker])
@@ -406,4 +435,10 @@ class Sale:
         facts = StageFacts(worker=base58(award.worker))
         self.on_event(Reached("awarded", clipped(f"{facts.worker[:8]}: {award.why}"), facts=facts))
         self.on_event(Kept("award", raw))
+        if self._auction.counterbids_ms:  # The worse bids would be half of a large pool's traffic. Receipts keep them.
+            raw = wire.seal(replace(award_record, bids=award_record.bids[: award.turn + 1]))
+        self._gossiped_awards[award.worker] = raw
+        for other_sale in self.sales.sales.values():  # Gossip does not return a message to its sender.
+            if other_sale is not self:
+                other_sale._auction.reopenings.on_other_award(award.worker)
         await wire.post(trade_topic(self.announce.pool), raw)

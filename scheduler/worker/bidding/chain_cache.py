@@ -23,6 +23,7 @@ class ChainCache:
     party: Party
     latest_own_purse: Purse | None = None  # However old it is.
     _registries: dict[bytes, tuple[float, int, JurorRegistry]] = field(default_factory=dict)
+    _registered_nodes: dict[bytes, frozenset[NodeId]] = field(default_factory=dict)
     _purses: BoundedDict[NodeId, tuple[float, Purse]] = field(default_factory=lambda: BoundedDict(PURSES_KEPT_MAX))
 
     async def registry(self, pool: bytes, max_age_s: float = REGISTRY_FRESH_S) -> tuple[int, JurorRegistry]:
@@ -31,11 +32,16 @@ class ChainCache:
         if cached is None or trio.current_time() - cached[0] >= max_age_s:
             slot = await self.party.ledger.slot()
             cached = self._registries[pool] = trio.current_time(), slot, await self.party.ledger.roll(pool)
+            self._registered_nodes[pool] = frozenset(registration.key for registration in cached[2].places)
         return cached[1], cached[2]
 
     def known_pool_size(self, pool: bytes) -> int:
         """Return the number of a pool's registered nodes when they were last read, or 0."""
         return len(self._registries[pool][2].places) if pool in self._registries else 0
+
+    def is_registered(self, pool: bytes, node: NodeId) -> bool:
+        """Return whether a node was in a pool's registry when that was last read."""
+        return node in self._registered_nodes.get(pool, ())
 
     async def purse(self, owner: NodeId) -> Purse | None:
         """Return an escrow account, cached for a second however many jobs its owner announces.

@@ -13,12 +13,13 @@ from ....protocol.bounded_dict import BoundedDict
 from ....protocol.contract.statements import job_id
 from ....protocol.envelope.envelope import Signed
 from ....protocol.envelope.gossip import trade_topic
-from ....protocol.evidence.ranking import cost, counterbid_delay_ms, takes_counterbids
+from ....protocol.evidence.ranking import cost, counterbid_delay_ms, takes_counterbids, undercuts
 from ....protocol.limits import trade as limits
 from ....protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from ....protocol.units import JobId, NodeId
 from ...wire.supervision import supervised
 from .bidding import Bidder
+from .distrust import Distrust
 from .leaser import SlotLeaser
 from .open_auctions import Leader, OpenAuction, OpenAuctions
 
@@ -32,9 +33,11 @@ class Counterbidder:
     bidder: Bidder
     leaser: SlotLeaser
     auctions: OpenAuctions = field(default_factory=OpenAuctions)
+    distrust: Distrust = field(default_factory=Distrust)
     _own_costs: BoundedDict[JobId, int | None] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
     """The effective cost of our bid for each job that we have considered. None means that we will not counterbid."""
     _is_watching: bool = False
+    _full_at_ms: int = 0  # When we last had no free slot.
 
     def __post_init__(self) -> None:
         self.bidder.on_own_bid = lambda bid: self.auctions.on_bid(self.bidder.party.me, bid, self.bidder.now_ms())
@@ -66,13 +69,21 @@ class Counterbidder:
         try:
             while self.auctions.by_job:
                 await trio.sleep(limits.COUNTERBID_POLL_S)
-                self.auctions.forget_ended(self.bidder.now_ms())
+                for job, auction in self.auctions.forget_ended(self.bidder.now_ms()).items():
+                    self._review(job, auction)
                 if not self._free_slots():
+                    self._full_at_ms = self.bidder.now_ms()
                     await self._withdraw_bids()
-                elif (job := await self._choose()) is not None:
-                    await self._counterbid(job)
+                elif (chosen_job := await self._choose()) is not None:
+                    await self._counterbid(chosen_job)
         finally:
             self._is_watching = False
+
+    def _review(self, job: JobId, auction: OpenAuction) -> None:
+        own_cost = self._own_costs.get(job)
+        was_free = auction.opened_at_ms is not None and self._full_at_ms < auction.opened_at_ms
+        if own_cost is not None and was_free and self.bidder.may_bid_first(job):
+            self.distrust.on_missed_auction(auction, own_cost, self.bidder.now_ms())
 
     async def _withdraw_bids(self) -> None:
         """Tell the buyers in large pools that this node is taken, or each would find out by an award of its own."""
@@ -99,12 +110,12 @@ class Counterbidder:
             if job not in self._own_costs:
                 bid = await self.bidder.draft(job, auction.announce.message, auction.announce.sender)
                 self._own_costs[job] = None if bid is None else cost(auction.announce.message, bid)
-        leaders = self.auctions.leaders(self.bidder.party.me, self._free_slots())
-        led_count = sum(leader is not None and leader.node == self.bidder.party.me for leader in leaders.values())
-        if led_count >= self._free_slots():
-            return None
-        savings = {job: self._saving(job, leaders[job]) for job in due_auctions if job in leaders}
-        savings = {job: saving for job, saving in savings.items() if saving > limits.COUNTERBID_SAVING_MIN}
+        leaders = self._leaders()
+        savings = {job: saving for job in due_auctions if (saving := self._saving(job, leaders))}
+        if self._leads_enough(leaders):
+            for job in [job for job in savings if due_auctions[job].cost_to_beat is None]:
+                due_auctions[job].was_held_back = True
+                del savings[job]
         if not savings:
             return None
         # Many nodes choose at the same time. They would all pick the same job without the randomness.
@@ -115,19 +126,37 @@ class Counterbidder:
             return False
         pool_size = self.bidder.chain.known_pool_size(auction.announce.message.pool)
         delay_ms = counterbid_delay_ms(job, self.bidder.party.me, pool_size)
-        is_due = self.bidder.now_ms() >= auction.opened_at_ms + delay_ms
+        is_due = auction.cost_to_beat is not None or self.bidder.now_ms() >= auction.opened_at_ms + delay_ms
         return is_due and pool_size > limits.FIRST_ASKED and self.bidder.may_bid_first(job)
 
     def _free_slots(self) -> int:
         slots, busy_slots = self.leaser.count_slots()
         return slots - busy_slots
 
-    def _saving(self, job: JobId, leader: Leader | None) -> float:
-        """Return the share of the leader's cost that the buyer would save with this node."""
+    def _leaders(self) -> dict[JobId, Leader | None]:
+        now_ms = self.bidder.now_ms()
+
+        def is_credible(pool: bytes, node: NodeId) -> bool:
+            return self.bidder.chain.is_registered(pool, node) and self.distrust.believes(node, now_ms)
+
+        return self.auctions.leaders(self.bidder.party.me, self._free_slots(), is_credible)
+
+    def _leads_enough(self, leaders: dict[JobId, Leader | None]) -> bool:
+        """Return whether the auctions that we lead will probably take all our free slots."""
+        led_count = sum(leader is not None and leader.node == self.bidder.party.me for leader in leaders.values())
+        return led_count >= self._free_slots() and self.distrust.believes_own_leads(self.bidder.now_ms())
+
+    def _saving(self, job: JobId, leaders: dict[JobId, Leader | None]) -> float:
+        """Return the share of its cost that the buyer would save with this node, or 0 if that is not worth a bid."""
         own_cost = self._own_costs.get(job)
-        if own_cost is None:
+        if own_cost is None or job not in leaders:
             return 0.0
-        return 1.0 if leader is None else 1 - own_cost / max(1, leader.cost)
+        rival_cost = self.auctions.by_job[job].cost_to_beat
+        if rival_cost is None:
+            if (leader := leaders[job]) is None:
+                return 1.0
+            rival_cost = leader.cost
+        return 1 - own_cost / rival_cost if undercuts(own_cost, rival_cost) else 0.0
 
     async def _counterbid(self, job: JobId) -> None:
         signed = self.auctions.by_job[job].announce
@@ -137,7 +166,5 @@ class Counterbidder:
             return
         self._own_costs[job] = cost(signed.message, response)
         # Others may have bid while we read the chain.
-        leaders = self.auctions.leaders(self.bidder.party.me, self._free_slots())
-        is_best = job in leaders and self._saving(job, leaders[job]) > limits.COUNTERBID_SAVING_MIN
-        if is_best and self.bidder.may_bid_first(job):
+        if self._saving(job, self._leaders()) and self.bidder.may_bid_first(job):
             await self.bidder.publish_bid(job, signed, response)

@@ -13,19 +13,28 @@ so job 2 is led by B. A node that costs 4 counterbids on job 2, and one that cos
 A node counterbids only while it has more free slots than auctions that it leads. A burst of jobs thus spreads over the
 cheapest nodes, instead of all choosing the same one. A node whose last slot is taken withdraws its other bids.
 
-None of this is trusted. An invited node bids whatever it has heard, so false messages can at most suppress counterbids.
+Any of this may be false, and three rules keep a false message from silencing a node:
+
+- A bid counts only if its key is registered, which takes a stake, and it passes the buyer's checks that need no chain.
+- When the buyer reopens the bidding (`buyer/auction/reopening.py`), a node that beats the stated cost always bids.
+- A node that has stayed silent in vain stops believing what silenced it (`distrust.py`).
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.envelope.envelope import Signed
-from ....protocol.evidence.ranking import cost, counts
+from ....protocol.evidence.bid_limits import is_acceptable
+from ....protocol.evidence.ranking import cost
 from ....protocol.limits import trade as limits
 from ....protocol.messages.trade import Announce, Bid
 from ....protocol.units import JobId, NodeId
+
+IsCredible = Callable[[bytes, NodeId], bool]
+"""Returns whether a node's bids in a pool are a reason to stay silent."""
 
 
 @dataclass(slots=True)
@@ -37,16 +46,30 @@ class OpenAuction:
     opened_at_ms: int | None = None  # The time of the first response, from which the turns count.
     bids: dict[NodeId, Bid] = field(default_factory=dict)
     winner: NodeId | None = None
+    cost_to_beat: int | None = None  # Set if the buyer has reopened the bidding.
+    withdrawn_costs: dict[NodeId, int] = field(default_factory=dict)
+    was_held_back: bool = False  # Whether we would have bid, but for the other auctions that we led.
     _costs: dict[NodeId, int | None] = field(default_factory=dict)
 
     def cost_of(self, node: NodeId) -> int | None:
         """Return the effective cost of a node's bid, or None if the buyer would not count it."""
         if node not in self._costs:
             announce = self.announce.message
-            self._costs[node] = cost(announce, self.bids[node]) if counts(announce, self.bids[node]) else None
+            self._costs[node] = cost(announce, self.bids[node]) if is_acceptable(announce, self.bids[node]) else None
         return self._costs[node]
 
+    def heard_costs(self) -> dict[NodeId, int]:
+        """Return the lowest effective cost that each node has bid, whether or not it has withdrawn that bid."""
+        costs = dict(self.withdrawn_costs)
+        for node in self.bids:
+            if (amount := self.cost_of(node)) is not None:
+                costs[node] = min(amount, costs.get(node, amount))
+        return costs
+
     def remove_bid(self, node: NodeId) -> None:
+        amount = self.cost_of(node) if node in self.bids else None
+        if amount is not None and len(self.withdrawn_costs) < limits.BIDS_HEARD_MAX:
+            self.withdrawn_costs[node] = min(amount, self.withdrawn_costs.get(node, amount))
         self.bids.pop(node, None)
         self._costs.pop(node, None)
 
@@ -64,12 +87,22 @@ class OpenAuctions:
     """The auctions whose buyers have been heard within AUCTION_HEARD_S."""
 
     by_job: BoundedDict[JobId, OpenAuction] = field(default_factory=lambda: BoundedDict(limits.AUCTIONS_HEARD_MAX))
+    _rounds: BoundedDict[JobId, tuple[int, int]] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
+    """The repetition and time of each job's latest announce. A winner can stall for longer than we follow its job."""
 
     def on_announce(self, job: JobId, announce: Signed[Announce], now_ms: int) -> None:
         """Record an announce. A repetition means that the buyer has no valid bid, whatever we have heard."""
-        auction = self.by_job.get(job)
-        if auction is None or announce.message.repetition > auction.announce.message.repetition:
-            self.by_job[job] = OpenAuction(announce, now_ms, opened_at_ms=None if auction is None else now_ms)
+        message = announce.message
+        previous_round = self._rounds.get(job)
+        if previous_round is not None and (message.repetition, message.sent_at_ms) <= previous_round:
+            return
+        self._rounds[job] = message.repetition, message.sent_at_ms
+        auction = OpenAuction(announce, now_ms, opened_at_ms=None if previous_round is None else now_ms)
+        if previous_round is not None and message.repetition == previous_round[0]:
+            auction.cost_to_beat = message.cost_limit
+            if (earlier := self.by_job.get(job)) is not None:
+                auction.bids = earlier.bids
+        self.by_job[job] = auction
 
     def on_bid(self, node: NodeId, bid: Bid, now_ms: int) -> None:
         if (auction := self._responded_to(JobId(bid.job), now_ms)) and len(auction.bids) < limits.BIDS_HEARD_MAX:
@@ -94,12 +127,17 @@ class OpenAuctions:
             auction.opened_at_ms = now_ms
         return auction
 
-    def forget_ended(self, now_ms: int) -> None:
+    def forget_ended(self, now_ms: int) -> dict[JobId, OpenAuction]:
+        """Remove and return the auctions whose buyers have been silent for AUCTION_HEARD_S."""
         heard_since_ms = now_ms - 1_000 * limits.AUCTION_HEARD_S
-        for job in [job for job, auction in self.by_job.items() if auction.heard_at_ms < heard_since_ms]:
+        ended = {job: auction for job, auction in self.by_job.items() if auction.heard_at_ms < heard_since_ms}
+        for job in ended:
             del self.by_job[job]
+        return ended
 
-    def leaders(self, me: NodeId, free_slots: int) -> dict[JobId, Leader | None]:
+    def leaders(
+        self, me: NodeId, free_slots: int, is_credible: IsCredible = lambda pool, node: True
+    ) -> dict[JobId, Leader | None]:
         """Return the leader of each auction that has no winner. Every node goes through the jobs in the same order.
 
         Other nodes are assumed to have one slot. Where they have more, that only causes a few more counterbids.
@@ -108,7 +146,9 @@ class OpenAuctions:
         leaders = dict[JobId, Leader | None]()
         for job, auction in sorted(self.by_job.items()):
             if auction.winner is None:
-                costs = ((auction.cost_of(node), node) for node in auction.bids if room.get(node, 1) > 0)
+                pool = auction.announce.message.pool
+                nodes = (node for node in auction.bids if node == me or is_credible(pool, node))
+                costs = ((auction.cost_of(node), node) for node in nodes if room.get(node, 1) > 0)
                 best = min(((amount, node) for amount, node in costs if amount is not None), default=None)
                 leaders[job] = None if best is None else Leader(*best)
                 if best is not None:

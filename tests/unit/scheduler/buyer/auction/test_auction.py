@@ -92,7 +92,7 @@ class AuctionDriver:
         self.tell(self.state.on_decline, node(number), NoBid(job=JOB, reason=reason, hint=hint))
 
     def cancel(self) -> None:
-        self.state.cancelled = True
+        self.state.cancel()
         self.tell()
 
     def until(self, now_ms: int) -> None:
