@@ -17,6 +17,7 @@ from cyxnode.simulation.world.world import WAITS
 from .scenario import BUDGET, Scenario, SoldJob
 
 INTERVAL_S = 5.0
+PROMPT_INTERVAL_S = 0.2
 
 
 @dataclass(frozen=True)
@@ -28,9 +29,14 @@ class Overheads:
 
 
 def match(
-    scenario: Scenario, arrivals_s: Sequence[float], free_at_s: list[float], overheads: Overheads, first_round_s: float
+    scenario: Scenario,
+    arrivals_s: Sequence[float],
+    free_at_s: list[float],
+    overheads: Overheads,
+    first_round_s: float,
+    interval_s: float,
 ) -> list[SoldJob]:
-    """Give each waiting job the best free node every INTERVAL_S, oldest job first, and update `free_at_s`.
+    """Give each waiting job the best free node every `interval_s`, oldest job first, and update `free_at_s`.
 
     A job waits as long as it would in an auction.
     """
@@ -45,10 +51,10 @@ def match(
     now_s = first_round_s
     for arrival_s in arrivals_s:
         while now_s < arrival_s or (min(free_at_s) > now_s and now_s <= arrival_s + UNSOLD_AFTER_S):
-            now_s += INTERVAL_S
+            now_s += interval_s
         if now_s <= arrival_s + UNSOLD_AFTER_S:
             index, bid = next((index, bid) for index, bid in ranking if free_at_s[index] <= now_s)
             start_s = now_s + overheads.start_s
             free_at_s[index] = start_s + (bid.work_ms - bid.upload_ms) / 1_000 + overheads.hold_s
-            sold_jobs.append(SoldJob(bid.price, start_s - arrival_s))
+            sold_jobs.append(SoldJob(bid.price, start_s - arrival_s, now_s - arrival_s))
     return sold_jobs

@@ -23,6 +23,7 @@ from cyxnode.scheduler.worker.training.session import SessionHandle
 from cyxnode.simulation.run import register_in_advance, run_in_virtual_time
 from cyxnode.simulation.world.world import REAL_BALANCE, STAKE, Peer, World, open_world
 
+from .liars import add_liars
 from .matcher import Overheads
 from .scenario import Scenario, SoldJob
 
@@ -65,8 +66,9 @@ def _watch(world: World, node: Node, observations: Observations) -> None:
         lease = node.leaser.active_leases[contract.job]
         assert lease.announce is not None
         wait_s = trio.current_time() - observations.submitted_at_s[order.encoded]
-        observations.sold[order.encoded] = SoldJob(contract.terms.work_price, wait_s)
-        observations.starts_s.append((node.party.wire.clock.unix_ms() - lease.granted_at_ms) / 1_000)
+        start_s = (node.party.wire.clock.unix_ms() - lease.granted_at_ms) / 1_000
+        observations.sold[order.encoded] = SoldJob(contract.terms.work_price, wait_s, wait_s - start_s)
+        observations.starts_s.append(start_s)
         world.nursery.start_soon(measure_hold, contract.job, lease.announce.work_mflop / node.settings.mflop_per_s)
         await engage(contract, order, session)
 
@@ -95,6 +97,8 @@ async def _play(scenario: Scenario, busy_s: Sequence[float], until_ended: bool) 
         for index, hardware in enumerate(scenario.machines):
             world.peers.append(world.new_peer(f"peer{index}", hardware, micro_cyx=STAKE))
         buyers = [world.new_peer(f"buyer{index}", micro_cyx=REAL_BALANCE) for index in range(scenario.buyers)]
+        if scenario.has_liars:
+            add_liars(world, scenario)
         if scenario.nodes > CELL_NODES_MAX:
             await register_in_advance(world)
         async with trio.open_nursery() as nursery:

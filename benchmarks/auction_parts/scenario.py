@@ -32,6 +32,7 @@ class Scenario:
     burst: int = 0
     burst_interval_s: float = 0.0
     seed: int = 0
+    has_liars: bool = False  # Whether a tenth of the keys bid falsely or late. The providers stay the same.
 
     @cached_property
     def plan(self) -> Plan:
@@ -65,7 +66,8 @@ class Scenario:
 
 @dataclass(frozen=True)
 class SoldJob:
-    """A job that has started. `price` is that of the work in micro-CYX, and `wait_s` counts from the submission."""
+    """A job that has started. `price` is that of the work in micro-CYX, and the times count from the submission."""
 
     price: int
     wait_s: float
+    award_s: float  # Until the worker has heard that the job is its own.

@@ -2,7 +2,7 @@
 
 Ranking and terms use only gossiped messages and integer arithmetic, so every node gets the same result. The cheapest
 bid wins, where a poor track record can double a price and each second costs the buyer's value of time. An award
-contains the winner's bid and the better ones, so the worker can audit it before starting, and anybody can do so later.
+contains the bids that it considered, so anybody can audit it. The copy that a large pool hears has only the winner's.
 """
 
 from __future__ import annotations

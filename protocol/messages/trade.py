@@ -152,7 +152,8 @@ class Award(JobMessage, frozen=True):
     """The buyer's permission for `worker` to start a contract.
 
     `signature` covers `statements.award_message` for the terms derived from this award. `bids` are the envelopes that
-    were considered, at least down to the winner's, so anybody can recompute its rank from the award alone.
+    were considered, so anybody can recompute the ranking from the award alone. Where there are counterbids, the buyer
+    keeps that award for its receipt, and gossips one with only the winner's bid.
     """
 
     announce: Annotated[bytes, Meta(max_length=ANNOUNCE_MAX_BYTES)]  # the envelope of one of its repetitions

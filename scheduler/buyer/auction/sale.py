@@ -435,8 +435,8 @@ class Sale:
         facts = StageFacts(worker=base58(award.worker))
         self.on_event(Reached("awarded", clipped(f"{facts.worker[:8]}: {award.why}"), facts=facts))
         self.on_event(Kept("award", raw))
-        if self._auction.counterbids_ms:  # The worse bids would be half of a large pool's traffic. Receipts keep them.
-            raw = wire.seal(replace(award_record, bids=award_record.bids[: award.turn + 1]))
+        if self._auction.counterbids_ms:  # A large pool has heard the other bids, and would get each one twice.
+            raw = wire.seal(replace(award_record, turn=0, bids=(award.bids[award.turn].raw,)))
         self._gossiped_awards[award.worker] = raw
         for other_sale in self.sales.sales.values():  # Gossip does not return a message to its sender.
             if other_sale is not self:
