@@ -23,6 +23,7 @@ COUNTERBID_ARRIVES_S = 0.6  # time allowed for hearing a bid or a decline, and f
 COUNTERBIDS_MAX_S = 3.0  # the longest time from the first bid to the award
 COUNTERBID_SAVING_MIN = 0.01  # the share of the leader's cost that a counterbid or a late bid must save
 COUNTERBID_POLL_S = 0.1
+REOPENING_DELAY_S = 0.15  # time allowed for hearing the award that has made a leader withdraw
 REOPENED_S = COUNTERBID_POLL_S + COUNTERBID_ARRIVES_S  # how long the buyer waits after it has reopened the bidding
 REOPENINGS_MAX = 3  # per auction, or a key that bids a little more each time could delay it for minutes
 DISTRUST_S = 3_600.0  # how long a node disregards the bids and leads for which it has stayed silent in vain

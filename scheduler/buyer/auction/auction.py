@@ -76,6 +76,7 @@ SILENT_MS = int(1_000 * limits.SILENT_WINNER_S)
 QUEUE_WINDOW_MS = int(1_000 * QUEUE_BIDS_WINDOW_S[0])
 COUNTERBID_MS = int(1_000 * limits.COUNTERBID_ARRIVES_S)
 COUNTERBIDS_MAX_MS = int(1_000 * limits.COUNTERBIDS_MAX_S)
+REOPENING_DELAY_MS = int(1_000 * limits.REOPENING_DELAY_S)
 REOPENED_MS = int(1_000 * limits.REOPENED_S)
 WAITING_WINDOW_MS = int(1_000 * QUEUE_BIDS_WINDOW_S[1])
 CHUNKS_PER_MB = 4
@@ -211,6 +212,7 @@ class Auction:
     outcome: Contract | Unsold | None = None  # Set in SOLD and UNSOLD.
     _first_bid_ms: int = 0  # When the latest bidding window opened. A reopening does not change it.
     _closes_at_ms: int = 0  # When GATHERING ends.
+    _reopens_at_ms: int | None = None
     _newest_number: int = 0  # The buyer's latest contract number on the chain.
     _spent_reads: int = 0
     _declined_at: dict[NodeId, int] = field(default_factory=dict)  # The announce count when each winner declined.
@@ -239,11 +241,12 @@ class Auction:
     def next_wake_ms(self, now_ms: int) -> float:
         if self.state in ENDED_STATES:
             return math.inf
-        deadlines = [self.announced_ms + ANNOUNCE_MS, self._give_up_at_ms()]
+        deadlines = [self.announced_ms + ANNOUNCE_MS, self._give_up_at_ms(), self._reopens_at_ms or 0]
         if self.state is AuctionState.GATHERING:
             deadlines.append(self._closes_at_ms)
         deadlines += [entry.due_ms for entry in self.awarded if not entry.is_passed_over]
         for node, entry in self.bidders.bids.items():
+            deadlines.append(entry.held_until_ms)
             deadlines.append(
                 entry.checked_ms + (READ_TIMEOUT_MS if node in self.bidders.reading else RECHECK_INTERVAL_MS)
             )
@@ -313,6 +316,17 @@ class Auction:
         elif not bidder.is_passed_over:
             self._declined_at[node] = self.announced
             self._pass_over(bidder, f"it declined: {decline.hint or decline_text(reason).label}", reason)
+
+    def on_other_award(self, worker: NodeId, now_ms: int) -> None:
+        """Record that a node has won another job. Its own award waits briefly, since it will probably withdraw.
+
+        In a burst, all buyers would otherwise gossip an award to each of the cheapest nodes in turn. The other award
+        may be fake, so it never removes a bid, and delays it only once.
+        """
+        self.reopenings.on_other_award(worker)
+        entry = self.bidders.bids.get(worker)
+        if self.counterbids_ms and entry is not None and not entry.held_until_ms:
+            entry.held_until_ms = now_ms + COUNTERBID_MS
 
     def on_order_fetched(self, node: NodeId, now_ms: int) -> None:
         """Record that a winner has fetched the order, which starts the time limit for its trial."""
@@ -510,15 +524,27 @@ class Auction:
             if rank is None:
                 break
             winner = self.bidders.ranking[rank]
-            if winner.bid.sender not in self.bidders.sellers.first and self.reopenings.take(winner.cost):
-                self._effects.append(ReopenBidding(winner.cost))
-                self._gather(now_ms + REOPENED_MS)
+            if now_ms < winner.held_until_ms:
                 break
+            if winner.bid.sender not in self.bidders.sellers.first and self.reopenings.is_needed(winner.cost):
+                self._reopen_if_due(winner.cost, now_ms)
+                break
+            self._reopens_at_ms = None
             award = self._award(rank)
             winner.due_ms = now_ms + (SILENT_MS if winner.queue_bid is None else WAITING_WINDOW_MS)
             self.awarded.append(winner)
             self.last_slot = max(self.last_slot, award.terms.last_slot)
             self._effects.append(award)
+
+    def _reopen_if_due(self, cost_to_beat: int, now_ms: int) -> None:
+        """Reopen the bidding after a short wait, since a withdrawal can overtake the award that explains it."""
+        if self._reopens_at_ms is None:
+            self._reopens_at_ms = now_ms + REOPENING_DELAY_MS
+        elif now_ms >= self._reopens_at_ms:
+            self._reopens_at_ms = None
+            self.reopenings.costs_to_beat.append(cost_to_beat)
+            self._effects.append(ReopenBidding(cost_to_beat))
+            self._gather(now_ms + REOPENED_MS)
 
     def _award(self, rank: int) -> PublishAward:
         """Build the award for the bid at this rank, with the best BIDS_COUNTED_MAX bids or a window that ends at it."""

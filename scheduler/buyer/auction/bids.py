@@ -41,6 +41,7 @@ class BidEntry:
     rejection: str | None = None
     checked_ms: float = math.inf  # When its escrow account was last requested or read.
     due_ms: int = 0  # The deadline for fetching the order, and then for starting. 0 without an award.
+    held_until_ms: int = 0  # No award is made before this time, because the node has won another job.
     has_order: bool = False
     latest_ms: int = 0  # The limit to which a slow upload may extend `due_ms`.
     downloaded_bytes: int = 0  # How much of the hub files the winner has reported.

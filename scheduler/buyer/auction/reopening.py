@@ -29,9 +29,9 @@ class Reopenings:
     """The bids that other nodes may have believed, and the reopenings of one auction so far."""
 
     registered_nodes: frozenset[NodeId] = frozenset()  # Nodes believe only these. Empty if there are no counterbids.
+    costs_to_beat: list[int] = field(default_factory=list)  # One for each reopening.
     _lowest_costs: dict[NodeId, int] = field(default_factory=dict)
     _taken_nodes: set[NodeId] = field(default_factory=set)
-    _costs_to_beat: list[int] = field(default_factory=list)
 
     def on_bid(self, announce: Announce, bid: Signed[Bid]) -> None:
         """Record a bid, also one that the buyer drops, since others may have heard it first."""
@@ -44,11 +44,8 @@ class Reopenings:
         if worker in self.registered_nodes:
             self._taken_nodes.add(worker)
 
-    def take(self, next_cost: int) -> bool:
-        """Return whether to reopen the bidding before an award at this effective cost, and count it if so."""
+    def is_needed(self, next_cost: int) -> bool:
+        """Return whether a silent node may be cheaper than this effective cost, and a reopening is left."""
         heard_costs = (amount for node, amount in self._lowest_costs.items() if node not in self._taken_nodes)
-        silent_from = max([min(heard_costs, default=next_cost), *self._costs_to_beat])  # All cheaper nodes have bid.
-        if len(self._costs_to_beat) >= REOPENINGS_MAX or not undercuts(silent_from, next_cost):
-            return False
-        self._costs_to_beat.append(next_cost)
-        return True
+        silent_from = max([min(heard_costs, default=next_cost), *self.costs_to_beat])  # All cheaper nodes have bid.
+        return len(self.costs_to_beat) < REOPENINGS_MAX and undercuts(silent_from, next_cost)

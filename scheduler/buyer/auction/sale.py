@@ -292,7 +292,7 @@ class Sale:
         elif isinstance(message, NoBid) and message.job == self.job:
             self._auction.on_decline(signed.sender, message)
         elif isinstance(message, Award) and message.job != self.job:
-            self._auction.reopenings.on_other_award(NodeId(message.worker))
+            self._auction.on_other_award(NodeId(message.worker), self._now_ms())
         else:
             return
         self._changed.set()
@@ -440,5 +440,5 @@ class Sale:
         self._gossiped_awards[award.worker] = raw
         for other_sale in self.sales.sales.values():  # Gossip does not return a message to its sender.
             if other_sale is not self:
-                other_sale._auction.reopenings.on_other_award(award.worker)
+                other_sale._auction.on_other_award(award.worker, self._now_ms())
         await wire.post(trade_topic(self.announce.pool), raw)
