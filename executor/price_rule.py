@@ -37,6 +37,7 @@ from ..protocol.ports.price_rule import PricedJob, PriceRule, PriceRuleFailed, P
 PROBLEM_MAX_CHARS = 300
 FAILURES_KEPT = 32
 IMPLAUSIBLE_FACTOR = 10_000  # A price that far above both the fixed price and the limit is in another unit.
+VIRTUAL_STEP_S = 0.1  # A simulated call takes a multiple of this, so that a quick rule leaves a run reproducible.
 _HANG_LINE = b"Timeout ("  # How `faulthandler` begins its traceback.
 
 
@@ -48,12 +49,21 @@ class _Question(msgspec.Struct):
 class _Answer(msgspec.Struct):
     price: float | None = None
     problem: str = ""
+    seconds: float = 0.0  # The duration of the call, without loading the file.
+
+
+class _Pause(msgspec.Struct, frozen=True):
+    """The time after a hang or a crash in which one version of the file is not called."""
+
+    version: int
+    until_s: float
+    problem: str
 
 
 class RuleFile:
     """The process of one rule file. Its methods block, and only one thread may call them at a time.
 
-    The file is loaded again when it changes. After a hang or a crash, calls fail until it changes, or for
+    The file is loaded again when it changes. After a hang or a crash, that node's calls fail until it changes, or for
     RULE_RESTART_S on the clock `now_s`. `seed` seeds the `random` module. `failures` counts the failed calls by their
     message.
     """
@@ -66,9 +76,7 @@ class RuleFile:
         self._now_s = now_s
         self._seed = seed
         self._child: subprocess.Popen[bytes] | None = None
-        self._restart_at_s = -math.inf
-        self._last_exit = ""
-        self._failed_version = 0
+        self._pauses = dict[str, _Pause]()
         self._is_closed = False
         self.failures = Counter[str]()
 
@@ -79,13 +87,23 @@ class RuleFile:
         self._is_closed = True
         self._stop()
 
+    @property
+    def version(self) -> int:
+        """The file's modification time, or 0 if it is missing."""
+        try:
+            return self._path.stat().st_mtime_ns
+        except OSError:
+            return 0
+
     def check(self) -> str:
         """Load the file, and return what is wrong with it or an empty string."""
         return self._ask(_Question("", None)).problem
 
     def price(self, job: PricedJob, node: PricingNode, market: SeenMarket, node_name: str = "") -> float | None:
         """Call the rule. Each `node_name` has its own copy of the file's globals. Raises PriceRuleFailed."""
-        answer = self._ask(_Question(node_name, (job, node, market)))
+        return self._price_of(self._ask(_Question(node_name, (job, node, market))))
+
+    def _price_of(self, answer: _Answer) -> float | None:
         if answer.problem:
             is_counted_apart = answer.problem in self.failures or len(self.failures) < FAILURES_KEPT
             self.failures[answer.problem if is_counted_apart else "other failures"] += 1
@@ -93,17 +111,32 @@ class RuleFile:
         return answer.price
 
     def blocking_rule(self, node_name: str) -> PriceRule:
-        """Return the rule of a simulated node. It blocks the event loop, so that no virtual time passes."""
+        """Return the rule of a simulated node.
+
+        A call blocks the event loop, and its measured duration then passes in virtual time. A node's calls wait for one
+        another, as they do on a real node.
+        """
+        import trio  # The rule's process runs this module too, and starts sooner without it.
+
+        free_at_s = -math.inf
 
         async def rule(job: PricedJob, node: PricingNode, market: SeenMarket) -> float | None:
-            return self.price(job, node, market, node_name)
+            nonlocal free_at_s
+            answer = self._ask(_Question(node_name, (job, node, market)))
+            free_at_s = max(free_at_s, trio.current_time()) + virtual_seconds(answer.seconds)
+            if free_at_s > trio.current_time():
+                await trio.sleep_until(free_at_s)
+            return self._price_of(answer)
 
         return rule
 
     def _ask(self, question: _Question) -> _Answer:
-        version = _version_of(self._path)
-        if self._is_closed or (version == self._failed_version and self._now_s() < self._restart_at_s):
-            return _Answer(problem=self._last_exit or "the node is stopping")
+        if self._is_closed:
+            return _Answer(problem="the node is stopping")
+        version = self.version
+        pause = self._pauses.get(question.node_name)
+        if pause is not None and pause.version == version and self._now_s() < pause.until_s:
+            return _Answer(problem=pause.problem)
         line = b""
         try:
             child = self._child = self._child or self._start()
@@ -116,10 +149,9 @@ class RuleFile:
             return msgspec.json.decode(line, type=_Answer)
         except (OSError, ValueError, msgspec.DecodeError):
             self._stop()
-            self._last_exit = self._why_ended(line.decode(errors="replace"))
-            self._restart_at_s = self._now_s() + RULE_RESTART_S
-            self._failed_version = version
-            return _Answer(problem=self._last_exit)
+            problem = self._why_ended(line.decode(errors="replace"))
+            self._pauses[question.node_name] = _Pause(version, self._now_s() + RULE_RESTART_S, problem)
+            return _Answer(problem=problem, seconds=RULE_CALL_S if line.startswith(_HANG_LINE) else 0.0)
 
     def _start(self) -> subprocess.Popen[bytes]:
         seed = "" if self._seed is None else str(self._seed)
@@ -145,12 +177,30 @@ class RuleFile:
                 pass
 
 
-def _version_of(path: Path) -> int:
-    """Return a file's modification time, or 0 if it is missing."""
+def virtual_seconds(measured_s: float) -> float:
+    """Return the time that a call takes in the simulator: none if it is below one step, and else the nearest step."""
+    return 0.0 if measured_s < VIRTUAL_STEP_S else VIRTUAL_STEP_S * round(measured_s / VIRTUAL_STEP_S)
+
+
+def _cpu_wait_s() -> float:
+    """Return how long this thread has waited for a free CPU so far, or 0 where the kernel does not tell."""
     try:
-        return path.stat().st_mtime_ns
-    except OSError:
-        return 0
+        return int(Path("/proc/thread-self/schedstat").read_text().split()[1]) / 1e9
+    except (OSError, ValueError, IndexError):
+        return 0.0
+
+
+def _timed_call(rule: Any, arguments: tuple[PricedJob, PricingNode, SeenMarket], path: Path) -> _Answer:
+    """Call a rule and measure it. Waiting for a CPU does not count, since a study keeps all of them busy."""
+    began_s = time.monotonic()
+    earlier_wait_s = _cpu_wait_s()
+    try:
+        answer = _checked_price(rule(*arguments), arguments[0])
+    except BaseException as error:  # The rule may raise anything, including SystemExit.
+        answer = _Answer(problem=_describe(error, path))
+    wait_s = _cpu_wait_s() - earlier_wait_s
+    answer.seconds = max(0.0, time.monotonic() - began_s - wait_s)
+    return answer
 
 
 def _checked_price(value: object, job: PricedJob) -> _Answer:
@@ -193,8 +243,8 @@ def _answer(question: _Question, path: Path, modules: dict[str, tuple[int, Any]]
         if question.arguments is None:
             return _Answer()
         faulthandler.dump_traceback_later(RULE_CALL_S, file=pipe, exit=True)
-        return _checked_price(rule(*question.arguments), question.arguments[0])
-    except BaseException as error:  # The rule may raise anything, including SystemExit.
+        return _timed_call(rule, question.arguments, path)
+    except BaseException as error:  # The file may raise anything, including SystemExit.
         return _Answer(problem=_describe(error, path))
     finally:
         faulthandler.cancel_dump_traceback_later()

@@ -20,6 +20,7 @@ from .earnings_log import report_earnings, report_enough_jurors
 from .machine import read_machine
 from .metrics import Gauges
 from .metrics_server import open_metrics
+from .status.diagnosis import RuleHealth
 from .status.earnings import EarningsSync
 from .status.home import HomeReader
 from .status.network import NetworkWatcher
@@ -39,6 +40,7 @@ async def open_monitor(
     endpoints: Endpoints,
     listen: tuple[str, int] | None,
     notify: Callable[[str], None],
+    rule_health: Callable[[], RuleHealth] | None = None,
 ) -> AsyncIterator[tuple[NodeObserver, str]]:
     """Monitor `node` while the context is open, and yield its observer and the URL of its dashboard and metrics.
 
@@ -47,7 +49,7 @@ async def open_monitor(
     context = node.party
     async with open_http_rpc(endpoints.rpc, endpoints.policy) as rpc, plain_nursery() as nursery:
         sync = EarningsSync(EarningsRecord(folder), context.ledger, rpc, context.me)
-        observer = NodeObserver(node, sync, folder.name, endpoints.rpc)
+        observer = NodeObserver(node, sync, folder.name, endpoints.rpc, rule_health)
         await nursery.start(observer.run)
         nursery.start_soon(supervised, NO_JOB, report_earnings, observer, notify)
         nursery.start_soon(supervised, NO_JOB, report_enough_jurors, observer, notify)

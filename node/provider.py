@@ -147,10 +147,14 @@ async def open_provider(
         open_discovery(
             as_measured_transport(ports.transport), node.presence, discovery_modes, compute.pools[0]
         ) as discovery,
-        open_monitor(node, discovery, folder, endpoints, config.metrics, notify) as (observer, url),
+        open_monitor(
+            node, discovery, folder, endpoints, config.metrics, notify, price_rule.health if price_rule else None
+        ) as (observer, url),
         plain_nursery() as nursery,
     ):
         devices.share_with(node)
+        if price_rule is not None:
+            price_rule.is_group = lambda: node.party.policy.queues_jobs
         node.party.wire.time.disputed.set()  # A provider without peers would not notice its wrong clock otherwise.
         nursery.start_soon(
             report_reachability, as_measured_transport(ports.transport), notify, node.presence.announce_capability, port

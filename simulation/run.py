@@ -28,6 +28,7 @@ from .invariants import Auditor, Violation
 from .outcomes import JobOutcome, job_outcomes
 from .plan import Plan, machine, rule_followers, schedule
 from .profits import COST_PERCENT, Profits, count, node_profit
+from .rule_times import RuleTimes
 from .world.buyers import SimulatedBuyer
 from .world.devices import add_planned_flaws
 from .world.faults import run_schedule
@@ -95,14 +96,16 @@ class SimulationRun:
     outcomes: list[JobOutcome]  # Only of honest buyers' jobs.
     job_contracts: list[JobContract]  # Each job's, oldest first.
     rule_failures: dict[str, int] = field(default_factory=dict)  # How often the price rule failed, by message.
+    rule_slow_calls: int = 0  # How often it took too long to win.
     cpu_seconds: float = field(default=0.0)
 
 
 async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare, rule_file: RuleFile | None) -> SimulationRun:
     async with open_world(plan) as world:
         _populate(world)
+        rule_times = RuleTimes(is_group=plan.private)
         if rule_file is not None:
-            _assign_rule(world, rule_file)
+            _assign_rule(world, rule_file, rule_times)
         prepare(world)
         buyers = [SimulatedBuyer(world, peer) for peer in world.requesters]
         treasury = add_treasury(world)
@@ -139,6 +142,7 @@ async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare, rule_file: 
             outcomes=job_outcomes(auditor, jobs),
             job_contracts=_job_contracts(auditor, jobs),
             rule_failures={} if rule_file is None else dict(rule_file.failures.most_common()),
+            rule_slow_calls=rule_times.slow_calls,
         )
 
 
@@ -156,13 +160,14 @@ def _populate(world: World) -> None:
     recruit(world)
 
 
-def _assign_rule(world: World, rule_file: RuleFile) -> None:
+def _assign_rule(world: World, rule_file: RuleFile, rule_times: RuleTimes) -> None:
     """Give the price rule to the plan's share of nodes, with the running cost that their profit is charged."""
     homes = {world.peers[number].home for number in rule_followers(world.plan)}
     for peer in world.peers:
         if peer.home in homes:
             cost = peer.settings.rate_micro_per_s * COST_PERCENT // 100
-            peer.settings = replace(peer.settings, price_rule=rule_file.blocking_rule(peer.name), cost_micro_per_s=cost)
+            rule = rule_times.timed(rule_file.blocking_rule(peer.name))
+            peer.settings = replace(peer.settings, price_rule=rule, cost_micro_per_s=cost)
 
 
 async def register_in_advance(world: World) -> None:

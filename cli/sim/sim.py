@@ -111,7 +111,7 @@ def run_simulation(
 
     from ...simulation.report.html import html_of
     from ...simulation.report.report import brief
-    from ...simulation.report.terminal import show_report, show_rule_failures, show_violations
+    from ...simulation.report.terminal import show_report, show_rule_problems, show_violations
     from ...simulation.sweep.process import RunProcesses
     from ...simulation.sweep.study import check_output
 
@@ -128,7 +128,7 @@ def run_simulation(
     violated = bool(report["invariants_violated"])
     if as_json:
         click.echo(json.dumps(brief(report)))
-        show_rule_failures(Console(stderr=True), report.get("rule_failures", {}))
+        show_rule_problems(Console(stderr=True), report)
         if violated:
             show_violations(Console(stderr=True), report)
     else:

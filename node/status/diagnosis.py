@@ -11,6 +11,7 @@ from ...protocol.messages.trade import Reason
 from ...protocol.units import format_cyx, format_sol
 from ...scheduler.contract.decline_text import MORE_STAKE, decline_text
 from ...scheduler.worker.bidding.bid_log import BidOutcome
+from ...scheduler.worker.bidding.rule_pricing import SLOW_RULE_FIX
 from .limits import RECENT_MS
 from .status import Balances, Diagnosis, IdentityStatus
 
@@ -31,6 +32,28 @@ class OtherJurors:
 
     registered: int
     online: int
+
+
+@dataclass(frozen=True, slots=True)
+class RuleCall:
+    """One call of the owner's price rule. A bid that takes `limit_s` or longer can miss its auction."""
+
+    seconds: float
+    limit_s: float
+    has_price: bool = False
+    problem: str = ""
+
+    @property
+    def is_slow(self) -> bool:
+        return self.has_price and self.seconds >= self.limit_s
+
+
+@dataclass(frozen=True, slots=True)
+class RuleHealth:
+    """Why the price rule's file does not load, if so, and the latest calls of its current version, oldest first."""
+
+    load_problem: str = ""
+    calls: Sequence[RuleCall] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,12 +83,39 @@ class NodeFacts:
     min_jurors: int = 0
     jurors: OtherJurors | None = None  # None until the registry was read
     juror_refusal: str = ""  # why the chain does not register this node as a juror
+    price_rule: RuleHealth | None = None
 
 
 def diagnose(facts: NodeFacts) -> tuple[Diagnosis, ...]:
     """Return a node's problems, most important first. The market is only examined if nothing prevents bidding."""
     blockers = tuple(_blockers(facts))
-    return blockers if blockers or not facts.has_free_slot else tuple(_market_findings(facts))
+    rule_findings = () if facts.price_rule is None else tuple(_rule_findings(facts.price_rule))
+    if blockers or not facts.has_free_slot:
+        return *blockers, *rule_findings
+    market_findings = tuple(_market_findings(facts))
+    if any(finding.code == "price_rule_slow" for finding in rule_findings):  # A late bid follows its job's award.
+        market_findings = tuple(finding for finding in market_findings if finding.code != "no_award")
+    return *rule_findings, *market_findings
+
+
+def _rule_findings(health: RuleHealth) -> Iterator[Diagnosis]:
+    fix = "Correct the file. The node loads it again when it changes."
+    if health.load_problem:
+        yield Diagnosis("price_rule_failed", f"The price rule does not load: {health.load_problem}.", fix)
+    elif problems := [call.problem for call in health.calls if call.problem]:
+        text = f"The price rule failed in {_share_of_calls(len(problems), health)}: {problems[-1]}."
+        yield Diagnosis("price_rule_failed", text, fix)
+    if slow_calls := [call for call in health.calls if call.is_slow]:
+        slowest = max(slow_calls, key=lambda call: call.seconds)
+        text = (
+            f"The price rule was too slow to win in {_share_of_calls(len(slow_calls), health)}: it took up to "
+            f"{slowest.seconds:.2f} s, and bidding can close {slowest.limit_s:g} s after another node's bid."
+        )
+        yield Diagnosis("price_rule_slow", text, f"{SLOW_RULE_FIX.capitalize()}.")
+
+
+def _share_of_calls(count: int, health: RuleHealth) -> str:
+    return "its only call" if len(health.calls) == 1 else f"{count} of its last {len(health.calls)} calls"
 
 
 def missing_jurors(jurors: OtherJurors | None, min_jurors: int) -> Diagnosis | None:

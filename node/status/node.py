@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal
@@ -22,7 +22,7 @@ from ...scheduler.contract.events import JobEvent, Paid, Reached
 from ...scheduler.contract.watcher import NO_JOB
 from ...scheduler.node import Node
 from ...scheduler.wire.supervision import contained, plain_nursery, supervised
-from .diagnosis import NodeFacts, OtherJurors, diagnose
+from .diagnosis import NodeFacts, OtherJurors, RuleHealth, diagnose
 from .earnings import EarningsSync, now_ms, run_in_thread
 from .limits import (
     CHAIN_SILENT_S,
@@ -77,6 +77,7 @@ class NodeObserver:
     sync: EarningsSync
     name: str
     rpc: str = field(default="", repr=False)  # recorded so that others can read the chain while the node is down
+    rule_health: Callable[[], RuleHealth] | None = None  # None without a price rule
     earnings: Earnings | None = None  # as last read from the record
     synced: trio.Event = field(default_factory=trio.Event)  # is set, and replaced, after each reading of the chain
     shortage_reported: trio.Event = field(default_factory=trio.Event)  # The owner was told that jurors are missing.
@@ -205,6 +206,7 @@ class NodeObserver:
             min_jurors=node.settings.judges_least,
             jurors=jurors,
             juror_refusal=next(iter(node.registrar.refusals.values()), ""),
+            price_rule=None if self.rule_health is None else self.rule_health(),
         )
         if isinstance(error, LocalError):
             return *diagnose(facts), Diagnosis("record", f"Earnings are not being recorded: {error}")

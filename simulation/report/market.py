@@ -110,6 +110,7 @@ def run_row(report: dict[str, Any]) -> Row:
         "violations": len(report["invariants_violated"]),
         "trace_hash": report["trace_hash"],
         "command": report["command"],
+        "rule_slow_calls": report.get("rule_slow_calls"),
     }
 
 

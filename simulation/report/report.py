@@ -130,6 +130,7 @@ def _market(run: SimulationRun, jobs: list[dict[str, Any]]) -> Report:
         "providers": providers,
         "provider_groups": groups,
         "rule_failures": run.rule_failures,
+        "rule_slow_calls": run.rule_slow_calls,
     }
 
 

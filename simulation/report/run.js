@@ -21,7 +21,7 @@ if (R.invariants_violated.length) {
 }
 
 // ---- market
-grid.append(...ruleFailures(R.rule_failures));
+grid.append(...ruleFailures(R.rule_failures), ...slowRule(R.rule_slow_calls));
 const sold = D.job_rows.filter(j => j.sold);
 grid.append(card("Prices", `of each job's first contract, without the jurors' fees; all contracts: mean ${figure(R.price_cyx.mean)} CYX, or ${figure(R.price_cyx_per_tflop.mean)} CYX per TFLOP`,
   histogram(sold.map(j => j.price_cyx_per_tflop), "CYX per TFLOP", "jobs", "var(--green)")));

@@ -46,7 +46,7 @@ page.append(h("h1", {}, "Simulated market" + (R.options.length ? `, by ${R.optio
   h("p", { class: "soft" }, (R.runs.length < R.planned_runs ? `Interrupted after ${R.runs.length} of ` : "") + `${R.planned_runs} runs. Dots are means over seeds. Bars are 95 % confidence intervals, which need two seeds. The first run:`),
   h("p", {}, h("code", {}, R.runs[0].command)), grid);
 if (R.violations.length) grid.append(problems("Violated invariants", "each with the command of its run", R.violations.map(v => `${v.number}: ${v.text} (${v.command})`)));
-grid.append(...ruleFailures(R.rule_failures),
+grid.append(...ruleFailures(R.rule_failures), ...slowRule(R.rule_slow_calls),
   curveCard("Price", "mean work price of the contracts, without the jurors' fees", "CYX per TFLOP", [["price_cyx_per_tflop"]]),
   curveCard("Waiting time", "from a sold job's arrival to its start, including the time behind its buyer's earlier jobs", "virtual seconds", [["wait_p95_s", "95th percentile"], ["wait_s", "mean"]]),
   curveCard("Jobs sold", "jobs for which a contract started", "share of jobs", [["sold_share"]], percent),

@@ -10,6 +10,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from ...common.text import plain
+from ...scheduler.worker.bidding.rule_pricing import SLOW_RULE_FIX
 from ..invariants import INVARIANTS
 from ..profits import JUROR, LEAST_NODES
 from .curves import SHARE_METRICS
@@ -31,7 +32,7 @@ def show_report(console: Console, report: Report) -> None:
         _show_costs(console, report)
         _show_profits(console, report["profits"], {kind: total[2] for kind, total in report["totals"].items()})
         _show_honest_losses(console, report["honest_losses_micro_cyx"])
-        show_rule_failures(console, report["rule_failures"])
+        show_rule_problems(console, report)
     show_violations(console, report)
 
 
@@ -92,14 +93,18 @@ def show_study(console: Console, report: Report) -> None:
 
 def show_study_problems(console: Console, report: Report) -> None:
     """Print the failures of a study's price rules, and each violation with the command that reproduces it."""
-    show_rule_failures(console, report["rule_failures"])
+    show_rule_problems(console, report)
     for violation in report["violations"]:
         _list_violations(console, [violation])
         console.print(f"  {violation['command']}", highlight=False, soft_wrap=True, markup=False)
 
 
-def show_rule_failures(console: Console, failures: dict[str, int]) -> None:
-    """Print how often the price rule failed, and its most frequent messages."""
+def show_rule_problems(console: Console, report: Report) -> None:
+    """Print how often the price rule was too slow or failed, and its most frequent messages."""
+    if slow_calls := report.get("rule_slow_calls"):
+        console.print(f"[red]price rule calls too slow to win[/]  {slow_calls:,}", highlight=False)
+        console.print(f"  fix: {SLOW_RULE_FIX}", highlight=False, soft_wrap=True, markup=False)
+    failures = report.get("rule_failures", {})
     if failures:
         console.print(f"[red]price rule failures[/]  {sum(failures.values()):,}", highlight=False)
     for message, count in Counter(failures).most_common(RULE_FAILURES_SHOWN):

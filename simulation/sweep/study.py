@@ -118,6 +118,7 @@ def study_report(design: Design, study: Study) -> Report:
         "runs": study.runs,
         "violations": study.violations,
         "rule_failures": study.rule_failures,
+        "rule_slow_calls": sum(row["rule_slow_calls"] or 0 for row in study.runs),
     }
 
 

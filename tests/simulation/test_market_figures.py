@@ -141,3 +141,21 @@ def test_the_manual_names_the_keys_of_all_rows(run: SimulationRun) -> None:
 def test_the_manual_explains_every_cheating_strategy() -> None:
     roles = dict(re.findall(r"^\| `([\w-]+)` \| (worker|juror|buyer|any node) \| .+\. \|$", MANUAL, re.MULTILINE))
     assert {name: role == "buyer" for name, role in roles.items()} == {name: CHEATS[name].buys for name in CHEATS}
+
+
+@pytest.mark.slow
+def test_a_slow_rule_loses_the_job_that_a_quick_one_wins_and_the_report_says_so(tmp_path: Path) -> None:
+    def play(seconds: float) -> tuple[int, int, bool]:
+        rule = tmp_path / "rule.py"
+        rule.write_text(f"import time\ndef price(job, node, market):\n    time.sleep({seconds})\n    return 0.001\n")
+        plan = Plan(
+            0, peers=4, minutes=0.1, jobs=1, requesters=1, steps=20, decoys=0, price_rule=str(rule), rule_share=0.25
+        )
+        report = report_of(run_plan(plan))
+        console = Console(record=True, width=200)
+        show_report(console, report)
+        jobs_won = sum(row["jobs_won"] for row in report["providers"] if row["follows_rule"])
+        return jobs_won, run_row(report)["rule_slow_calls"], "too slow to win" in console.export_text()
+
+    assert play(0) == (1, 0, False)
+    assert play(0.6) == (0, 1, True)

@@ -159,7 +159,14 @@ class Bidder:
             self.bid_log.answered(job, buyer, response, self.party.wire.clock.unix_ms())
         if isinstance(response, Bid):
             state.next_repetition = 2 * (repetition + 1)
-            log.info("bid", job=base58(job), peer=base58(buyer), price=response.price, work_ms=response.work_ms)
+            log.info(
+                "bid",
+                job=base58(job),
+                peer=base58(buyer),
+                price=response.price,
+                work_ms=response.work_ms,
+                repetition=repetition,
+            )
         elif state.refused or state.next_repetition:  # After a bid, a NoBid would be read as declining an award.
             return False
         else:

@@ -18,6 +18,7 @@ from ....protocol.bounded_dict import BoundedDict
 from ....protocol.envelope.envelope import Signed
 from ....protocol.errors import RemoteError
 from ....protocol.limits import trade as limits
+from ....protocol.limits.job import QUEUE_BIDS_WINDOW_S
 from ....protocol.limits.shared import AMOUNT_MAX, MICRO
 from ....protocol.messages.trade import Announce, Award, Bid, Reason
 from ....protocol.ports.price_rule import PricedJob, PriceRule, PriceRuleFailed, PricingNode, SeenMarket, SeenSale
@@ -27,8 +28,16 @@ from .quoting import Offer, fixed_price, lease_ms
 
 HISTORY_MS = 600_000
 SALES_KEPT = 64
+SLOW_RULE_FIX = "do slow work when the file loads, or in a thread whose result price() only reads"
 _Question = tuple[JobId, Announce, str, int]  # With the device, and the time for which the job would hold it.
 log = structlog.get_logger()
+
+
+def rule_time_limit_s(providers: int, *, is_group: bool) -> float:
+    """Return the duration of a call from which its bid loses to a node that answers immediately, at any price."""
+    if is_group:
+        return QUEUE_BIDS_WINDOW_S[0]
+    return limits.COUNTERBID_ARRIVES_S if providers > limits.FIRST_ASKED else limits.BIDS_WINDOW_S
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,8 +6,10 @@ from pathlib import Path
 import msgspec
 import psutil
 import pytest
+import trio
+import trio.testing
 
-from cyxnode.executor.price_rule import RuleFile
+from cyxnode.executor.price_rule import RuleFile, virtual_seconds
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.trade import RULE_RESTART_S
 from cyxnode.protocol.ports.price_rule import PricedJob, PriceRuleFailed, PricingNode, SeenMarket, SeenSale
@@ -107,3 +109,46 @@ def test_the_example_follows_the_market_and_its_load_but_never_sells_below_its_c
         assert rule_file.price(JOB, msgspec.structs.replace(NODE, utilization=1), market_at(0.03)) == pytest.approx(3.3)
         assert rule_file.price(JOB, NODE, market_at(0.0001)) == pytest.approx(1.15)
         assert rule_file.price(msgspec.structs.replace(JOB, max_price=1), NODE, MARKET) is None
+
+
+@pytest.mark.parametrize(("measured_s", "virtual_s"), [(0.0, 0), (0.099, 0), (0.1, 0.1), (0.58, 0.6), (0.64, 0.6)])
+def test_a_simulated_call_takes_its_time_in_steps(measured_s, virtual_s):
+    assert virtual_seconds(measured_s) == pytest.approx(virtual_s)
+
+
+async def test_the_calls_of_one_simulated_node_wait_for_one_another(tmp_path, autojump_clock):
+    path = write_rule(tmp_path / "rule.py", "__import__('time').sleep(job.seconds); return 1")
+    ended_at_s = {}
+
+    async def call(name, rule, seconds):
+        await rule(msgspec.structs.replace(JOB, seconds=seconds), NODE, MARKET)
+        ended_at_s[name] = trio.current_time()
+
+    with RuleFile(path) as rule_file:
+        busy_rule = rule_file.blocking_rule("busy")
+        async with trio.open_nursery() as nursery:
+            for arguments in (
+                ("slow", busy_rule, 0.3),
+                ("behind", busy_rule, 0.2),
+                ("other", rule_file.blocking_rule("b"), 0),
+            ):
+                nursery.start_soon(call, *arguments)
+                await trio.testing.wait_all_tasks_blocked()
+    assert ended_at_s["slow"] >= 0.3 and ended_at_s["behind"] >= ended_at_s["slow"] + 0.2
+    assert ended_at_s["other"] < ended_at_s["slow"]
+
+
+async def test_loading_takes_no_virtual_time(tmp_path, autojump_clock):
+    with RuleFile(write_rule(tmp_path / "rule.py", "return 1\n__import__('time').sleep(0.5)")) as rule_file:
+        assert await rule_file.blocking_rule("a")(JOB, NODE, MARKET) == 1
+    assert trio.current_time() < 0.5
+
+
+def test_a_crash_pauses_only_the_node_whose_call_it_was(tmp_path):
+    with RuleFile(
+        write_rule(tmp_path / "rule.py", "return 1 if job.seconds else os._exit(0)"), lambda: 0.0
+    ) as rule_file:
+        for job in (msgspec.structs.replace(JOB, seconds=0), JOB):
+            with pytest.raises(PriceRuleFailed, match="ended its process"):
+                rule_file.price(job, NODE, MARKET, "a")
+        assert rule_file.price(JOB, NODE, MARKET, "b") == 1

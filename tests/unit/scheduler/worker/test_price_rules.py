@@ -105,3 +105,25 @@ async def test_the_rule_sees_the_job_the_node_and_earlier_sales(autojump_clock):
     assert [(one.rate, one.bids, one.is_own) for one in seen_market.sales] == [(0.02, 2, False), (0.005, 2, True)]
     assert seen_market.jobs_per_minute == pytest.approx(3 / (200 / 60), abs=0.01)
     assert seen_market.providers == 5
+
+
+async def test_an_award_does_not_wait_for_the_rules_call_about_another_job(autojump_clock):
+    async with world() as market:
+        seller = await market.seller()
+        first_buyer = await market.buyer()
+        second_buyer = await market.buyer()
+        one_at_a_time = trio.Lock()
+
+        async def rule(job, node, seen_market):
+            async with one_at_a_time:
+                await trio.sleep(0.5 if job.buyer == base58(first_buyer.party.me) else 1_000)
+            return 1.0
+
+        async def sell_later():
+            await trio.sleep(0.2)
+            await sell(second_buyer, 1)
+
+        seller.quoter.rule_pricer = RulePricer(rule, seller.party.wire, 4_000, seller.leaser.count_slots)
+        market.nursery.start_soon(sell_later)
+        assert (await sell(first_buyer, 1)).contract.worker == seller.me
+        assert one_at_a_time.locked() and trio.current_time() < 10
