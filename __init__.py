@@ -35,6 +35,7 @@ _HOMES = {
     # Errors and warnings
     "ChainRejected": "protocol.errors",
     "ChainUnreachable": "protocol.errors",
+    "NetworkReplaced": "protocol.errors",
     "CyxError": "protocol.errors",
     "DataWarning": "prepare.datasets.notes",
     "ExecutionFailed": "protocol.errors",

@@ -27,6 +27,7 @@ from ..protocol.errors import (
     ChainUnreachable,
     CyxError,
     LocalError,
+    NetworkReplaced,
     NotFinalYet,
     RpcRefused,
     TransactionUnknown,
@@ -175,6 +176,8 @@ def error_problem(error: CyxError, home: Path | None = None) -> Problem:
     """Format an error as one line that says what is wrong and how to fix it."""
     if isinstance(error, TransactionUnknown | NotFinalYet):
         return Problem(f"error: {plain(str(error))}", plain(error.fix))
+    if isinstance(error, NetworkReplaced):
+        return Problem.with_fix(f"error: rpc: {plain(error.message)}", error.fix)
     if isinstance(error, RpcRefused) and error.code == 401:  # Its text already has the fix.
         return Problem(f"error: rpc: {plain(str(error))}")
     if isinstance(error, RpcRefused):

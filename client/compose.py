@@ -19,6 +19,7 @@ from ..bootstrap.discovery import DiscoveryModes, open_discovery
 from ..ledger.client.http import open_http_rpc
 from ..ledger.client.ledger import LedgerClient
 from ..ledger.client.policy import SendPolicy
+from ..ledger.client.replacement import check_genesis, is_replaced
 from ..ledger.client.same_chain import on_one_chain
 from ..ledger.identity_journal import open_buyer_journal
 from ..p2p.addresses import parse_address
@@ -123,6 +124,7 @@ async def open_client(
                 programs=programs,
                 faucet=refill,
                 members=PUBLIC if gate is None else gate.roster,
+                is_replaced=partial(is_replaced, endpoints.rpc),
             )
             async with (
                 on_one_chain(ledger),
@@ -183,7 +185,7 @@ async def open_ledger(
     """Connect to the chain. With `faucet`, also fund the wallet and yield a callback that refills it later."""
     async with open_http_rpc(endpoints.rpc, endpoints.policy) as rpc:
         ledger = LedgerClient(rpc, key, endpoints.program, SystemRandomness())
-        await ledger.config()
+        check_genesis(endpoints.rpc, (await ledger.config()).genesis)
         if faucet:
             await top_up(rpc, ledger, key.node_id)
         yield ledger, faucet_of(rpc, ledger) if faucet else None

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
+from functools import partial
 from pathlib import Path
 
 from ..client.compose import Endpoints, check_peers, libp2p_transport, open_ledger, store_quota
 from ..client.network.admission import gate_of
 from ..client.programs import ProgramFiles
 from ..client.world import SystemClock, SystemRandomness
+from ..ledger.client.replacement import is_replaced
 from ..ledger.client.same_chain import on_one_chain
 from ..ledger.identity_journal import open_node_journal
 from ..ledger.journal import JournalInUse
@@ -50,6 +52,7 @@ async def open_ports(key: KeyPair, folder: Path, endpoints: Endpoints, *, faucet
                         hubs=endpoints.hubs,
                         faucet=refill,
                         members=transport.members,
+                        is_replaced=partial(is_replaced, endpoints.rpc),
                     )
     finally:
         lock.release()

@@ -190,6 +190,17 @@ class ChainUnreachable(TransientError):
         self.endpoint = endpoint  # the server's origin, if it is known
 
 
+class NetworkReplaced(ChainUnreachable):
+    """Another network answers at the joined network's address, usually because its founder has created it again."""
+
+    TEXT = "another network answers at the address of this one"
+    FIX = "ask the founder for a new invite, and run `cyxnode network join --switch INVITE`"
+
+    def __init__(self, cause: str, *, endpoint: str = "") -> None:
+        self.cause = cause
+        super().__init__(f"{self.TEXT}: {cause}", fix=self.FIX, endpoint=endpoint)
+
+
 class RpcRefused(ChainUnreachable):
     """The RPC server does not serve this request, such as history or getProgramAccounts. Another one might."""
 

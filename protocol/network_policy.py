@@ -6,8 +6,10 @@ other network is a market, whose rules protect money from strangers. A few rules
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
 
+from .errors import NetworkReplaced
 from .limits import deal as limits
 from .ports.members import PUBLIC, Members
 from .units import NodeId
@@ -19,6 +21,8 @@ class NetworkPolicy:
 
     members: Members = PUBLIC
     has_faucet: bool = False
+    is_replaced: Callable[[], bool] = field(default=lambda: False, compare=False)
+    """Returns whether the latest request to the chain has met another network."""
 
     @property
     def is_group(self) -> bool:
@@ -127,6 +131,8 @@ class NetworkPolicy:
     @property
     def chain_outage(self) -> str:
         """Says that the chain does not answer, and whose PC runs it if it is a private one."""
+        if self.is_replaced():
+            return f"{NetworkReplaced.TEXT} ({NetworkReplaced.FIX})"
         if self.has_faucet and (founder := self.members.founder):
             return f"{founder}'s PC, which runs the chain, is off or out of reach"
         return "the chain is unreachable"

@@ -12,7 +12,7 @@ import trio
 from ...client.profile import Profile
 from ...common.text import plain
 from ...node.process import NodeProcess
-from ...protocol.errors import CauseCode, ChainUnreachable, RpcRefused
+from ...protocol.errors import CauseCode, ChainUnreachable, NetworkReplaced, RpcRefused
 from ...protocol.limits.job import PROVIDER_POLL_S
 from ..chain.session import open_wallet
 from ..options.serving import run_with_graceful_stop
@@ -22,7 +22,8 @@ from .config import NodeConfig
 def wait_for_founder(options: NodeConfig) -> bool:
     """Wait until the chain of a group answers. Return False if the node is stopped meanwhile.
 
-    Raises ChainUnreachable if the chain is still off after `--wait`.
+    Raises ChainUnreachable if the chain is still off after `--wait`, and NetworkReplaced as soon as another network
+    answers in its place.
     """
     from ...client.network.outage import joined_policy
 
@@ -30,7 +31,7 @@ def wait_for_founder(options: NodeConfig) -> bool:
     policy = joined_policy(profile.home, profile.rpc)
     if not policy.is_group or (outage := trio.run(_find_outage, profile)) is None:
         return True
-    if options.wait_s == 0:
+    if options.wait_s == 0 or isinstance(outage, NetworkReplaced):
         raise outage
     is_stopped = False
 
@@ -43,6 +44,8 @@ def wait_for_founder(options: NodeConfig) -> bool:
                 await stop.wait()
                 break
             outage = await _find_outage(profile)
+            if isinstance(outage, NetworkReplaced):
+                break
         is_stopped = stop.is_set()
 
     with NodeProcess(profile.identity()[1]).claimed():

@@ -11,7 +11,7 @@ import click
 from ...common.links import LINK_POLL_S, lacks_address
 from ...common.systemd import RESTART_AFTER_S
 from ...common.text import plain
-from ...protocol.errors import ChainUnreachable, RpcRefused, TransactionUnknown
+from ...protocol.errors import ChainUnreachable, NetworkReplaced, RpcRefused, TransactionUnknown
 
 Result = TypeVar("Result")
 
@@ -30,7 +30,7 @@ def wait_for_chain(request: Callable[[], Result]) -> Result:
     while True:
         try:
             return request()
-        except (RpcRefused, TransactionUnknown):
+        except (NetworkReplaced, RpcRefused, TransactionUnknown):
             raise
         except ChainUnreachable as error:
             if not pause_s:

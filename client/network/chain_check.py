@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ...protocol.errors import ChainUnreachable, LocalError, RpcRefused
+from ...protocol.errors import ChainUnreachable, LocalError, NetworkReplaced, RpcRefused
 from ...protocol.units import base58
 from .enrolment import InviteRevoked
 from .invite import Invite
@@ -41,6 +41,9 @@ class NetworkUnreachable(LocalError):
 
     def __init__(self, invite: Invite, cause: Exception | str) -> None:
         fix = "check your connection, and ask the operator whether the network is running and its ports are open"
+        if isinstance(cause, NetworkReplaced):
+            cause = cause.message
+            fix = "ask the network's operator for a new invite"
         super().__init__(f'cannot reach the network "{invite.name}": {cause}', field="invite", fix=fix)
 
 

@@ -10,9 +10,11 @@ import math
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from ...ledger.client.locators import set_locator
+from ...ledger.client.replacement import expect_genesis
 from ...protocol.errors import LocalError
 from ...protocol.units import NodeId, parse_id
 
@@ -24,8 +26,18 @@ Peers = Mapping[NodeId, Sequence[str]]
 
 def follow_moves(home: Path, rpc: str, members: Peers | None = None) -> None:
     """Have this process search for the private chain at `rpc`, which `home` has joined, if it does not answer.
-    `members` are asked too, at these addresses."""
+    `members` are asked too, at these addresses. The process also notices if another chain answers there."""
     set_locator(rpc, NetworkLocator(home, members or {}).recover)
+    expect_genesis(rpc, partial(_joined_genesis, home))
+
+
+def _joined_genesis(home: Path, rpc: str) -> bytes:
+    from .membership import is_url_of, joined_invite
+
+    with suppress(LocalError):  # The commands that need the invite report a damaged one.
+        if (invite := joined_invite(home)) is not None and is_url_of(home, invite, rpc):
+            return parse_id(invite.genesis, field="genesis")
+    return b""
 
 
 class NetworkLocator:

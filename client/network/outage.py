@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 
+from ...ledger.client.replacement import is_replaced
 from ...protocol.network_policy import NetworkPolicy
 from ...protocol.units import parse_id
 from ...scheduler.peers.service import PresenceService
@@ -21,7 +23,8 @@ def joined_policy(home: Path, rpc: str) -> NetworkPolicy:
     """Return the rules of the network at `rpc` as the home has last seen them, without connecting."""
     if (invite := joined_invite(home)) is None or not is_url_of(home, invite, rpc):
         return NetworkPolicy()
-    return NetworkPolicy(stored_members(home, parse_id(invite.program, field="program")), invite.faucet)
+    members = stored_members(home, parse_id(invite.program, field="program"))
+    return NetworkPolicy(members, invite.faucet, partial(is_replaced, rpc))
 
 
 def peers_met(home: Path) -> list[KnownMember]:

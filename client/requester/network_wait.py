@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from ...protocol.errors import RpcRefused, TransientError
+from ...protocol.errors import NetworkReplaced, RpcRefused, TransientError
 from ...protocol.ports.machine import Clock
 from ...scheduler.buyer.log.blocker import Blocker, chain_blocker
 from ...scheduler.buyer.terms import JobTerms
@@ -30,7 +30,7 @@ async def wait_for_network(account: Account, terms: JobTerms, clock: Clock, repo
         nonlocal start_by_ms
         try:
             await check_network(account)
-        except RpcRefused:  # The chain is up, and the check below reports its answer.
+        except (NetworkReplaced, RpcRefused):  # A chain is up, and the check below reports its answer.
             return None
         except TransientError:
             start_by_ms = terms.start_by_ms

@@ -12,7 +12,7 @@ import msgspec
 import trio
 
 from ...protocol.causes import shortened
-from ...protocol.errors import ChainRejected, ChainUnreachable, LocalError, RpcRefused
+from ...protocol.errors import ChainRejected, ChainUnreachable, LocalError, NetworkReplaced, RpcRefused
 from ..limits import (
     CHAIN_REQUEST_TIMEOUT_S,
     CHAIN_RETRY_MAX_S,
@@ -107,6 +107,8 @@ class RpcCaller:
             with trio.move_on_after(CHAIN_REQUEST_TIMEOUT_S):
                 try:
                     return await self._transport.post(msgspec.json.encode(request))
+                except NetworkReplaced as error:
+                    raise NetworkReplaced(self._redact(f"{self._name} {error.cause}")) from None
                 except ChainUnreachable as error:
                     raise _ServerDown(f"{self._name} {error}") from None
         raise ChainUnreachable(f"timeout: no answer from {self._name} within {CHAIN_REQUEST_TIMEOUT_S:.0f} s")

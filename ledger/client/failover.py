@@ -10,10 +10,11 @@ import httpx2
 import trio
 
 from ...common.proxies import async_transport
-from ...protocol.errors import ChainUnreachable, CyxError, LocalError
+from ...protocol.errors import ChainUnreachable, CyxError, LocalError, NetworkReplaced
 from ..limits import RPC_KEEPALIVE_S
 from .endpoint import origin
 from .locators import locator_of
+from .replacement import CHAIN_HEADER, is_other_chain, note_answer
 from .routes import current_url, pinned_context, routes_of
 from .transport import HttpResponse, RpcTransport
 
@@ -45,6 +46,18 @@ class FailoverTransport:
 
     async def post(self, body: bytes) -> HttpResponse:
         """Send a request to the current address, choosing one first if necessary."""
+        try:
+            response = await self._post(body)
+            tag = response.headers.get(CHAIN_HEADER, "")
+            if response.status == _UNAUTHORIZED and is_other_chain(self._url, tag):
+                raise NetworkReplaced("serves another chain than the invite names")
+        except ChainUnreachable as error:
+            note_answer(self._original_url, is_other_network=isinstance(error, NetworkReplaced))
+            raise
+        note_answer(self._original_url, is_other_network=False)
+        return response
+
+    async def _post(self, body: bytes) -> HttpResponse:
         route = await self._choose()
         name, transport = route
         try:
@@ -53,7 +66,8 @@ class FailoverTransport:
             if self._current_route is route and len(self._routes) > 1:
                 self._current_route = None
             if isinstance(error, ChainUnreachable) and name != origin(self._original_url):
-                raise ChainUnreachable(f"at its address {name} {error}") from None
+                error_class = NetworkReplaced if isinstance(error, NetworkReplaced) else ChainUnreachable
+                raise error_class(f"at its address {name} {_cause_of(error)}") from None
             raise
 
     async def locate(self) -> None:
@@ -113,12 +127,16 @@ class FailoverTransport:
     async def _race(self) -> tuple[str, RpcTransport]:
         causes = {name: "did not answer in time" for name, _ in self._routes}
         live_routes: list[tuple[str, RpcTransport]] = []
+        error_class: type[ChainUnreachable] = ChainUnreachable
 
         async def probe(route: tuple[str, RpcTransport], failure_event: trio.Event) -> None:
+            nonlocal error_class
             try:
                 await route[1].post(_PROBE)
             except ChainUnreachable as error:
-                causes[route[0]] = str(error)
+                causes[route[0]] = _cause_of(error)
+                if isinstance(error, NetworkReplaced):
+                    error_class = NetworkReplaced
                 failure_event.set()
             else:
                 live_routes.append(route)
@@ -134,7 +152,11 @@ class FailoverTransport:
         if live_routes:
             return live_routes[0]
         details = "; ".join(f"{name} {cause}" for name, cause in causes.items())
-        raise ChainUnreachable(f"cannot be reached at any of its {len(causes)} addresses: {details}")
+        raise error_class(f"cannot be reached at any of its {len(causes)} addresses: {details}")
+
+
+def _cause_of(error: ChainUnreachable) -> str:
+    return error.cause if isinstance(error, NetworkReplaced) else str(error)
 
 
 async def _close(pools: list[httpx2.AsyncBaseTransport]) -> None:

@@ -6,14 +6,15 @@ import os
 import socket
 import ssl
 from collections.abc import AsyncIterator
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from typing import Any
 
 import httpx2
 import trio
 
 from ...common.postponed import postponed
-from ...protocol.errors import ChainUnreachable
+from ...common.proxies import async_transport
+from ...protocol.errors import ChainUnreachable, LocalError, NetworkReplaced
 from ..limits import RPC_ANSWER_MAX_BYTES
 from .budget_store import SharedBudgetStore
 from .endpoint import check_url, is_own_validator, origin, secrets_in
@@ -22,6 +23,7 @@ from .first_use import report_use
 from .json_rpc import JsonRpc
 from .policy import RATE_LIMIT_VARIABLE, SendPolicy, parse_rate_limit
 from .rate_limit import RateLimiter
+from .replacement import CERTIFICATE_NAME
 from .routes import routes_of
 from .transport import HttpResponse
 
@@ -30,6 +32,8 @@ with postponed(("pydantic", "solana._pydantic", "solana.rpc.jsonrpc", "solana.rp
     from solana.rpc.types import URI
 
 _HEADERS = {"content-type": "application/json", "accept-encoding": "gzip", "user-agent": "cyxnode"}
+_CERTIFICATE_TIMEOUT_S = 5.0
+_HANG_UP_S = 1.0
 _WRONG_CERTIFICATE = (
     "is not this network's server: its TLS certificate is not the one in the invite, so nothing was sent to it"
 )
@@ -70,9 +74,52 @@ class HttpTransport(AsyncHTTPProvider):
         except (httpx2.HTTPError, httpx2.InvalidURL, OSError, UnicodeError) as error:
             cause = _root_cause(error)
             if self._pinned and isinstance(cause, ssl.SSLCertVerificationError):
+                if await _has_chain_certificate(self.endpoint_uri):
+                    raise NetworkReplaced(_WRONG_CERTIFICATE) from None
                 raise ChainUnreachable(_WRONG_CERTIFICATE) from None
             raise ChainUnreachable(f"did not answer: {_describe_error(cause)}") from None
         return HttpResponse(response.status_code, response.content, dict(response.headers))
+
+
+async def _has_chain_certificate(server: str) -> bool:
+    """Return whether a server's certificate is that of some private chain, and not of a captive portal or a proxy.
+
+    A failed verification does not reveal the certificate. So this repeats the handshake without one, and hangs up
+    before it sends a request.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    guard = _HandshakeGuard()
+    certificate = b""
+
+    async def on_event(name: str, details: dict[str, Any]) -> None:
+        nonlocal certificate
+        await guard.on_event(name, details)
+        if name.endswith("start_tls.complete"):
+            stream = details["return_value"]
+            if (session := stream.get_extra_info("ssl_object")).context is context:  # and not that of a proxy
+                certificate = session.getpeercert(True) or b""
+                scope.cancel()
+                with trio.CancelScope(shield=True, deadline=trio.current_time() + _HANG_UP_S):
+                    await stream.aclose()
+                await trio.lowlevel.checkpoint()
+
+    with trio.move_on_after(_CERTIFICATE_TIMEOUT_S) as scope, suppress(httpx2.HTTPError, OSError, LocalError):
+        async with async_transport(server, verify=context) as pool:
+            await pool.handle_async_request(httpx2.Request("HEAD", server, extensions={"trace": on_event}))
+    return _is_chain_certificate(certificate)
+
+
+def _is_chain_certificate(der: bytes) -> bool:
+    """Return whether a certificate has a private chain's name and issuer. A proxy may copy the name, but not both."""
+    from cryptography import x509
+
+    try:
+        certificate = x509.load_der_x509_certificate(der)
+        return certificate.issuer.rfc4514_string() == certificate.subject.rfc4514_string() == f"CN={CERTIFICATE_NAME}"
+    except (ValueError, x509.InvalidVersion):
+        return False
 
 
 def _root_cause(error: BaseException) -> BaseException:

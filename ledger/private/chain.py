@@ -71,7 +71,9 @@ async def open_private_chain(
                 shorten_registrations(cluster, plan.program.pubkey(), REGISTRATION_S)
             quotas = FaucetQuota(journal, limits), JurorQuota(journal, limits.jurors_per_home)
             methods = PrivateMethods(cluster, plan.program.pubkey(), mint, *quotas)
-            endpoint = PrivateEndpoint(methods.call, access, commit.durable, plain_http=plain_http)
+            endpoint = PrivateEndpoint(
+                methods.call, access, commit.durable, plain_http=plain_http, genesis=cluster.genesis_hash
+            )
             nursery.start_soon(serve_asgi, endpoint, listeners, HTTP_LIMITS, tls)
             yield cluster
             nursery.cancel_scope.cancel()

@@ -19,6 +19,7 @@ from ...common.http_server import HttpLimits
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.hosts import address_group
 from ..client.rate_limit import CALLS_HEADER, METHOD_CALLS_HEADER
+from ..client.replacement import CHAIN_HEADER, chain_tag
 from ..json_encoding.params import RpcFault
 from ..limits import RATE_WINDOW_S, RPC_KEEPALIVE_S
 from ..server.http import answer
@@ -59,23 +60,31 @@ class TimeBudget:
 class PrivateEndpoint:
     """An ASGI application. `durable` returns once every accepted transaction is on disk.
 
-    Without `plain_http`, other machines must use TLS.
+    Without `plain_http`, other machines must use TLS. A 401 names the chain `genesis`, so that a member of an earlier
+    network at this address does not take it for a removal.
     """
 
     def __init__(
-        self, call: Call, access: ChainAccess, durable: Callable[[], Awaitable[None]], *, plain_http: bool = True
+        self,
+        call: Call,
+        access: ChainAccess,
+        durable: Callable[[], Awaitable[None]],
+        *,
+        plain_http: bool = True,
+        genesis: bytes = b"",
     ) -> None:
         self._call = call
         self._access = access
         self._durable = durable
         self._budget = TimeBudget()
         self._plain_http = plain_http
+        self._chain_header = {CHAIN_HEADER: chain_tag(genesis)} if genesis else {}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             return await send({"type": "websocket.close"})
         if self._access.caller_of(scope["raw_path"]) is None:
-            return await _refuse(send, 401, _MEMBERS_ONLY)
+            return await _refuse(send, 401, _MEMBERS_ONLY, self._chain_header)
         if not (self._plain_http or scope["scheme"] == "https") and _client_address(scope):
             return await _refuse(send, 403, "this chain requires TLS: use the whole URL of its invite")
         if scope["method"] != "POST":

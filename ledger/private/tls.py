@@ -14,6 +14,7 @@ from cryptography.x509.oid import NameOID
 
 from ...common.files import write_atomically
 from ...protocol.errors import LocalError
+from ..client.replacement import CERTIFICATE_NAME
 
 TLS_FILE = "tls.pem"
 
@@ -37,7 +38,7 @@ def load_certificate(folder: Path) -> tuple[ssl.SSLContext, str]:
 
 def _new_pem() -> bytes:
     key = Ed25519PrivateKey.generate()
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "cyxnode")])
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, CERTIFICATE_NAME)])
     certificate = x509.CertificateBuilder(
         issuer_name=name,
         subject_name=name,

@@ -15,7 +15,7 @@ import trio
 
 from ...common.commands import cyxnode_command
 from ...protocol.causes import shortened
-from ...protocol.errors import ChainUnreachable, CyxError, LocalError, first_error
+from ...protocol.errors import ChainUnreachable, CyxError, LocalError, NetworkReplaced, first_error
 from .limits import CHECK_TIMEOUT_S
 
 log = structlog.get_logger()
@@ -120,6 +120,8 @@ async def _run_check(check: Check) -> Sequence[CheckResult]:
 def _error_result(error: BaseException) -> CheckResult:
     if isinstance(error, LocalError):
         return failure(f"{error.field}: {error.message}", error.fix or "correct it")
+    if isinstance(error, NetworkReplaced):
+        return failure(error.message, error.fix)
     if isinstance(error, ChainUnreachable):
         fix = (
             f"join a network with `{cyxnode_command('up')} INVITE`, or ask the founder of yours to start it; "

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 from ...client.network.admission import gate_of, stored_members
@@ -19,6 +20,7 @@ from ...ledger.client.http import open_http_rpc
 from ...ledger.client.json_rpc import JsonRpc
 from ...ledger.client.ledger import LedgerClient
 from ...ledger.client.policy import SendPolicy
+from ...ledger.client.replacement import check_genesis
 from ...p2p.members.gate import MemberGate
 from ...p2p.transport import Libp2pTransport
 from ...protocol.envelope.identity import KeyPair
@@ -113,7 +115,13 @@ class Examination:
     def checks(self) -> tuple[Check, ...]:
         """Return all checks in the order of the report. Raises LocalError if an option is invalid."""
         host, port = parse_listen(self.listen)
-        chain = ChainChecks(self.open_rpc, program_id(self.profile.program), SystemClock(), self.node())
+        chain = ChainChecks(
+            self.open_rpc,
+            program_id(self.profile.program),
+            SystemClock(),
+            self.node(),
+            partial(check_genesis, self.profile.rpc),
+        )
         peers = PeerChecks(
             self.open_transport,
             SystemClock(),

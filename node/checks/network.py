@@ -53,6 +53,7 @@ class ChainChecks:
     program: bytes
     clock: Clock
     node: NodeId | None
+    check_genesis: Callable[[bytes], None] = lambda genesis: None  # Raises NetworkReplaced unless it is the invite's.
 
     async def rpc(self) -> Sequence[CheckResult]:
         """Check that the RPC server responds, and measure its latency."""
@@ -69,8 +70,9 @@ class ChainChecks:
     async def genesis(self) -> Sequence[CheckResult]:
         """Check that the Solana program was initialised for this cluster."""
         async with self.open_rpc() as rpc:
-            config = await LedgerClient(rpc, KeyPair.generate(), self.program).config()
             genesis = await rpc.genesis_hash()
+            self.check_genesis(genesis)
+            config = await LedgerClient(rpc, KeyPair.generate(), self.program).config()
         if genesis != config.genesis:
             text = f"the program was set up for genesis {base58(config.genesis)}, the cluster's is {base58(genesis)}"
             return [failure(text, "give the --rpc and the --program of the same network")]

@@ -18,11 +18,17 @@ from .status import Balances, Diagnosis, IdentityStatus
 LOW_LAMPORTS = 1_000_000  # the rent of a wallet, and about 20 transactions
 AWARD_WAIT_MS = 60_000  # a bid without an award counts as unanswered after this time
 OUTAGES = {
+    "other_network": "Another network answers at this one's address",
     "chain": "The chain is down",
     "bootstrap": "The bootstrap node is down",
     "no_network": "No network",
     "settings": "The network's settings are broken",
 }
+OTHER_NETWORK = Diagnosis(
+    "other_network",
+    "Another network answers at the address of this one. Its founder may have created it again.",
+    "Ask the founder for a new invite, and run `cyxnode network join --switch INVITE`.",
+)
 PAUSE_FIX = "It takes jobs again as soon as that is over. `cyxnode config show` lists the owner's rules."
 
 
@@ -76,6 +82,7 @@ class NodeFacts:
     peers: int = 1
     partition: str = ""
     chain_error: str = ""
+    is_network_replaced: bool = False
     balances: Balances | None = None
     rate_micro_cyx_per_s: int = 0
     outcomes: Sequence[BidOutcome] = ()
@@ -149,6 +156,8 @@ def outages(identities: Sequence[IdentityStatus], problems: Sequence[Diagnosis])
     codes = {problem.code for problem in problems} | {
         finding.code for identity in identities for finding in identity.findings
     }
+    if OTHER_NETWORK.code in codes:
+        codes -= {"chain", "bootstrap"}
     stopped = [identity.name for identity in identities if identity.is_node and identity.running is None]
     nodes = [f"{len(stopped)} nodes are down"] if len(stopped) > 1 else [f"Node {name} is down" for name in stopped]
     nodes = ["Your node is down"] if stopped == ["node"] else nodes  # the default name
@@ -156,6 +165,10 @@ def outages(identities: Sequence[IdentityStatus], problems: Sequence[Diagnosis])
 
 
 def _blockers(facts: NodeFacts) -> Iterator[Diagnosis]:
+    if facts.is_network_replaced:
+        yield OTHER_NETWORK
+        yield Diagnosis("chain", "The chain cannot be read, and the node keeps trying.")
+        return
     if facts.chain_error:
         fix = "The node keeps trying. Check --rpc with `cyxnode doctor`; a private network needs `cyxnode network run`."
         yield Diagnosis("chain", f"The chain cannot be read: {facts.chain_error}.", fix)

@@ -20,13 +20,13 @@ from ...ledger.client.http import open_http_rpc
 from ...ledger.client.ledger import LedgerClient
 from ...ledger.client.routes import means_removed
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import CyxError
+from ...protocol.errors import CyxError, NetworkReplaced
 from ...protocol.evidence.verification import NOT_VERIFIED, Verification
 from ...protocol.job_kinds import traits
 from ...protocol.units import NodeId, base58
 from ...scheduler.wire.supervision import plain_nursery
 from .bought import BoughtJobs
-from .diagnosis import outages
+from .diagnosis import OTHER_NETWORK, outages
 from .earnings import EarningsSync, now_ms, run_in_thread
 from .limits import IDENTITIES_MAX, JOBS_SHOWN, SYNC_INTERVAL_S
 from .network import NetworkWatcher
@@ -44,6 +44,7 @@ class _Identity:
     folder: Path
     bought: BoughtJobs
     chain_error: str = ""
+    is_replaced: bool = False  # Another network answered the last read.
     is_removed: bool = False  # The group's private chain, which answers only its members, refused the last read.
     last_rpc: str = field(default="", repr=False)
 
@@ -123,19 +124,23 @@ class HomeReader:
                 if node_url(identity.folder):
                     identity.chain_error = ""
                     identity.is_removed = False
+                    identity.is_replaced = False
                 else:
                     nursery.start_soon(self._read_chain, identity, timeout_s)
 
     async def _read_chain(self, identity: _Identity, timeout_s: float) -> None:
         error = f"it did not finish within {timeout_s:.0f} s"
         is_removed = False
+        is_replaced = False
         with trio.move_on_after(timeout_s):
             try:
                 error = await self._update(identity)
             except CyxError as failure:
                 error = str(failure)
                 is_removed = means_removed(failure, self.rpc or identity.last_rpc)
+                is_replaced = isinstance(failure, NetworkReplaced)
         identity.chain_error = error
+        identity.is_replaced = is_replaced
         identity.is_removed = is_removed
 
     async def _update(self, identity: _Identity) -> str:
@@ -286,7 +291,11 @@ class HomeReader:
         if isinstance(report, NodeReport):
             findings = report.findings
         else:
-            findings = (report or _not_running(name, is_removed=identity.is_removed),) if is_node else ()
+            findings = (
+                (report or _not_running(name, is_removed=identity.is_removed, is_replaced=identity.is_replaced),)
+                if is_node
+                else ()
+            )
         script_homes, damage = script_consent(identity.folder) if is_node else ((), ())
         findings += tuple(
             Diagnosis("script_consent", f"{error.message}.", f"To repair it, {error.fix}.") for error in damage
@@ -303,8 +312,10 @@ class HomeReader:
         )
 
 
-def _not_running(name: str, *, is_removed: bool) -> Diagnosis:
+def _not_running(name: str, *, is_removed: bool, is_replaced: bool) -> Diagnosis:
     option = "" if name == "node" else f" --name {shlex.quote(name)}"
+    if is_replaced:
+        return Diagnosis("not_running", f"The node is not running, and {NetworkReplaced.TEXT}.", OTHER_NETWORK.fix)
     if is_removed:
         fix = f"Ask the network's operator for a new invite, and run `cyxnode up FILE{option}`."
         return Diagnosis("not_running", "The node is not running, and this home is no longer a member.", fix)

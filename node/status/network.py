@@ -28,9 +28,10 @@ from ...client.seeds import SeedSources, seeds
 from ...client.world import SystemClock
 from ...ledger.client.http import open_http_rpc
 from ...ledger.client.ledger import LedgerClient
+from ...ledger.client.replacement import check_genesis
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import CyxError, LocalError
+from ...protocol.errors import CyxError, LocalError, NetworkReplaced
 from ...protocol.limits.shared import DEAD_AFTER_MS
 from ...protocol.messages.queue import QueueList
 from ...protocol.ports.ledger import Ledger
@@ -39,6 +40,7 @@ from ...protocol.units import JobId, NodeId, base58, parse_id
 from ...scheduler.peers.service import PresenceService
 from ...scheduler.wire.network_time import CLOCK_FIX
 from ...scheduler.wire.wire import Wire
+from .diagnosis import OTHER_NETWORK
 from .earnings import run_in_thread
 from .limits import (
     CHAIN_TIMEOUT_S,
@@ -83,6 +85,7 @@ class NetworkWatcher:
     _jobs: Sequence[JobRow] = ()
     _name: str = ""
     _is_open: bool = False
+    _is_replaced: bool = False
     _members: tuple[MemberRow, ...] = ()
     _problems: tuple[Diagnosis, ...] = ()
     _warnings: tuple[Diagnosis, ...] = ()
@@ -189,10 +192,17 @@ class NetworkWatcher:
         if not (rpc or bootstrap or roster.members or self.ledger):
             return self._publish((), [NO_NETWORK])
         problems = []
-        if cause := await self._read_chain(rpc or DEFAULT_RPC, program):
+        cause = await self._read_chain(rpc or DEFAULT_RPC, program)
+        if self._is_replaced:
+            problems += OTHER_NETWORK, Diagnosis("chain", f"No job can start or be paid: {cause}.")
+            self._problems = tuple(problems)
+        elif cause:
             text = f"The chain is down or unreachable, so no job can start or be paid: {cause}."
             problems.append(Diagnosis("chain", text, f"{RESTART} Otherwise run `cyxnode doctor`."))
-            self._problems = (*problems, *(problem for problem in self._problems if problem.code != "chain"))
+            self._problems = (
+                *problems,
+                *(problem for problem in self._problems if problem.code not in ("chain", OTHER_NETWORK.code)),
+            )
         genesis = self.presence.wire.genesis if self.presence else self._genesis or invited_genesis or roster.genesis
         if not genesis:  # without it no peer accepts a request
             return self._publish((), problems)
@@ -209,7 +219,8 @@ class NetworkWatcher:
             Diagnosis("clock", _sentence(problem), _sentence(CLOCK_FIX)) for problem in presence.wire.time.problems()
         ]
         warnings = *release_warnings(rows, versions), *clock_warnings
-        if not (self._is_open and peers.answered):  # An open network needs no particular bootstrap node.
+        # An open network needs no particular bootstrap node, and nobody can restart that of a replaced one.
+        if not (self._is_replaced or (self._is_open and peers.answered)):
             problems += _peer_problems(peers, bootstrap)
         self._publish(rows, problems, warnings)
 
@@ -251,10 +262,12 @@ class NetworkWatcher:
     async def _read_chain(self, url: str, program: bytes) -> str:
         """Read the jurors and the open jobs' contracts. Return the error message, or '' on success."""
         job_ids = [job.job_id for job in self._jobs if not job.job_id.startswith("draft-")][:OPEN_JOBS_READ_MAX]
+        self._is_replaced = False
         with trio.move_on_after(CHAIN_TIMEOUT_S) as scope:
             try:
                 async with self._open_ledger(url, program) as ledger:
                     genesis = await ledger.genesis()
+                    check_genesis(url, genesis)
                     scope.deadline += SURVEY_FRESH_S / 2  # the chain is up, but a rate limit may slow the rest
                     if genesis != self._genesis or trio.current_time() >= self._jurors_read_s + JURORS_FRESH_S:
                         self._jurors = await read_jurors(ledger, self._clock.unix_ms())
@@ -263,6 +276,9 @@ class NetworkWatcher:
                     jobs = [JobId(parse_id(job, field="job_id")) for job in job_ids]
                     self._contracts = await read_contracts(ledger, jobs)
                 return ""
+            except NetworkReplaced as error:
+                self._is_replaced = True
+                return error.cause
             except CyxError as error:
                 return error.message if isinstance(error, LocalError) else str(error)
         return f"no answer within {CHAIN_TIMEOUT_S:.0f} s"

@@ -199,6 +199,7 @@ class NodeObserver:
             peers=len(node.party.wire.transport.connected()),
             partition=node.presence.split.alarm,
             chain_error=chain_error,
+            is_network_replaced=node.party.policy.is_replaced(),
             balances=self._balances,
             rate_micro_cyx_per_s=node.settings.rate_micro_per_s,
             outcomes=list(node.bidder.bid_log.latest.values()),

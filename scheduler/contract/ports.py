@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import trio
@@ -41,6 +42,7 @@ class Ports:
     programs: Programs = field(default_factory=SingleProgram)
     faucet: Faucet | None = field(default=None, kw_only=True)  # Only on a network with test money.
     members: Members = field(default=PUBLIC, kw_only=True)
+    is_replaced: Callable[[], bool] = field(default=lambda: False, kw_only=True)  # see `NetworkPolicy`
 
     async def open_contracts(self, nursery: trio.Nursery, on_event: EventCallback = log_event) -> ContractStore:
         """Connect to the chain, and return a contract store with its chain watcher and data service."""
@@ -50,6 +52,7 @@ class Ports:
         wire = Wire(
             self.transport, self.key, genesis, self.clock, self.opener, members=self.members, has_faucet=has_faucet
         )
+        wire.is_replaced = self.is_replaced
         wire.read_chain_time = self.ledger.unix_ms
         party = Party(wire, self.ledger, self.journal, self.randomness, nursery, programs=self.programs)
         chain = await open_watcher(party, on_event)

@@ -63,6 +63,7 @@ class Wire:
     """Looks up a node's addresses. None if there is no peer exchange to query."""
     members: Members = field(default=PUBLIC, kw_only=True)
     has_faucet: bool = field(default=False, kw_only=True)
+    is_replaced: Callable[[], bool] = field(default=lambda: False, kw_only=True)  # see `NetworkPolicy`
     read_chain_time: Callable[[], Awaitable[int]] | None = field(default=None, kw_only=True)
     time: NetworkTime = field(init=False)
     outdated_peers: BoundedDict[NodeId, str] = field(default_factory=lambda: BoundedDict(PEERS_KNOWN_MAX), init=False)
@@ -80,7 +81,7 @@ class Wire:
 
     @property
     def policy(self) -> NetworkPolicy:
-        return NetworkPolicy(self.members, self.has_faucet or self.members.has_faucet)
+        return NetworkPolicy(self.members, self.has_faucet or self.members.has_faucet, self.is_replaced)
 
     def seal(self, message: msgspec.Struct) -> bytes:
         """Return `message` in an envelope signed with our key. Gossip is dated in the network's time."""

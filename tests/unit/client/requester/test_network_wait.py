@@ -7,7 +7,7 @@ import trio
 
 from cyxnode.client.account import find_account
 from cyxnode.client.requester import network_wait
-from cyxnode.protocol.errors import ChainUnreachable, LocalError
+from cyxnode.protocol.errors import ChainUnreachable, LocalError, NetworkReplaced
 from cyxnode.scheduler.buyer.terms import JobTerms
 
 CLOCK = SimpleNamespace(unix_ms=lambda: round(1_000 * trio.current_time()))
@@ -45,3 +45,13 @@ async def test_another_chain_than_the_joined_one_is_not_waited_for(autojump_cloc
     monkeypatch.setattr(network_wait, "is_url_of", lambda home, invite, rpc: False)
     with pytest.raises(ChainUnreachable):
         await network_wait.wait_for_network(account, JobTerms(), CLOCK, print)
+
+
+async def test_the_wait_ends_when_another_network_answers(autojump_clock, account, monkeypatch):
+    async def check_network(_):
+        raise ChainUnreachable("connection refused") if trio.current_time() < 60 else NetworkReplaced("it is new")
+
+    monkeypatch.setattr(network_wait, "check_network", check_network)
+    with pytest.raises(NetworkReplaced):
+        await network_wait.wait_for_network(account, JobTerms(wait_s=600), CLOCK, print)
+    assert 60 <= trio.current_time() < 600

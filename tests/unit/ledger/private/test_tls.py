@@ -9,14 +9,15 @@ import trio
 
 from cyxnode.common import proxies
 from cyxnode.common.http_server import open_listeners, serve_asgi
-from cyxnode.ledger.client import routes
+from cyxnode.ledger.client import replacement, routes
 from cyxnode.ledger.client.http import open_http_rpc
 from cyxnode.ledger.client.routes import private_chain_url, redirect, routes_of
 from cyxnode.ledger.private.access import ChainAccess
 from cyxnode.ledger.private.endpoint import HTTP_LIMITS, PrivateEndpoint
 from cyxnode.ledger.private.tls import load_certificate
-from cyxnode.protocol.errors import ChainUnreachable, LocalError
+from cyxnode.protocol.errors import ChainUnreachable, LocalError, NetworkReplaced, RpcRefused
 from cyxnode.protocol.units import base58
+from support.network.captive_portal import captive_portal
 
 TOKEN = "0123456789abcdef"
 GENESIS = bytes([7] * 32)
@@ -26,8 +27,10 @@ GENESIS = bytes([7] * 32)
 async def start(tmp_path, nursery, monkeypatch):
     """Starts a server with the certificate of `owner`."""
     monkeypatch.setattr(routes, "_moved", {})
+    monkeypatch.setattr(replacement, "_joined_genesis", {})
+    monkeypatch.setattr(replacement, "_replaced_paths", set())
 
-    async def start(owner, *, plain_http=False):
+    async def start(owner, *, plain_http=False, token=TOKEN, chain=GENESIS):
         (tmp_path / owner).mkdir(exist_ok=True)
         tls, certificate = load_certificate(tmp_path / owner)
         calls = []
@@ -42,7 +45,7 @@ async def start(tmp_path, nursery, monkeypatch):
         async def serve():
             with scope:
                 app = PrivateEndpoint(
-                    call, ChainAccess({TOKEN: "a home"}), trio.lowlevel.checkpoint, plain_http=plain_http
+                    call, ChainAccess({token: "a home"}), trio.lowlevel.checkpoint, plain_http=plain_http, genesis=chain
                 )
                 await serve_asgi(app, listeners, HTTP_LIMITS, tls)
             stopped.set()
@@ -77,6 +80,39 @@ async def test_only_the_pinned_server_is_sent_anything(start):
         assert TOKEN not in str(raised.value)
     assert await genesis(url_of(true, forged, true)) == GENESIS
     assert forged.calls == []
+
+
+async def test_another_chains_certificate_means_another_network_until_the_own_one_answers(start):
+    true = await start("founder")
+    other = await start("another founder")
+    gone = await start("founder")
+    await gone.stop()
+    for url in (url_of(true, other), url_of(true, gone, other)):
+        with pytest.raises(NetworkReplaced, match="network join --switch") as raised:
+            await genesis(url)
+        assert str(raised.value).count("another network answers") == 1 and replacement.is_replaced(url)
+    assert await genesis(url_of(true, other, true)) == GENESIS
+    assert not replacement.is_replaced(url)
+
+
+@pytest.mark.parametrize(("subject", "issuer"), [("portal", "portal"), ("cyxnode", "Inspecting proxy")])
+async def test_a_portal_or_a_proxy_is_an_outage_and_is_sent_nothing(start, tmp_path, subject, issuer):
+    true = await start("founder")
+    with captive_portal(tmp_path, subject=subject, issuer=issuer) as portal:
+        with pytest.raises(ChainUnreachable, match="TLS certificate is not the one") as raised:
+            await genesis(url := url_of(true, portal))
+        assert type(raised.value) is ChainUnreachable and not replacement.is_replaced(url)
+    assert portal.handshakes == 1 and not portal.received
+
+
+@pytest.mark.parametrize(
+    ("chain", "error_class"), [(bytes(32), NetworkReplaced), (GENESIS, RpcRefused), (b"", RpcRefused)]
+)
+async def test_a_refused_token_means_another_network_only_on_another_chain(start, chain, error_class):
+    server = await start("founder", token="f" * 16, chain=chain)
+    replacement.expect_genesis(url := url_of(server, server), lambda _: GENESIS)
+    with pytest.raises(error_class):
+        await genesis(url)
 
 
 async def test_an_open_client_fails_over_and_follows_a_move(start):
@@ -118,9 +154,10 @@ async def test_the_pin_holds_through_a_proxy(start, nursery, monkeypatch):
     proxy = f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
     monkeypatch.setattr(proxies, "proxy_for", lambda url: ("HTTPS_PROXY", proxy))
     assert await genesis(url_of(true, true)) == GENESIS
-    with pytest.raises(ChainUnreachable, match="is not this network's server"):
+    with pytest.raises(NetworkReplaced, match="is not this network's server"):
         await genesis(url_of(true, forged))
-    assert tunnels == [true.at[1], forged.at[1]]
+    assert tunnels == [true.at[1], forged.at[1], forged.at[1]], "the certificate is read through the proxy too"
+    assert forged.calls == []
 
 
 @pytest.mark.parametrize(
