@@ -99,7 +99,7 @@ class AwardHandler:
             party = self.bidder.party
             signed_award = Signed(signed.sender, signed.message, signed.raw)
             self.bidder.bid_log.awarded(signed_award, party.me, party.wire.genesis)
-            self.quoter.on_award(signed_award)
+            self.quoter.on_award(signed_award, self._counterbidder.heard_bid_count(JobId(signed.message.job)))
         match signed.message:
             case Announce() as announce if announce.pool == pool and self.bidder.sells_to(signed.sender, announce):
                 signed_announce = Signed(signed.sender, announce, signed.raw)

@@ -74,6 +74,7 @@ class Bidder:
     bid_log: BidLog = field(default_factory=BidLog)
     announces: BoundedDict[JobId, AnnounceState] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
     _answering: set[JobId] = field(default_factory=set)
+    _burst_until_ms: float = 0.0
 
     def decline_award(self, job: JobId, reason: Reason, hint: str) -> NoBid:
         """Return the NoBid that declines an award. If the node was busy, it bids again as soon as a slot is free."""
@@ -144,7 +145,11 @@ class Bidder:
         state.has_gossiped_bid = True
         self.record_response(job, signed.sender, bid, state, repetition)
         self.on_own_bid(bid)
-        await self.party.wire.publish(trade_topic(signed.message.pool), bid)
+        pool = signed.message.pool
+        is_burst = self.now_ms() < self._burst_until_ms and self.chain.known_pool_size(pool) > limits.FIRST_ASKED
+        self._burst_until_ms = self.now_ms() + 1_000 * limits.BID_BURST_S
+        wire = self.party.wire
+        await wire.post(trade_topic(pool), wire.seal(bid), window_s=limits.BID_BATCH_S if is_burst else 0.0)
 
     def may_bid_first(self, job: JobId) -> bool:
         """Return whether we have heard of a job, have not bid for it, and are not answering its announce."""

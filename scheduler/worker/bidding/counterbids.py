@@ -65,6 +65,11 @@ class Counterbidder:
             case Award() as award:
                 self.auctions.on_award(signed.sender, JobId(award.job), NodeId(award.worker), now_ms)
 
+    def heard_bid_count(self, job: JobId) -> int:
+        """Return the number of a job's standing bids, which an award in a large pool does not repeat."""
+        auction = self.auctions.by_job.get(job)
+        return 0 if auction is None else len(auction.bids)
+
     async def _watch(self) -> None:
         try:
             while self.auctions.by_job:

@@ -84,10 +84,10 @@ class Quoter:
         if self.rule_pricer is not None:
             self.rule_pricer.on_announce(job, announce)
 
-    def on_award(self, award: Signed[Award]) -> None:
+    def on_award(self, award: Signed[Award], heard_bid_count: int) -> None:
         """Record a sale for the prices that a price rule is shown."""
         if self.rule_pricer is not None:
-            self.rule_pricer.on_award(award)
+            self.rule_pricer.on_award(award, heard_bid_count)
 
     async def draft(self, job: JobId, announce: Announce, buyer: NodeId, offer_of: OfferLookup) -> Bid | None:
         """Return the bid that our best free slots would probably make.

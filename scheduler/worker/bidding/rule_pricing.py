@@ -83,7 +83,7 @@ class RulePricer:
     def on_announce(self, job: JobId, announce: Announce) -> None:
         self._announces.setdefault(job, (self._now_ms(), announce.pool))
 
-    def on_award(self, signed: Signed[Award]) -> None:
+    def on_award(self, signed: Signed[Award], heard_bid_count: int = 0) -> None:
         """Record the price of an award, at the cost of two signature checks. A job's next award replaces it."""
         award = signed.message
         raw_bid = next((raw for raw in award.bids if bytes(award.worker) in raw), b"")
@@ -96,7 +96,7 @@ class RulePricer:
             return
         if (announce.sender, bid.sender, bid.message.job) == (signed.sender, award.worker, award.job):
             self._awards[JobId(award.job)] = _HeardAward(
-                self._now_ms(), announce.message, bid.sender, bid.message.price, len(award.bids)
+                self._now_ms(), announce.message, bid.sender, bid.message.price, max(len(award.bids), heard_bid_count)
             )
 
     def on_start(self, job: JobId, work_ms: int, slot_count: int) -> None:
