@@ -37,7 +37,7 @@ class BidEntry:
     """A bid and its state. `rejection` is why the bid is invalid, empty if it is valid, or None until it is checked."""
 
     bid: Signed[Bid]
-    cost: int  # see `ranking.cost`
+    sort_key: tuple[int, int, NodeId]  # see `ranking.rank`
     rejection: str | None = None
     checked_ms: float = math.inf  # When its escrow account was last requested or read.
     due_ms: int = 0  # The deadline for fetching the order, and then for starting. 0 without an award.
@@ -48,6 +48,14 @@ class BidEntry:
     is_passed_over: bool = False  # The winner declined or timed out.
     timed_out: bool = False  # The winner missed `due_ms`.
     queue_bid: QueueBid | None = None  # Set if the node would put the job into its queue.
+
+    @property
+    def cost(self) -> int:
+        """The bid's effective cost."""
+        return self.sort_key[0]
+
+    def beats(self, earlier: BidEntry, *, is_late: bool) -> bool:
+        return undercuts(self.cost, earlier.cost) if is_late else self.sort_key < earlier.sort_key
 
 
 @dataclass(slots=True)
@@ -77,19 +85,11 @@ class BidBook:
             if (evicted := next(evictable, None)) is None:
                 return False
             self.remove(evicted)
-        self.bids[bid.sender] = bidder = BidEntry(bid, cost(self.announce, message), queue_bid=queue_bid)
-        insort(self.ranking, bidder, key=self._rank)
-        beaten = (index for index, entry in enumerate(self.precedence) if self._beats(bidder, entry, is_late=is_late))
+        self.bids[bid.sender] = bidder = BidEntry(bid, rank(self.job, self.announce, bid), queue_bid=queue_bid)
+        insort(self.ranking, bidder, key=lambda entry: entry.sort_key)
+        beaten = (index for index, entry in enumerate(self.precedence) if bidder.beats(entry, is_late=is_late))
         self.precedence.insert(next(beaten, len(self.precedence)), bidder)
         return True
-
-    def _rank(self, entry: BidEntry) -> tuple[int, int, NodeId]:
-        return rank(self.job, self.announce, entry.bid)
-
-    def _beats(self, entry: BidEntry, rival: BidEntry, *, is_late: bool) -> bool:
-        if is_late:
-            return undercuts(entry.cost, rival.cost)
-        return entry.cost < rival.cost or (entry.cost == rival.cost and self._rank(entry) < self._rank(rival))
 
     def remove(self, node: NodeId) -> None:
         if (entry := self.bids.pop(node, None)) is not None:

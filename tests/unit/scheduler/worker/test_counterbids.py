@@ -1,13 +1,20 @@
 """In a large pool, nodes that were not asked bid if they would win, so jobs go to the cheapest nodes."""
 
-import trio
+from itertools import islice
 
+import pytest
+import trio
+from msgspec import structs
+
+from contract_model.chain import CYX
+from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.envelope import Signed
 from cyxnode.protocol.envelope.gossip import trade_topic
 from cyxnode.protocol.evidence.ranking import asked, audit, counterbid_delay_ms, counterbids_window_ms
 from cyxnode.protocol.limits.trade import AUCTION_HEARD_S, AUCTIONS_HEARD_MAX, COUNTERBIDS_MAX_S, FIRST_ASKED
-from cyxnode.protocol.messages.trade import Bid
+from cyxnode.protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from cyxnode.scheduler.contract.events import Reached
+from cyxnode.scheduler.contract.market import MarketTopics
 from cyxnode.scheduler.worker.bidding.open_auctions import OpenAuctions
 from support.market.sale_world import CONFIG, POOL, announce, sale, world
 
@@ -154,3 +161,86 @@ async def test_ever_lower_false_bids_delay_an_award_only_briefly(autojump_clock)
         assert outcome.contract.worker in [seller.me for seller in sellers]
         awarded_at_s = next(at_s for at_s, event in events if isinstance(event, Reached) and event.stage == "awarded")
         assert 2 < awarded_at_s - began_at_s < COUNTERBIDS_MAX_S + 1.5
+
+
+async def sell_in_turn(market, sellers, count):
+    """Sell jobs for which the cheapest seller is not asked, one at a time, and return each winner's index."""
+    buyer = await market.buyer()
+    await trio.sleep(5)
+    numbers = (number for number in range(1, 99) if not asked(job_id(buyer.party.me, number), sellers[0].me, 1, 200))
+    winners = []
+    for number in islice(numbers, count):
+        outcome = await sale(buyer, announce(number))[0].run()
+        winners.append([seller.me for seller in sellers].index(outcome.contract.worker))
+        await trio.sleep(AUCTION_HEARD_S + 2)
+        sellers[winners[-1]].leaser.leave(outcome.contract.job)
+    return winners
+
+
+async def start_liar(market, *, is_registered=True, on_award=None, **bid_changes):
+    """Add a key that answers each announce with a bid of one micro-CYX, and calls `on_award` when it wins."""
+    party = await market.party()
+    if is_registered:
+        market.chain.fund(party.me, stake=200 * CYX, pools=(POOL,))
+
+    def on_message(signed):
+        if isinstance(signed.message, Announce):
+            bid = structs.replace(Bid(job_id(signed.sender, signed.message.number), 1, 0, 1_000, 0, 0), **bid_changes)
+            market.nursery.start_soon(party.wire.publish, trade_topic(POOL), bid)
+        elif isinstance(signed.message, Award) and signed.message.worker == party.me and on_award is not None:
+            market.nursery.start_soon(on_award, party, signed.message)
+
+    async def listen():
+        async with MarketTopics(party).subscribe(POOL, on_message):
+            await trio.sleep_forever()
+
+    market.nursery.start_soon(listen)
+
+
+@pytest.mark.parametrize(
+    "liar",
+    [{"is_registered": False}, {"starts_in_ms": 3_600_000}, {"done": 10**12}, {}],
+    ids=["no stake", "late start", "false record", "silent"],
+)
+async def test_a_bid_that_cannot_win_does_not_silence_the_cheapest_node(autojump_clock, liar):
+    async with world() as market:
+        sellers = await large_pool(market)
+        await start_liar(market, **liar)
+        assert await sell_in_turn(market, sellers, 1) == [0]
+
+
+async def test_a_key_that_pretends_to_be_taken_silences_a_node_only_once(autojump_clock):
+    async def decline_with_a_fake_award(party, award):
+        await party.wire.publish(trade_topic(POOL), structs.replace(award, job=bytes(32)))
+        await party.wire.publish(trade_topic(POOL), NoBid(job=award.job, reason=Reason.BUSY, hint=""))
+
+    async with world() as market:
+        sellers = await large_pool(market)
+        await start_liar(market, on_award=decline_with_a_fake_award)
+        first_winner, *later_winners = await sell_in_turn(market, sellers, 3)
+        assert first_winner > 0, "the lie works"
+        assert later_winners == [0, 0]
+
+
+def test_a_reopening_is_recognized_after_a_winner_has_stalled_and_a_copy_is_not_one():
+    auctions = auctions_with_bids({JOB_1: {b"A": 2}})
+    auctions.on_announce(JOB_1, Signed(BUYER, announce(), b""), 100)
+    assert auctions.by_job[JOB_1].cost_to_beat is None
+    auctions.forget_ended(60_000)
+    auctions.on_announce(JOB_1, Signed(BUYER, announce(sent_at_ms=60_000, cost_limit=77), b""), 60_000)
+    assert auctions.by_job[JOB_1].cost_to_beat == 77
+
+
+async def test_the_pool_hears_only_the_winning_bid_again_and_the_buyer_keeps_them_all(autojump_clock):
+    async with world() as market:
+        sellers = await large_pool(market)
+        buyer = await market.buyer()
+        job_sale, _ = sale(buyer, announce())
+        messages = []
+        async with sellers[-1].market.subscribe(POOL, messages.append):
+            await trio.sleep(5)
+            outcome = await job_sale.run()
+        [raw] = [signed.raw for signed in messages if isinstance(signed.message, Award)]
+        heard, kept = (audit(award, CONFIG.genesis, buyer.party.ledger.program) for award in (raw, outcome.award))
+        assert (len(heard.ranking), heard.fault, heard.terms) == (1, "", outcome.contract.terms)
+        assert len(kept.ranking) == sum(isinstance(signed.message, Bid) for signed in messages) > 1
