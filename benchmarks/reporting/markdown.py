@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from decimal import Decimal
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from .store import RESULTS, read_result
 
@@ -34,6 +34,8 @@ class Figure:
     """Computes the figure from the value at `path`, if the figure itself is not stored."""
     at_most: float | None = None
     at_least: float | None = None
+    margin_path: str = ""
+    """The path of half the figure's confidence interval, if that is to be shown."""
 
     def read(self, folder: Path) -> float | Count | None:
         """Return the figure, or None if its part of the benchmark has not run."""
@@ -69,6 +71,8 @@ class Figure:
         else:
             number = value
             text = self.format(value)
+            if self.margin_path and (margin := replace(self, path=self.margin_path).read(folder)) is not None:
+                text = f"{text.split()[0]} ± {self.format(cast(float, margin))}"
         is_low_enough = self.at_most is None or number <= self.at_most
         is_high_enough = self.at_least is None or number >= self.at_least
         return text if is_low_enough and is_high_enough else f"**{text} (missed)**"

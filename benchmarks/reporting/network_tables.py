@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from . import derived
 from .formats import PERCENT, SECONDS, TIMES
 from .markdown import Figure
@@ -21,26 +23,42 @@ RATE_LIMITED_OVERHEAD = Figure(
     derive=derived.seconds,
 )
 AUCTION_PRICE = Figure(
-    "Mean price in the auction, against a central matcher, the worst of nine simulated markets",
+    "Mean price in the auction, against a central matcher that runs every 0.2 s, the worst of four simulated markets",
     "auction",
-    "price_of_central",
+    "price_of_prompt_central",
     TIMES,
     at_most=1.03,
 )
+AUCTION_WAIT = Figure(
+    "Time from submission to start beyond that matcher's, at the 95th percentile",
+    "auction",
+    "wait_beyond_central_s",
+    SECONDS,
+    at_most=2,
+)
 
+
+def _with_margin(figure: Figure) -> Figure:
+    """Return an auction's figure with its confidence interval."""
+    return replace(figure, margin_path=f"{figure.path}_margin")
+
+
+_AUCTION_FIGURES = [
+    AUCTION_PRICE,
+    AUCTION_WAIT,
+    Figure("That time itself", "auction", "worst_wait_s", SECONDS),
+    Figure("The time until the winner hears its award", "auction", "worst_award_s", SECONDS),
+    Figure("Auction traffic per job and node", "auction", "worst_job_kb_per_node", "{:.0f} kB", at_most=60),
+    Figure("Mean price with liars, against none", "auction", "price_with_liars", TIMES, at_most=1.03),
+    Figure("Jobs sold with liars, against none", "auction", "sold_with_liars", TIMES),
+    Figure("Time to the start with liars", "auction", "wait_with_liars_s", SECONDS),
+    Figure("Mean price against the matcher that runs every 5 s", "auction", "price_of_central", TIMES, at_most=1.03),
+    Figure("Time to the start against that matcher", "auction", "wait_of_central", TIMES, at_most=1),
+    Figure("Jobs sold against that matcher", "auction", "sold_of_central", TIMES, at_least=1),
+]
 
 TABLES = {
-    "auction": [
-        AUCTION_PRICE,
-        Figure("95th percentile of the time from submission to start", "auction", "wait_of_central", TIMES, at_most=1),
-        Figure("Jobs sold", "auction", "sold_of_central", TIMES, at_least=1),
-        Figure(
-            "Auction traffic per job and node, among 300 nodes under load",
-            "auction",
-            "loaded_300_job_kb_per_node",
-            "{:.0f} kB",
-        ),
-    ],
+    "auction": [_with_margin(figure) for figure in _AUCTION_FIGURES],
     "peers": [
         Figure("A blob at 50 ms and 400 Mbit/s, as a share of plain TCP", "network", "blob_of_tcp", at_least=0.8),
         Figure(

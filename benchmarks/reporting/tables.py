@@ -27,6 +27,7 @@ TABLES = {
             label="Cost of verifying a 30-minute 8B LoRA job, as a share of its price (simulated)",
         ),
         network_tables.AUCTION_PRICE,
+        network_tables.AUCTION_WAIT,
     ],
     **training_tables.TABLES,
     **verification_tables.TABLES,

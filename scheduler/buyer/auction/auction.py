@@ -276,9 +276,16 @@ class Auction:
         self.declines.pop(bid.sender, None)
         if is_first:
             self._first_bid_ms = now_ms
-            self._gather(now_ms + (max(WINDOW_MS, self.counterbids_ms) if queue_bid is None else QUEUE_WINDOW_MS))
+            self._gather(now_ms + (self._window_ms if queue_bid is None else QUEUE_WINDOW_MS))
         elif self.state is AuctionState.GATHERING and self.bidders.leader is self.bidders.bids[bid.sender]:
             self._wait_for_counterbids(now_ms)
+
+    @property
+    def _window_ms(self) -> int:
+        """How long to gather gossiped bids. Nobody waits for its turn once a repetition has invited the whole pool."""
+        invited_count = limits.FIRST_ASKED * 4 ** max(0, self.announced - 1)
+        is_pool_invited = invited_count >= len(self.reopenings.registered_nodes)
+        return WINDOW_MS if is_pool_invited else max(WINDOW_MS, self.counterbids_ms)
 
     def _gather(self, until_ms: int) -> None:
         self.state = AuctionState.GATHERING

@@ -139,3 +139,14 @@ def test_a_ladder_of_declining_keys_reopens_the_bidding_only_a_few_times():
         auction.refuse(number)
     assert auction.awarded() == list(range(1, 11))
     assert len(auction.of(ReopenBidding)) == REOPENINGS_MAX
+
+
+@pytest.mark.parametrize(("first_bid_ms", "awarded_ms"), [(1_500, 1_500 + WINDOW_MS), (2_500, 2_800)])
+def test_the_buyer_waits_for_counterbids_only_while_some_nodes_are_not_invited(first_bid_ms, awarded_ms):
+    auction = large_pool_auction()  # Its 99 nodes are all invited by the third announce.
+    auction.until(first_bid_ms)
+    auction.bid(bid(1, 100))
+    auction.until(awarded_ms - 1)
+    assert not auction.awarded()
+    auction.until(awarded_ms)
+    assert auction.awarded() == [1]
