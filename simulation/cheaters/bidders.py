@@ -89,13 +89,16 @@ async def _bid_with_late_start(liar: Liar, job: JobId) -> None:
 
 
 async def _bid_and_withdraw(liar: Liar, job: JobId) -> None:
+    """Send each withdrawal together with the next bid, so that no provider finds a gap for its counterbid."""
     if liar.announces[job].repetition:
         return
-    for number in range(WITHDRAWALS_MAX):
-        await liar.publish(structs.replace(liar.lowest_bid(job), starts_in_ms=number))
+    wire = liar.market.party.wire
+    await liar.publish(liar.lowest_bid(job))
+    for number in range(1, WITHDRAWALS_MAX + 1):
         await trio.sleep(WITHDRAW_INTERVAL_S)
-        await liar.publish(NoBid(job=job, reason=Reason.BUSY, hint=f"withdrawal {number}"))
-        await trio.sleep(WITHDRAW_INTERVAL_S / 10)
+        withdrawal = NoBid(job=job, reason=Reason.BUSY, hint=f"withdrawal {number}")
+        next_bid = structs.replace(liar.lowest_bid(job), starts_in_ms=number)
+        await wire.post(trade_topic(POOL), wire.seal(withdrawal), wire.seal(next_bid))
 
 
 async def _decline(liar: Liar, award: Signed[Award]) -> None:

@@ -65,3 +65,7 @@ def test_the_cheapest_provider_wins_each_job_against_a_false_bidder(strategy):
 
 def test_fake_auctions_keep_the_cheapest_provider_from_one_job_at_most():
     assert run_in_virtual_time(0, partial(winners_against, "fake-auctioneer")).count(0) >= JOBS - 1
+
+
+def test_a_provider_that_bids_last_and_one_unit_lower_wins_nothing():
+    assert run_in_virtual_time(0, partial(winners_against, "late")) == [0] * JOBS
