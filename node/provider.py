@@ -147,10 +147,14 @@ async def open_provider(
         open_discovery(
             as_measured_transport(ports.transport), node.presence, discovery_modes, compute.pools[0]
         ) as discovery,
-        open_monitor(node, discovery, folder, endpoints, config.metrics, notify) as (observer, url),
+        open_monitor(
+            node, discovery, folder, endpoints, config.metrics, notify, price_rule.health if price_rule else None
+        ) as (observer, url),
         plain_nursery() as nursery,
     ):
         devices.share_with(node)
+        if price_rule is not None:
+            price_rule.is_group = lambda: node.party.policy.queues_jobs
         node.party.wire.time.disputed.set()  # A provider without peers would not notice its wrong clock otherwise.
         nursery.start_soon(
             report_reachability, as_measured_transport(ports.transport), notify, node.presence.announce_capability, port
@@ -162,7 +166,7 @@ async def open_provider(
             nursery.start_soon(follower.run, node.presence)
         cpu = next((slot for slot in compute.slots if slot.kind == "cpu"), None)
         if config.simulated is None and config.ray is None and not config.judge_only and cpu is not None:
-            nursery.start_soon(measure_cpu, node.bidder, cpu, cpu_settings_of(config), lambda: bool(node.offers.paused))
+            nursery.start_soon(measure_cpu, node.leaser, cpu, cpu_settings_of(config), lambda: bool(node.offers.paused))
         sleep_warning = await Desktop(node, enforcer, devices).start(nursery, allow_sleep=config.owner.allow_sleep)
         yield Provider(node, ports, devices.models, observer, url, forwarding, sleep_warning)
         nursery.cancel_scope.cancel()

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import replace
 
-from ...protocol.errors import RpcRefused, TransientError
+from ...protocol.errors import NetworkReplaced, RpcRefused, TransientError
 from ...protocol.ports.machine import Clock
 from ...scheduler.buyer.draft import current_draft
 from ...scheduler.buyer.log.blocker import Blocker, chain_blocker
@@ -32,7 +32,7 @@ async def wait_for_network(account: Account, terms: JobTerms, clock: Clock, repo
         nonlocal start_by_ms
         try:
             await check_network(account)
-        except RpcRefused:  # The chain is up, and the check below reports its answer.
+        except (NetworkReplaced, RpcRefused):  # A chain is up, and the check below reports its answer.
             return None
         except TransientError:
             start_by_ms = terms.start_by_ms

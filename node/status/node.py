@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal
@@ -22,7 +22,7 @@ from ...scheduler.contract.events import JobEvent, Paid, Reached
 from ...scheduler.contract.watcher import NO_JOB
 from ...scheduler.node import Node
 from ...scheduler.wire.supervision import contained, plain_nursery, supervised
-from .diagnosis import NodeFacts, OtherJurors, diagnose
+from .diagnosis import NodeFacts, OtherJurors, RuleHealth, diagnose
 from .earnings import EarningsSync, now_ms, run_in_thread
 from .limits import (
     CHAIN_SILENT_S,
@@ -77,6 +77,7 @@ class NodeObserver:
     sync: EarningsSync
     name: str
     rpc: str = field(default="", repr=False)  # recorded so that others can read the chain while the node is down
+    rule_health: Callable[[], RuleHealth] | None = None  # None without a price rule
     earnings: Earnings | None = None  # as last read from the record
     synced: trio.Event = field(default_factory=trio.Event)  # is set, and replaced, after each reading of the chain
     shortage_reported: trio.Event = field(default_factory=trio.Event)  # The owner was told that jurors are missing.
@@ -158,7 +159,7 @@ class NodeObserver:
         paused = bool(slots) and all(slot.paused for slot in slots)
         return NodeReport(
             node=base58(node.party.me),
-            state=_node_state(working=node.bidder.busy, paused=paused, judging=bool(judging)),
+            state=_node_state(working=node.leaser.busy, paused=paused, judging=bool(judging)),
             version=__version__,
             started_at_ms=self._started_at_ms,
             peers=len(node.party.wire.transport.connected()),
@@ -179,7 +180,7 @@ class NodeObserver:
         error = self._error
         jurors = None
         if self._jurors is not None:
-            jurors = OtherJurors(len(self._jurors), sum(node.bidder.is_live(juror, 0) for juror in self._jurors))
+            jurors = OtherJurors(len(self._jurors), sum(node.quoter.is_live(juror, 0) for juror in self._jurors))
         chain_error = "" if error is None or isinstance(error, LocalError) else str(error)
         silent_s = trio.current_time() - self._syncing_since_s
         if silent_s > CHAIN_SILENT_S:  # the client is still retrying
@@ -191,13 +192,14 @@ class NodeObserver:
             sells=node.settings.provider,
             serves_models=bool(node.compute.offers()),
             has_free_slot=any(not slot.jobs for slot in slots),
-            working=node.bidder.busy,
+            working=node.leaser.busy,
             paused=[(slot.id, slot.paused) for slot in slots if slot.paused],
             awaiting_rules=node.offers.slots_awaiting_rules(),
             all_paused=all(slot.paused for slot in slots),
             peers=len(node.party.wire.transport.connected()),
             partition=node.presence.split.alarm,
             chain_error=chain_error,
+            is_network_replaced=node.party.policy.is_replaced(),
             balances=self._balances,
             rate_micro_cyx_per_s=node.settings.rate_micro_per_s,
             outcomes=list(node.bidder.bid_log.latest.values()),
@@ -205,6 +207,7 @@ class NodeObserver:
             min_jurors=node.settings.judges_least,
             jurors=jurors,
             juror_refusal=next(iter(node.registrar.refusals.values()), ""),
+            price_rule=None if self.rule_health is None else self.rule_health(),
         )
         if isinstance(error, LocalError):
             return *diagnose(facts), Diagnosis("record", f"Earnings are not being recorded: {error}")
@@ -256,7 +259,7 @@ class NodeObserver:
         """Return whether the node has had no work, payment, viewer or error for IDLE_AFTER_S."""
         node = self.node
         tasks_started = node.party.counts["jobs_started"] + node.party.counts["verifications_started"]
-        has_work = node.bidder.busy or node.worker.runs or node.duties() or tasks_started != self._tasks_started
+        has_work = node.leaser.busy or node.worker.runs or node.duties() or tasks_started != self._tasks_started
         self._tasks_started = tasks_started
         if has_work or self._wake.is_set() or self._error is not None:
             self._idle_from_s = trio.current_time() + IDLE_AFTER_S

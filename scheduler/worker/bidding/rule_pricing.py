@@ -18,6 +18,7 @@ from ....protocol.bounded_dict import BoundedDict
 from ....protocol.envelope.envelope import Signed
 from ....protocol.errors import RemoteError
 from ....protocol.limits import trade as limits
+from ....protocol.limits.job import QUEUE_BIDS_WINDOW_S
 from ....protocol.limits.shared import AMOUNT_MAX, MICRO
 from ....protocol.messages.trade import Announce, Award, Bid, Reason
 from ....protocol.ports.price_rule import PricedJob, PriceRule, PriceRuleFailed, PricingNode, SeenMarket, SeenSale
@@ -27,8 +28,16 @@ from .quoting import Offer, fixed_price, lease_ms
 
 HISTORY_MS = 600_000
 SALES_KEPT = 64
+SLOW_RULE_FIX = "do slow work when the file loads, or in a thread whose result price() only reads"
 _Question = tuple[JobId, Announce, str, int]  # With the device, and the time for which the job would hold it.
 log = structlog.get_logger()
+
+
+def rule_time_limit_s(providers: int, *, is_group: bool) -> float:
+    """Return the duration of a call from which its bid loses to a node that answers immediately, at any price."""
+    if is_group:
+        return QUEUE_BIDS_WINDOW_S[0]
+    return limits.COUNTERBID_ARRIVES_S if providers > limits.FIRST_ASKED else limits.BIDS_WINDOW_S
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +83,7 @@ class RulePricer:
     def on_announce(self, job: JobId, announce: Announce) -> None:
         self._announces.setdefault(job, (self._now_ms(), announce.pool))
 
-    def on_award(self, signed: Signed[Award]) -> None:
+    def on_award(self, signed: Signed[Award], heard_bid_count: int = 0) -> None:
         """Record the price of an award, at the cost of two signature checks. A job's next award replaces it."""
         award = signed.message
         raw_bid = next((raw for raw in award.bids if bytes(award.worker) in raw), b"")
@@ -87,7 +96,7 @@ class RulePricer:
             return
         if (announce.sender, bid.sender, bid.message.job) == (signed.sender, award.worker, award.job):
             self._awards[JobId(award.job)] = _HeardAward(
-                self._now_ms(), announce.message, bid.sender, bid.message.price, len(award.bids)
+                self._now_ms(), announce.message, bid.sender, bid.message.price, max(len(award.bids), heard_bid_count)
             )
 
     def on_start(self, job: JobId, work_ms: int, slot_count: int) -> None:

@@ -22,7 +22,7 @@ async def seller_with_rule(market, answers, **options):
             raise answer
         return answer
 
-    seller.bidder.rule_pricer = RulePricer(rule, seller.party.wire, 4_000, seller.bidder.count_slots)
+    seller.quoter.rule_pricer = RulePricer(rule, seller.party.wire, 4_000, seller.leaser.count_slots)
     return seller, calls
 
 
@@ -63,7 +63,7 @@ async def test_a_price_holds_only_for_the_terms_that_the_rule_has_seen(autojump_
         buyer = (await market.buyer()).party.me
         assert (await seller.bidder.quote(bytes(32), announce(), buyer)).price == CYX
         await trio.sleep(61)
-        seller.bidder.take(bytes(32), "train", POOL)
+        seller.leaser.take(bytes(32), "train", POOL)
         assert (await seller.bidder.quote(bytes(32), announce(repetition=5), buyer)).price == CYX
         assert (await seller.bidder.quote(bytes(32), announce(**changes), buyer)).price == 3 * CYX
 
@@ -79,11 +79,11 @@ async def test_a_key_without_an_escrow_account_does_not_reach_the_rule(autojump_
 async def test_a_busy_node_asks_its_rule_only_when_it_is_free(autojump_clock):
     async with world() as market:
         seller, calls = await seller_with_rule(market, [2.0])
-        seller.bidder.take(bytes(32), "train", POOL)
+        seller.leaser.take(bytes(32), "train", POOL)
         market.nursery.start_soon(sell, await market.buyer(), 1)
         await trio.sleep(10)
         assert not calls and not seller.engaged
-        seller.bidder.leave(bytes(32))
+        seller.leaser.leave(bytes(32))
         await trio.sleep(10)
         assert [contract.terms.work_price for contract, _ in seller.engaged] == [2 * CYX]
 
@@ -105,3 +105,25 @@ async def test_the_rule_sees_the_job_the_node_and_earlier_sales(autojump_clock):
     assert [(one.rate, one.bids, one.is_own) for one in seen_market.sales] == [(0.02, 2, False), (0.005, 2, True)]
     assert seen_market.jobs_per_minute == pytest.approx(3 / (200 / 60), abs=0.01)
     assert seen_market.providers == 5
+
+
+async def test_an_award_does_not_wait_for_the_rules_call_about_another_job(autojump_clock):
+    async with world() as market:
+        seller = await market.seller()
+        first_buyer = await market.buyer()
+        second_buyer = await market.buyer()
+        one_at_a_time = trio.Lock()
+
+        async def rule(job, node, seen_market):
+            async with one_at_a_time:
+                await trio.sleep(0.5 if job.buyer == base58(first_buyer.party.me) else 1_000)
+            return 1.0
+
+        async def sell_later():
+            await trio.sleep(0.2)
+            await sell(second_buyer, 1)
+
+        seller.quoter.rule_pricer = RulePricer(rule, seller.party.wire, 4_000, seller.leaser.count_slots)
+        market.nursery.start_soon(sell_later)
+        assert (await sell(first_buyer, 1)).contract.worker == seller.me
+        assert one_at_a_time.locked() and trio.current_time() < 10
