@@ -4,8 +4,8 @@
 
 hostile: `--worlds` worlds with real sizes, nights, restarts, a lagging RPC endpoint, and none to half of all keys
     hostile. No invariant may be violated.
-cheats: each cheat of a worker on `--seeds` seeds, with 3 of 12 nodes cheating, against the same nodes in the same
-    world when they are honest. No cheat may gain on average.
+cheats: each cheat of a worker on `--seeds` seeds, with 6 of 24 nodes cheating, against the same nodes in the same
+    world when they are honest. No cheat's pay for work may be significantly higher, before or after machine costs.
 absent: `--seeds` times four worlds in which 1 of 10 nodes vanishes while it is registered. Honest workers may lose
     0.5 % of their pay, in deposits and in claims that stay unpaid.
 fees: the jobs of fees.py, with a full jury and with one of four. Verification may cost 6 % of a 30-minute GPU job.
@@ -19,17 +19,19 @@ import argparse
 import json
 import math
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
+from operator import sub
 from statistics import mean, stdev
 from typing import Any
 
 import fees
 from reporting.store import store_result
 
-from cyxnode.simulation.cheaters.recruiting import CHEATS, drawn
+from cyxnode.simulation.cheaters.recruiting import WORKER_CHEATS, drawn
 from cyxnode.simulation.plan import TOKEN_CHEATS, JurorVanishes, Plan, schedule
+from cyxnode.simulation.report.curves import mean_with_interval
 from cyxnode.simulation.report.report import Report
 from cyxnode.simulation.sweep.process import RunProcesses
 from cyxnode.simulation.sweep.sweep import run_all
@@ -37,7 +39,8 @@ from cyxnode.simulation.sweep.sweep import run_all
 Simulate = Callable[[Iterable[Plan]], list[Report]]
 Figures = dict[str, Any]
 HOSTILE_SHARES = (0.5, 0.375, 0.25, 0.125, 0.0)
-WORKER_CHEATS = [name for name, cheat in CHEATS.items() if not cheat.buys and "juror" not in name]
+CHEATS_MARKET = Plan(seed=0, peers=24, minutes=0.25, jobs=6, requesters=6, steps=200, decoys=0)
+"""An announce invites about 16 nodes, so a third of these can win only by a counterbid."""
 LOSS_MAX = 0.005
 
 
@@ -71,7 +74,7 @@ def hostile(simulate: Simulate, options: argparse.Namespace) -> Figures:
 
 def cheats(simulate: Simulate, options: argparse.Namespace) -> Figures:
     """Return what each cheat gains over honest work, in micro-CYX per cheating node."""
-    base = [Plan(seed=seed, peers=12, minutes=1.0, jobs=6, requesters=6, decoys=0) for seed in range(options.seeds)]
+    base = [replace(CHEATS_MARKET, seed=seed) for seed in range(options.seeds)]
     honest: dict[bool, list[Report]] = {}
     results: Figures = {}
     for name in options.cheat or WORKER_CHEATS:
@@ -80,25 +83,51 @@ def cheats(simulate: Simulate, options: argparse.Namespace) -> Figures:
         if has_prompts not in honest:
             honest[has_prompts] = simulate(honest_plans)
         plans = [replace(plan, cheaters=0.25, cheats=(name,)) for plan in honest_plans]
-        honest_profits = [_profit(plan, report) for plan, report in zip(plans, honest[has_prompts], strict=True)]
-        reports = simulate(plans)
-        gains = [
-            _profit(plan, report) - honest_profit
-            for plan, report, honest_profit in zip(plans, reports, honest_profits, strict=True)
-        ]
-        error = stdev(gains) / math.sqrt(len(gains)) if len(gains) > 1 else 0.0
-        results[name] = {
-            "honest_profit": round(mean(honest_profits)),
-            "gain": round(mean(gains)),
-            "standard_error": round(error),
-            "violated": [report["command"] for report in reports if report["invariants_violated"]],
-        }
+        results[name] = compare(plans, honest[has_prompts], simulate(plans))
+    is_met = not any(
+        result["is_paid_more"] or result["profits_more"] or result["violated"] for result in results.values()
+    )
+    return {**results, "met": is_met}
+
+
+def compare(plans: Sequence[Plan], honest_reports: Sequence[Report], reports: Sequence[Report]) -> Figures:
+    """Compare the nodes that cheat in `plans` with the same nodes in the honest runs of the same seeds.
+
+    `gain` includes jurors' fees, which change by chance. `pay_gain` and `work_profit_gain` do not.
+    """
+
+    def amounts(runs: Sequence[Report], key: str) -> list[float]:
+        return [_cheaters_mean(plan, report, key) for plan, report in zip(plans, runs, strict=True)]
+
+    def gains(key: str) -> list[float]:
+        return list(map(sub, amounts(reports, key), amounts(honest_reports, key)))
+
+    profit_gains = gains("profit_micro_cyx")
+    pay_gains = gains("work_pay_micro_cyx")
+    work_profit_gains = gains("work_profit_micro_cyx")
     return {
-        **results,
-        "met": all(
-            result["gain"] <= 2 * result["standard_error"] and not result["violated"] for result in results.values()
-        ),
+        "honest_profit": round(mean(amounts(honest_reports, "profit_micro_cyx"))),
+        "gain": round(mean(profit_gains)),
+        "standard_error": round(_standard_error(profit_gains)),
+        "honest_pay": round(mean(amounts(honest_reports, "work_pay_micro_cyx"))),
+        "pay_gain": round(mean(pay_gains)),
+        "pay_standard_error": round(_standard_error(pay_gains)),
+        "is_paid_more": _is_significant_gain(pay_gains),
+        "work_profit_gain": round(mean(work_profit_gains)),
+        "work_profit_standard_error": round(_standard_error(work_profit_gains)),
+        "profits_more": _is_significant_gain(work_profit_gains),
+        "violated": [report["command"] for report in reports if report["invariants_violated"]],
     }
+
+
+def _standard_error(gains: Sequence[float]) -> float:
+    return stdev(gains) / math.sqrt(len(gains)) if len(gains) > 1 else 0.0
+
+
+def _is_significant_gain(gains: Sequence[float]) -> bool:
+    """Return whether the 95 % confidence interval of the mean lies above zero. One seed has no interval."""
+    low = mean_with_interval(gains)["low"]
+    return low is not None and low > 0
 
 
 def _nodes(report: Report) -> list[Figures]:
@@ -107,9 +136,9 @@ def _nodes(report: Report) -> list[Figures]:
     return list(report["details"]["nodes"])
 
 
-def _profit(plan: Plan, report: Report) -> float:
-    """Return the mean profit in `report` of the nodes that cheat in `plan`."""
-    return mean(_nodes(report)[index]["profit_micro_cyx"] for index in drawn(plan, plan.peers, buys=False))
+def _cheaters_mean(plan: Plan, report: Report, key: str) -> float:
+    """Return the mean of an amount in `report` over the nodes that cheat in `plan`."""
+    return mean(_nodes(report)[index][key] for index in drawn(plan, plan.peers, buys=False))
 
 
 def absent(simulate: Simulate, options: argparse.Namespace) -> Figures:

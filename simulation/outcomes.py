@@ -20,7 +20,17 @@ from .verification import FAILED_CLAIMS_PER_JOB, has_false_weights
 from .world.market_job import MarketJob
 from .world.world import World
 
-COUNTS = ("jobs", "completed", "verified", "accepted", "false_verified", "false_unverified", "failed_claims")
+COUNTS = (
+    "jobs",
+    "completed",
+    "verified",
+    "accepted",
+    "false_verified",
+    "false_by_luck",
+    "false_by_jurors",
+    "false_unverified",
+    "failed_claims",
+)
 UNEXPLAINED = "unexplained"
 CAUSES = {
     CauseCode.EVICTED: "it was evicted, and no other worker took it",
@@ -48,6 +58,7 @@ class JobOutcome:
     is_verified: bool  # As its buyer was told.
     is_accepted: bool  # Its buyer used `job accept`.
     has_false_weights: bool
+    has_approved_false_draw: bool  # Otherwise false weights are verified only because no false step was drawn.
     failed_claims: int
     cause: str  # The simulator's classification.
     message: str  # The reason that its buyer was given.
@@ -61,13 +72,15 @@ def job_outcomes(auditor: Auditor, jobs: Iterable[MarketJob]) -> list[JobOutcome
 
 def _outcome(auditor: Auditor, job: MarketJob) -> JobOutcome:
     contracts = auditor.contracts_of(job)
-    failed_claims = sum(auditor.verification.histories[contract.job].has_failed_claim for contract in contracts)
+    histories = [auditor.verification.histories[contract.job] for contract in contracts]
+    failed_claims = sum(history.has_failed_claim for history in histories)
     is_completed = job.result is not None and job.result.phase is JobPhase.SETTLED
     return JobOutcome(
         number=job.number,
         is_verified=job.is_called_verified,
         is_accepted=bool(job.accepted_units),
         has_false_weights=has_false_weights(job, contracts),
+        has_approved_false_draw=any(history.has_approved_false_draw for history in histories),
         failed_claims=failed_claims,
         cause="" if is_completed else _cause(auditor.world, job, failed_claims),
         message="" if is_completed else job.reason,
@@ -108,12 +121,15 @@ def _had_outage(world: World, job: MarketJob) -> bool:
 def summarize(seed: int, outcomes: Sequence[JobOutcome]) -> Summary:
     """Return the counts of one run, and an entry for each job that was not completed."""
     completed = [outcome for outcome in outcomes if not outcome.cause]
+    false_verified = [outcome for outcome in outcomes if outcome.has_false_weights and outcome.is_verified]
     return {
         "jobs": len(outcomes),
         "completed": len(completed),
         "verified": sum(outcome.is_verified for outcome in completed),
         "accepted": sum(outcome.is_accepted and not outcome.is_verified for outcome in completed),
-        "false_verified": sum(outcome.has_false_weights and outcome.is_verified for outcome in outcomes),
+        "false_verified": len(false_verified),
+        "false_by_luck": sum(not outcome.has_approved_false_draw for outcome in false_verified),
+        "false_by_jurors": sum(outcome.has_approved_false_draw for outcome in false_verified),
         "false_unverified": sum(outcome.has_false_weights and not outcome.is_verified for outcome in outcomes),
         "failed_claims": sum(outcome.failed_claims for outcome in outcomes),
         "incomplete": [

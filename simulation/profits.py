@@ -3,6 +3,9 @@
 Profits are grouped by category. `honest` covers honest nodes, and `juror` is the part of their profit that comes from
 verification. `buyer` covers honest buyers, who value a result at its agreed price. Each cheating strategy, and the
 `treasury` that audits jurors, counts the gains of all its keys.
+
+Jurors are selected at random, and any change of a run selects others. Their fees would therefore make a worker's
+strategy seem to gain or lose, so such a strategy is judged by its contracts alone.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from ..protocol.limits.trade import REFERENCE_MICRO_PER_S
 from .cheaters.decoys import TREASURY
+from .cheaters.recruiting import WORKER_CHEATS
 from .invariants import Auditor
 from .world.market_job import MarketJob
 from .world.world import Peer, World
@@ -46,6 +50,24 @@ def count(world: World, auditor: Auditor, jobs: Iterable[MarketJob]) -> Profits:
     for peer in world.requesters:
         add(peer.cheat or BUYER, _buyer_profit(peer, auditor, jobs))
     return totals
+
+
+def count_work(world: World, auditor: Auditor) -> Profits:
+    """Return the nodes' profits of one run by category, without their work as jurors."""
+    profits = [(peer.cheat or HONEST, work_profit(peer, auditor)) for peer in world.peers]
+    return summed({kind: (profit, profit**2, 1)} for kind, profit in profits)
+
+
+def work_pay(peer: Peer, auditor: Auditor) -> int:
+    """Return what a node's owner gained in the contracts of its own keys: after lost deposits and what it paid."""
+    keys = {peer.node_id, *peer.other_keys}
+    jobs = [job for job, contract in auditor.contracts.items() if keys & {contract.worker, contract.requester}]
+    return sum(auditor.moved[job][key] for job in jobs for key in keys)
+
+
+def work_profit(peer: Peer, auditor: Auditor) -> int:
+    """Return a node's pay for work, minus the cost of the machine time for it."""
+    return round(work_pay(peer, auditor) - _cost(peer, peer.compute.worked_s))
 
 
 def node_profit(peer: Peer, auditor: Auditor) -> int:
@@ -97,16 +119,27 @@ def _standard_error(total: Total) -> float:
     return math.sqrt(max(0.0, squares / nodes - (amount / nodes) ** 2) / nodes)
 
 
-def against(profits: Mapping[str, Total]) -> list[str]:
-    """Describe each violation of invariant 6: a strategy that beats honest work, or jurors that lose money."""
+def _beats_honest_nodes(kind: str, totals: Mapping[str, Total]) -> bool:
+    if any(totals.get(name, EMPTY_TOTAL)[2] < LEAST_NODES for name in (kind, HONEST)):
+        return False
+    means = mean(totals)
+    error = math.hypot(_standard_error(totals[kind]), _standard_error(totals[HONEST]))
+    return means[kind] - means[HONEST] > SIGNIFICANT_ERRORS * error
+
+
+def against(profits: Mapping[str, Total], work_profits: Mapping[str, Total]) -> list[str]:
+    """Describe each violation of invariant 6: a strategy that beats honest work, or jurors that lose money.
+
+    `work_profits` are the totals of `count_work`, by which the workers' strategies are judged.
+    """
+    violations = list[str]()
+    for kind in sorted(profits.keys() - {HONEST, JUROR, BUYER, TREASURY}):
+        totals = work_profits if kind in WORKER_CHEATS else profits
+        if _beats_honest_nodes(kind, totals):
+            means = mean(totals)
+            violations.append(f"{kind} earns {means[kind]} micro-CYX per node, honest work {means[HONEST]}")
     samples = {kind: total for kind, total in profits.items() if total[2] >= LEAST_NODES}
     means = mean(samples)
-    violations = list[str]()
-    for kind in sorted(samples.keys() - {HONEST, JUROR, BUYER, TREASURY}) if HONEST in samples else ():
-        if means[kind] - means[HONEST] > SIGNIFICANT_ERRORS * math.hypot(
-            _standard_error(samples[kind]), _standard_error(samples[HONEST])
-        ):
-            violations.append(f"{kind} earns {means[kind]} micro-CYX per node, honest work {means[HONEST]}")
     if JUROR in samples and means[JUROR] < -SIGNIFICANT_ERRORS * _standard_error(samples[JUROR]):
         violations.append(f"an honest juror loses {-means[JUROR]} micro-CYX")
     return violations

@@ -27,7 +27,7 @@ from .cheaters.recruiting import recruit
 from .invariants import Auditor, Violation
 from .outcomes import JobOutcome, job_outcomes
 from .plan import Plan, machine, rule_followers, schedule
-from .profits import COST_PERCENT, Profits, count, node_profit
+from .profits import COST_PERCENT, Profits, count, count_work, node_profit, work_pay, work_profit
 from .rule_times import RuleTimes
 from .world.buyers import SimulatedBuyer
 from .world.devices import add_planned_flaws
@@ -68,6 +68,8 @@ class NodeTotals:
     lost_deposits_micro_cyx: int = 0
     unpaid_micro_cyx: int = 0  # the prices of its claims that were closed unpaid
     follows_rule: bool = False
+    work_pay_micro_cyx: int = 0  # Covers all keys of its owner, after lost deposits and without jurors' fees.
+    work_profit_micro_cyx: int = 0  # The same, after machine costs.
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +97,7 @@ class SimulationRun:
     contracts: list[Contract]  # The final state of each contract.
     outcomes: list[JobOutcome]  # Only of honest buyers' jobs.
     job_contracts: list[JobContract]  # Each job's, oldest first.
+    work_profits: Profits = field(default_factory=dict)  # Without the nodes' work as jurors.
     rule_failures: dict[str, int] = field(default_factory=dict)  # How often the price rule failed, by message.
     rule_slow_calls: int = 0  # How often it took too long to win.
     cpu_seconds: float = field(default=0.0)
@@ -141,6 +144,7 @@ async def _main(plan: Plan, jobs: list[MarketJob], prepare: Prepare, rule_file: 
             contracts=list(auditor.contracts.values()),
             outcomes=job_outcomes(auditor, jobs),
             job_contracts=_job_contracts(auditor, jobs),
+            work_profits=count_work(world, auditor),
             rule_failures={} if rule_file is None else dict(rule_file.failures.most_common()),
             rule_slow_calls=rule_times.slow_calls,
         )
@@ -212,6 +216,8 @@ def _node_totals(world: World, auditor: Auditor) -> list[NodeTotals]:
             lost_deposits_micro_cyx=auditor.lost_deposits[peer.node_id],
             unpaid_micro_cyx=auditor.unpaid[peer.node_id],
             follows_rule=peer.settings.price_rule is not None,
+            work_pay_micro_cyx=work_pay(peer, auditor),
+            work_profit_micro_cyx=work_profit(peer, auditor),
         )
         for peer in world.peers
     ]

@@ -33,6 +33,7 @@ class ClaimHistory:
 
     has_failed_claim: bool = False
     has_paid_false_step: bool = False
+    has_approved_false_draw: bool = False  # Jurors approved a claim although a false step was drawn.
     unverified_units: int = 0  # Paid without any juror's approval.
 
 
@@ -58,6 +59,7 @@ class VerificationAuditor:
             history.unverified_units += change.paid_units
             return
         false_drawn = false_units.intersection(drawn_units(claim.seed, contract.job, claim.units))
+        history.has_approved_false_draw |= bool(false_drawn)
         for peer in self.world.peers if false_drawn else ():
             if peer.judges_honestly and peer.node_id in contract.signers:
                 yield TRUE_WEIGHTS, f"the honest juror {peer.name} approved the false step {min(false_drawn)}"

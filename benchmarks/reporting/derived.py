@@ -105,10 +105,16 @@ def runs_with_violations(result: Stored) -> Count:
 
 def gaining_cheats(result: Stored) -> Count:
     cheats = entries(result)
-    return Count(sum(cheat["gain"] > 0 for cheat in cheats), len(cheats))
+    return Count(sum(cheat["is_paid_more"] for cheat in cheats), len(cheats))
+
+
+def profiting_cheats(result: Stored) -> Count:
+    """Count the cheats that gain once the machine time that they save is included."""
+    cheats = entries(result)
+    return Count(sum(cheat["profits_more"] for cheat in cheats), len(cheats))
 
 
 def uncertain_cheats(result: Stored) -> Count:
-    """Count the cheats whose gain or loss lies within two standard errors of zero."""
+    """Count the cheats whose pay for work differs from the honest run's, but by at most two standard errors."""
     cheats = entries(result)
-    return Count(sum(abs(cheat["gain"]) <= 2 * cheat["standard_error"] for cheat in cheats), len(cheats))
+    return Count(sum(0 < abs(cheat["pay_gain"]) <= 2 * cheat["pay_standard_error"] for cheat in cheats), len(cheats))

@@ -197,9 +197,18 @@ TABLES = {
             derive=derived.runs_with_violations,
             at_most=0,
         ),
-        Figure("Workers' cheats that gain on average", "promises", "cheats", derive=derived.gaining_cheats, at_most=0),
         Figure(
-            "Cheats whose gain or loss is within two standard errors of zero",
+            "Workers' cheats with significantly more pay for work",
+            "promises",
+            "cheats",
+            derive=derived.gaining_cheats,
+            at_most=0,
+        ),
+        Figure(
+            "The same, after the cost of machine time", "promises", "cheats", derive=derived.profiting_cheats, at_most=0
+        ),
+        Figure(
+            "Cheats that change the pay by at most two standard errors",
             "promises",
             "cheats",
             derive=derived.uncertain_cheats,

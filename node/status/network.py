@@ -191,7 +191,7 @@ class NetworkWatcher:
         roster = await run_in_thread(load_roster, self.home)
         if not (rpc or bootstrap or roster.members or self.ledger):
             return self._publish((), [NO_NETWORK])
-        problems = []
+        problems = list[Diagnosis]()
         cause = await self._read_chain(rpc or DEFAULT_RPC, program)
         if self._is_replaced:
             problems += OTHER_NETWORK, Diagnosis("chain", f"No job can start or be paid: {cause}.")

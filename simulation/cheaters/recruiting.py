@@ -17,6 +17,7 @@ from ...executor.inprocess.hash_chain import HONEST, Misbehavior
 from ...executor.inprocess.simulated import VerdictOverride, fixed_verdict
 from ...protocol.contract.instructions import Claim, Instruction
 from ...protocol.errors import LocalError
+from ...protocol.limits.trade import COUNTERBID_SAVING_MIN, FIRST_ASKED
 from ...protocol.ports.compute import ClaimStatus, Finding, JudgingTask
 from ...protocol.ports.ledger import Ledger
 from ...protocol.ports.transport import GossipMessage, Transport
@@ -27,6 +28,7 @@ from ...scheduler.wire.wire import DATA
 from ..plan import TOKEN_CHEATS, Plan, machine
 from ..world.world import Peer, World, stake_of
 from . import actions, orders
+from .bidders import FALSE_BIDDERS, bid_last
 from .overcharging import deliver_unpadded
 from .ports import CheatingTransport, FilteringLedger, Obstruction
 from .redrawing import EverySecondStep, RedrawingLedger
@@ -67,6 +69,12 @@ class Cheat:
 
 
 INVENTED = Misbehavior(false_share=1.0, costs=0.0)
+BIDDER_CHEATS: dict[str, Cheat] = {
+    **{name: Cheat(act=strategy.act) for name, strategy in FALSE_BIDDERS.items()},
+    "last-bidder": Cheat(gossip_listener=bid_last),
+    "undercutter": Cheat(gossip_listener=partial(bid_last, saving=COUNTERBID_SAVING_MIN)),
+}
+"""The strategies against counterbids, which exist only in an open pool of more than FIRST_ASKED nodes."""
 CHEATS: dict[str, Cheat] = {
     # workers
     "faker": Cheat(Misbehavior(false_share=0.5, costs=0.5)),
@@ -107,7 +115,10 @@ CHEATS: dict[str, Cheat] = {
     "penniless": Cheat(buys=True, act=actions.announce_without_money),
     # anyone
     "bid-flooder": Cheat(gossip_listener=actions.flood_bids),
+    **BIDDER_CHEATS,
 }
+WORKER_CHEATS = tuple(name for name, cheat in CHEATS.items() if not cheat.buys and "juror" not in name)
+"""The strategies that aim at the pay for work, so that jurors' fees say nothing about them."""
 
 
 def check_cheats(names: tuple[str, ...]) -> None:
@@ -124,6 +135,8 @@ def drawn(plan: Plan, count: int, *, buys: bool) -> dict[int, str]:
     """
     names = [name for name in plan.cheats or CHEATS if CHEATS[name].buys == buys]
     names = [name for name in names if plan.prompt_share or name not in TOKEN_CHEATS]
+    if not plan.cheats and (plan.private or plan.peers <= FIRST_ASKED):
+        names = [name for name in names if name not in BIDDER_CHEATS]
     if not names:
         return {}
     rng = Random(f"{plan.seed}/cheaters/{buys}")

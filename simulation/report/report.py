@@ -82,6 +82,7 @@ def report_of(run: SimulationRun) -> Report:
         "cheaters": dict(sorted(Counter(node.cheat for node in run.nodes if node.cheat not in ("", TREASURY)).items())),
         "profits": mean(run.profits),
         "totals": {kind: list(total) for kind, total in sorted(run.profits.items())},
+        "work_totals": {kind: list(total) for kind, total in sorted(run.work_profits.items())},
         "honest_losses_micro_cyx": {
             "deposits": sum(node.lost_deposits_micro_cyx for node in run.nodes if not node.cheat),
             "unpaid_claims": sum(node.unpaid_micro_cyx for node in run.nodes if not node.cheat),

@@ -104,7 +104,7 @@ def show_rule_problems(console: Console, report: Report) -> None:
     if slow_calls := report.get("rule_slow_calls"):
         console.print(f"[red]price rule calls too slow to win[/]  {slow_calls:,}", highlight=False)
         console.print(f"  fix: {SLOW_RULE_FIX}", highlight=False, soft_wrap=True, markup=False)
-    failures = report.get("rule_failures", {})
+    failures: dict[str, int] = report.get("rule_failures", {})
     if failures:
         console.print(f"[red]price rule failures[/]  {sum(failures.values()):,}", highlight=False)
     for message, count in Counter(failures).most_common(RULE_FAILURES_SHOWN):

@@ -255,7 +255,12 @@ def check_plans(plans: Iterable[Plan]) -> None:
 
 def _check_network(plan: Plan) -> None:
     """Raise LocalError if an option does not apply to the plan's kind of network."""
+    from ..cheaters.recruiting import BIDDER_CHEATS
+
     if plan.private:
+        if cheat := next((name for name in plan.cheats if name in BIDDER_CHEATS), None):
+            fix = "leave it or --private out"
+            raise LocalError(f"{cheat} needs gossiped bids, and members bid directly", field="cheat", fix=fix)
         if plan.endpoint_behavior != IDEAL_ENDPOINT:
             raise LocalError(
                 "a private chain has no public endpoint", field="endpoint", fix="leave it or --private out"

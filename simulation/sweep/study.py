@@ -64,6 +64,7 @@ def run_study(
         raise LocalError(f"{html} is also the table", field="html", fix="choose another path")
     study = Study()
     profits: list[Profits] = [{} for _ in design.settings]
+    work_profits: list[Profits] = [{} for _ in design.settings]
     try:
         with (
             _open_table(table) as write_row,
@@ -74,10 +75,11 @@ def run_study(
                 _add_run(study, setting, report)
                 write_row(study.runs[-1])
                 profits[index] = summed([profits[index], report.get("totals", {})])
+                work_profits[index] = summed([work_profits[index], report.get("work_totals", {})])
                 on_run(len(study.runs))
     finally:
-        for setting, totals in zip(design.settings, profits, strict=True):
-            _summarize(study, setting, totals)
+        for setting, totals, work_totals in zip(design.settings, profits, work_profits, strict=True):
+            _summarize(study, setting, totals, work_totals)
         if html is not None and study.runs:
             write_output(html, html_of_study(study_report(design, study)))
     return study
@@ -92,10 +94,10 @@ def _add_run(study: Study, setting: Setting, report: Report) -> None:
     study.rule_failures.update(report.get("rule_failures", {}))
 
 
-def _summarize(study: Study, setting: Setting, profits: Profits) -> None:
+def _summarize(study: Study, setting: Setting, profits: Profits, work_profits: Profits) -> None:
     """Add the means of a setting, and the violations that show only over all its seeds."""
     study.summary += [setting.columns | {"metric": name} | row for name, row in _intervals(study, setting).items()]
-    for text in against(profits):
+    for text in against(profits, work_profits):
         violation = {"seed": None, "number": CHEATING_DOES_NOT_PAY, "at_s": None, "text": text}
         study.violations.append(setting.columns | violation | {"command": setting.plan.command()})
 

@@ -19,7 +19,7 @@ from .process import RunProcesses
 from .shrink import TRIALS_MAX, shrink
 
 SUMMED_KEYS = ("jobs", "paid", "refunded", "cpu_seconds")
-SUMMARY_KEYS = ("seed", "trace_hash", "totals", "honest_buyers", *SUMMED_KEYS)
+SUMMARY_KEYS = ("seed", "trace_hash", "totals", "work_totals", "honest_buyers", *SUMMED_KEYS)
 """The report keys that a sweep keeps for each run. They are few because there may be a million runs."""
 ReportCallback = Callable[[Plan, Report], None]
 
@@ -113,14 +113,16 @@ def totals(result: Sweep) -> Report:
     failed = result.failed
     shrunk = result.shrunk
     profits = summed(report["totals"] for report in result.reports if report["totals"])
+    work_profits = summed(report["work_totals"] for report in result.reports if report["work_totals"])
     return {
         "seeds": len(result.reports),
         **{name: round(sum(report[name] for report in result.reports), 2) for name in SUMMED_KEYS},
         "honest_buyers": add_summaries([report["honest_buyers"] for report in result.reports if report["jobs"]]),
         "trace_hashes": {str(report["seed"]): report["trace_hash"] for report in result.reports},
         "profits": mean(profits),
+        "work_profits": mean(work_profits),
         "nodes": {kind: nodes for kind, (_, _, nodes) in sorted(profits.items())},
-        "against": against(profits),
+        "against": against(profits, work_profits),
         "failed_seed": None if failed is None else failed["seed"],
         "invariants_violated": [] if failed is None else failed["invariants_violated"],
         "shrunk_violations": [] if shrunk is None else shrunk["invariants_violated"],

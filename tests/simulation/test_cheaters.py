@@ -29,16 +29,18 @@ from cyxnode.scheduler.worker.awards import trial
 from cyxnode.scheduler.worker.claims import quorum, signatures
 from cyxnode.scheduler.worker.training import backlog
 from cyxnode.simulation import run
+from cyxnode.simulation.cheaters.bidders import Liar
 from cyxnode.simulation.cheaters.recruiting import CHEATS
 from cyxnode.simulation.world import world
 from cyxnode.simulation.world.faults import switch_off
-from support.market.cheating_world import Outcome, Scene
+from support.market.cheating_world import CHEAPEST, OTHER, Outcome, Scene
 
 pytestmark = pytest.mark.long
 
 THREE = Scene()  # instalments
 ONE = Scene(seconds=20)
 MANY = Scene(seconds=240, instalment_s=10)
+LARGE_POOL = Scene(nodes=24, seconds=20)
 PROMPTS = Scene(prompts=True)
 BLIND_JURY = dict.fromkeys(("n1", "n2", "n3"), "blind-juror")
 
@@ -151,6 +153,7 @@ def test_a_faked_track_record_costs_a_tenth_of_its_value():
     self_dealer = run_without_violations(THREE, n0="self-dealer").worker
     record = self_dealer.pay_micro_cyx - fair.pay_micro_cyx
     assert fair.profit_micro_cyx - self_dealer.profit_micro_cyx >= record // 10 > 0
+    assert self_dealer.work_pay_micro_cyx < fair.work_pay_micro_cyx, "what it pays itself is no pay"
 
 
 def test_stalled_claims_cost_deposits_and_block_no_juror(monkeypatch):
@@ -299,6 +302,38 @@ def test_a_clean_shutdown_costs_no_more_than_a_power_cut(node):
     cut = night(is_clean=False)
     assert clean.has_result and cut.has_result and lost_deposits(clean) == 0
     assert clean.worker.earned_micro_cyx >= cut.worker.earned_micro_cyx > 0
+
+
+@pytest.mark.parametrize(
+    "cheat",
+    [
+        "unstaked-bidder", "boasting-bidder", "understaked-bidder", "slow-bidder", "declining-bidder", "silent-bidder",
+        "stalling-bidder", "withdrawing-bidder", "fake-auctioneer",
+    ],
+)  # fmt: skip
+def test_a_false_bidder_is_heard_but_the_cheapest_node_wins_at_its_price(cheat, monkeypatch):
+    fair = honest(LARGE_POOL)
+    lies = []
+    publish = Liar.publish
+    monkeypatch.setattr(Liar, "publish", lambda liar, message: lies.append(message) or publish(liar, message))
+    outcome = run_without_violations(LARGE_POOL, n1=cheat)
+    assert lies and outcome.has_result
+    assert (outcome.cost, outcome.worker.work_pay_micro_cyx) == (fair.cost, fair.worker.work_pay_micro_cyx)
+
+
+@pytest.mark.parametrize("cheat", ["last-bidder", "undercutter"])
+def test_a_cheapest_node_that_bids_last_raises_the_price_at_most_to_that_of_the_others(cheat):
+    fair = honest(LARGE_POOL)
+    [contract] = run_without_violations(LARGE_POOL, n0=cheat).run.contracts
+    [fair_contract] = fair.run.contracts
+    assert 1 < contract.terms.work_price / fair_contract.terms.work_price <= OTHER.rate / CHEAPEST.rate + 1e-5
+
+
+def test_pay_for_work_leaves_out_the_fees_of_jurors():
+    worker, *jurors = honest(ONE).run.nodes
+    assert worker.work_pay_micro_cyx == worker.earned_micro_cyx > worker.work_profit_micro_cyx
+    assert any(juror.earned_micro_cyx for juror in jurors)
+    assert not any(juror.work_pay_micro_cyx or juror.work_profit_micro_cyx for juror in jurors)
 
 
 def test_every_cheat_has_a_test():

@@ -129,7 +129,11 @@ def test_a_sweep_fails_with_jurors_that_approve_everything():
 
     summary = summary_of(blind_all_jurors)
     assert [violation["number"] for violation in summary["invariants_violated"]] == [TRUE_WEIGHTS]
-    assert summary["honest_buyers"]["false_verified"] == 1
+    assert [summary["honest_buyers"][key] for key in ("false_verified", "false_by_luck", "false_by_jurors")] == [
+        1,
+        0,
+        1,
+    ]
 
 
 def test_false_weights_from_honest_work_are_found(monkeypatch):
@@ -173,6 +177,7 @@ def test_with_the_program_of_release_0_4_0_the_cheater_beats_the_promised_rate(m
     run = run_plan(replace(REDRAWERS, jobs=3))
     assert "drawn again" in violations(run, ONE_DRAW)
     assert chance_of_at_least(summarize(1, run.outcomes)["false_verified"], 3) == pytest.approx((31 / 256) ** 3)
+    assert [summarize(1, run.outcomes)[key] for key in ("false_by_luck", "false_by_jurors")] == [3, 0]
 
 
 def test_a_sale_to_the_second_key_of_a_home_is_found(unlucky_draws, monkeypatch):

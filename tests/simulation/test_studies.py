@@ -142,6 +142,7 @@ def test_a_file_name_stays_text_in_the_table_the_page_and_the_command(plans: lis
         ("--vary rule-share=0%,50%", "rule-share"),
         ("--vary price-rule=missing.py", "price-rule"),
         ("--price-rule empty.py", "price-rule"),
+        ("--private --vary cheat=faker,silent-bidder", "cheat"),
         ("--vary peers=6,7 --seeds 1000000", "seeds"),
         ("--table missing/runs.csv", "table"),
         ("--html missing/study.html", "html"),
