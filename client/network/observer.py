@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 import trio
 
+from ...ledger.client.replacement import is_replaced
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError
 from ...protocol.units import parse_id
@@ -30,6 +32,8 @@ async def open_observer(home: Path, genesis: bytes, program: bytes) -> AsyncIter
     gate = gate_of(home, key.node_id, program, temporary=True)
     async with Libp2pTransport(key, gate=gate).run() as transport:
         wire = Wire(transport, key, genesis, SystemClock(), members=transport.members)
+        if (invite := invite_for(home, program)) is not None:
+            wire.is_replaced = partial(is_replaced, current_view(home, invite).rpc)
         presence = PresenceService(wire, SystemRandomness(), (), None)
         async with sharing_peers(home, program, presence):
             yield presence

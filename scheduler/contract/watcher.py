@@ -18,7 +18,7 @@ from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import Config, Contract
 from ...protocol.contract.instructions import Close, Instruction
 from ...protocol.contract.restores import restore_that_lost
-from ...protocol.errors import ChainRejected, ChainReset, TransactionUnknown, TransientError
+from ...protocol.errors import ChainRejected, ChainReset, NetworkReplaced, TransactionUnknown, TransientError
 from ...protocol.limits import deal as limits
 from ...protocol.messages.deal import Progress
 from ...protocol.units import JobId, base58
@@ -59,7 +59,8 @@ class ContractWatcher:
     emit: EventCallback
     released: Callable[[JobId], Contract | None] = lambda job: None
     is_unreachable: bool = False  # Whether the latest request has failed.
-    _jobs_in_outage: BoundedDict[JobId, None] = field(default_factory=lambda: BoundedDict(limits.CONTRACTS_KNOWN_MAX))
+    _jobs_in_outage: BoundedDict[JobId, bool] = field(default_factory=lambda: BoundedDict(limits.CONTRACTS_KNOWN_MAX))
+    """The jobs that have been warned of the outage, and whether the warning was of another network."""
     _readings: BoundedDict[JobId, _Reading] = field(default_factory=lambda: BoundedDict(limits.CONTRACTS_KNOWN_MAX))
 
     @property
@@ -113,9 +114,11 @@ class ContractWatcher:
                 result = await method(*arguments)
             except TransientError as error:
                 self.is_unreachable = True
-                if job not in self._jobs_in_outage:
-                    self._jobs_in_outage[job] = None
-                    self.warn(job, f"{self.party.policy.chain_outage}: {error}")
+                is_replaced = isinstance(error, NetworkReplaced)
+                if job not in self._jobs_in_outage or (is_replaced and not self._jobs_in_outage[job]):
+                    self._jobs_in_outage[job] = is_replaced
+                    outage = self.party.policy.chain_outage
+                    self.warn(job, f"{outage}: {error.cause if isinstance(error, NetworkReplaced) else error}")
                 await trio.sleep(delay_s)
             else:
                 self.is_unreachable = False

@@ -103,6 +103,10 @@ def test_a_running_node_and_its_job_outlast_a_portal_and_another_network(tmp_pat
     gates = Gates(tmp_path)
     job_log = tmp_path / "submit.log"
 
+    def output_of(*command):
+        result = in_process(member, *command)
+        return " ".join((result.stdout + result.stderr).split())
+
     def node_findings():
         identities = json.loads(in_process(member, "status", "--json").stdout)["identities"]
         return {finding["code"] for identity in identities if identity["running"] for finding in identity["findings"]}
@@ -122,14 +126,17 @@ def test_a_running_node_and_its_job_outlast_a_portal_and_another_network(tmp_pat
                     lambda: "chain" in (codes := node_findings()) and codes, "an outage"
                 )
             assert not portal.received and "another network" not in job_log.read_text()
-            with group.hosted_by("second"):
-                until(lambda: "other_network" in node_findings(), "the node reports the other network")
-                for command in ("status", "result"):
-                    job = json.loads(in_process(member, "job", "list", "--json").stdout)
-                    result = in_process(member, "job", command, job["job_id"])
-                    assert asks_for_an_invite(" ".join((result.stdout + result.stderr).split())), result
+        with group.hosted_by("second"):
+            until(lambda: "other_network" in node_findings(), "the node reports the other network")
+            until(lambda: asks_for_an_invite(job_log.read_text()), "the submission reports it")
+            job = json.loads(in_process(member, "job", "list", "--json").stdout)["job_id"]
+            until(lambda: asks_for_an_invite(output_of("job", "status", job)), "the followed job's status shows it")
+            assert submission.poll() is None
+            submission.kill()
+            submission.wait()
+            for command in (("job", "status", job), ("job", "list"), ("job", "result", job), ("queue",)):
+                assert asks_for_an_invite(output := output_of(*command)), output
         with group.hosted_by("first"):
-            output, _ = submission.communicate(timeout=2 * HANG_S)
-            assert json.loads(output.splitlines()[-1])["status"] == "settled"
+            assert json.loads(in_process(member, "job", "result", job, "--json").stdout)["status"] == "settled"
             assert node.poll() is None
             until(lambda: "other_network" not in node_findings(), "the finding is gone")

@@ -176,3 +176,14 @@ def test_a_damaged_pin_is_never_dropped(tmp_path):
     for damaged in (url[:120], url.replace("https", "http"), url + ",a@b:1", url + "99999", url + ",a:1" * 8):
         with pytest.raises(LocalError, match="rpc: "):
             routes_of(damaged)
+
+
+def test_only_the_joined_url_must_serve_the_invites_chain(monkeypatch):
+    joined_url = "http://127.0.0.1:1"
+    monkeypatch.setattr(replacement, "_joined_genesis", {})
+    monkeypatch.setattr(replacement, "_replaced_paths", set())
+    replacement.expect_genesis(joined_url, lambda url: GENESIS if url == joined_url else b"")
+    replacement.check_genesis(joined_url, GENESIS)
+    replacement.check_genesis("http://127.0.0.1:2", bytes(32))
+    with pytest.raises(NetworkReplaced, match=f"the invite names {base58(GENESIS)}"):
+        replacement.check_genesis(joined_url, bytes(32))
