@@ -42,7 +42,6 @@ from .prepare.jobs.order import Recipe as Recipe
 from .prepare.jobs.predictions import PredictJob as PredictJob
 from .protocol.errors import ChainRejected as ChainRejected
 from .protocol.errors import ChainUnreachable as ChainUnreachable
-from .protocol.errors import NetworkReplaced as NetworkReplaced
 from .protocol.errors import CyxError as CyxError
 from .protocol.errors import ExecutionFailed as ExecutionFailed
 from .protocol.errors import LocalError as LocalError
@@ -74,7 +73,6 @@ __all__ = [
     "BlockerCause",
     "ChainRejected",
     "ChainUnreachable",
-    "NetworkReplaced",
     "ChatResponse",
     "Client",
     "ContractMoney",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 
@@ -168,7 +168,7 @@ class JobSeller:
             return _Retry()
         is_busy = not QUEUEING_REASONS.isdisjoint(unsold.reasons.values())
         cause = BlockerCause.BUSY if is_busy else BlockerCause.NO_PROVIDER
-        blocker = Blocker.of(cause, f"{unsold.cause}, so the job waits", _who_frees(unsold))
+        blocker = Blocker.of(cause, f"{unsold.cause}, so the job waits", _who_frees(unsold.reasons.values()))
         lacks_jury = jury_blocker(quote, unsold)
         is_resale = lacks_jury or (job.has_paid_work and not job.plan.was_evicted)
         if is_resale and (self._is_patient or self._unsold_count * limits.RESALE_INTERVAL_S < limits.RESALE_TIMEOUT_S):
@@ -268,7 +268,7 @@ class JobSeller:
         began_s = trio.current_time()
         async with plain_nursery() as nursery:
             nursery.start_soon(awake.run)
-            nursery.start_soon(self._show_outages)
+            nursery.start_soon(self._show_blockers)
             try:
                 outcome = await self._sell(quote)
             except ChainUnreachable:  # An auction reads the chain before its first award, and later sits out outages.
@@ -284,8 +284,8 @@ class JobSeller:
         self._void()
         return outcome
 
-    async def _show_outages(self) -> None:
-        """Show the chain as the job's blocker while it is off, beside a task that sits that out silently."""
+    async def _show_blockers(self) -> None:
+        """Show what holds up a task that waits silently: an outage of the chain, or an auction's busy nodes."""
         recorder = self.job.recorder
         while True:
             await trio.sleep(limits.PROVIDER_POLL_S)
@@ -297,6 +297,9 @@ class JobSeller:
                     recorder.set_blocker(chain_blocker(self.party.policy))
             else:
                 self._clear_chain_blocker()
+                if self._is_patient and self.sale is not None and (reasons := self.sale.busy_reasons):
+                    detail = "the nodes that could take it are busy or paused, so the job waits"
+                    recorder.set_blocker(Blocker.of(BlockerCause.BUSY, detail, _who_frees(reasons)))
 
     def _clear_chain_blocker(self) -> None:
         if (blocker := self.job.log.blocker) is not None and blocker.cause is BlockerCause.CHAIN:
@@ -385,7 +388,7 @@ class JobSeller:
             return None
         order = encode_order(self.job.request.order) if self.job.is_resumable else b""
         async with plain_nursery() as nursery:
-            nursery.start_soon(self._show_outages)
+            nursery.start_soon(self._show_blockers)
             contract = await self.purchases.find(job_log.job, job_log.evidence.get("award", b""), order)
             nursery.cancel_scope.cancel()
         self._clear_chain_blocker()
@@ -429,6 +432,6 @@ class JobSeller:
         recorder.emit(Bound(worker=contract.worker, price=contract.terms.price, deadline_ms=deadline_ms))
 
 
-def _who_frees(unsold: Unsold) -> Actor | None:
+def _who_frees(reasons: Collection[Reason]) -> Actor | None:
     """Return "owner" if every busy node is paused, since time alone may not end that."""
-    return None if Reason.BUSY in unsold.reasons.values() else "owner"
+    return None if Reason.BUSY in reasons else "owner"

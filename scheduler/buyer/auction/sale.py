@@ -60,6 +60,7 @@ from .auction import (
     initial_invitees,
 )
 from .bids import BidBook
+from .declines import QUEUEING_REASONS
 from .sellers import ANYBODY, Sellers
 
 NUMBER_KEY = b"sale/number"
@@ -200,6 +201,13 @@ class Sale:
         return auction.announced >= UNANSWERED_AFTER and not (
             auction.has_candidates or auction.awarded or auction.declines
         )
+
+    @property
+    def busy_reasons(self) -> set[Reason]:
+        """Why nodes cannot take the job yet, if the running auction has no bid and waits for them."""
+        if self.job not in self.sales.sales or self._auction.has_candidates:
+            return set()
+        return {Reason(decline.reason) for decline in self._auction.declines.values()} & QUEUEING_REASONS
 
     async def run(self) -> Sold | Unsold:
         """Run the auction until a worker starts or all awards are void.

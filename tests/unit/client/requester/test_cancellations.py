@@ -10,11 +10,13 @@ from cyxnode.client.runs.driver import Driver
 from cyxnode.client.runs.hosts import SessionHost
 from cyxnode.client.runs.plan import RunPlan
 from cyxnode.protocol.errors import DiskFull, LocalError
+from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.buyer.draft import RunCancelled
 from cyxnode.scheduler.buyer.log.job_log import last_number
 from cyxnode.scheduler.buyer.log.stops import store_stop
 from cyxnode.scheduler.buyer.plan import PREFIX as PLAN_PREFIX
 from cyxnode.scheduler.contract.records import PREFIX as CONTRACTS_PREFIX
+from cyxnode.simulation.world.owners import pause_node
 from cyxnode.simulation.world.suspension import suspended
 from cyxnode.simulation.world.world import REAL_BALANCE
 from support.market.group_world import STEP_S, until
@@ -194,6 +196,26 @@ async def test_a_wait_for_the_faucet_outlasts_an_outage_of_the_chain(autojump_cl
         await scene.world.start_founder()
         is_refilled = True
         assert (await session.ended("night")).outcome == "completed"
+
+
+@pytest.mark.parametrize(("obstacle", "ended_by"), [("a rival's job", "time"), ("a pause", "owner")])
+async def test_an_auction_that_waits_for_a_busy_node_shows_who_can_end_that(
+    autojump_clock, tmp_path, obstacle, ended_by
+):
+    async with open_session_world("market", tmp_path) as scene:
+        worker = scene.world.peers[0]
+        request = sample_request(STEPS).with_terms(sellers=Sellers(only=frozenset({worker.node_id})))
+        session = (await scene.start_process()).session
+        quote = await session.service.priced(request.with_terms(wait_s=HOURS_S))
+        if obstacle == "a pause":
+            pause_node(scene.world, worker)
+        else:
+            rival = await scene.start_process(scene.world.new_peer("rival", micro_cyx=REAL_BALANCE))
+            await _submit_and_wait_for_worker(rival.session, request)
+        name = await session.submit(quote)
+        await trio.sleep(20)
+        blocker = (await session.summary(name)).activity.blocker
+        assert (blocker.cause, blocker.ended_by) == ("busy", ended_by)
 
 
 def store_as_release_0_7(journal, key, **fields):
