@@ -60,14 +60,14 @@ def test_a_repeated_cancellation_voids_the_awards_once_and_a_later_bid_does_not_
 @pytest.mark.parametrize("leader_ms", [0, 500], ids=["invited", "counterbid"])
 def test_a_late_bid_that_saves_one_unit_neither_wins_nor_delays_the_award(leader_ms):
     auction = large_pool_auction()
-    auction.bid(bid(1, 300))
+    auction.bid(bid(1, 900))
     auction.until(leader_ms)
-    auction.bid(bid(2, 100))
+    auction.bid(bid(2, 500))
     auction.until(900)
-    auction.bid(one_unit_below(bid(2, 100), 3))
+    auction.bid(one_unit_below(bid(2, 500), 3))
     auction.until(1_100)
     [award] = auction.of(PublishAward)
-    assert award.worker == node(2)
+    assert (award.worker, award.turn) == (node(2), 1)
     assert ranked(JOB, announce(), award.bids)[award.turn].sender == node(2), "an audit finds no fault"
 
 
