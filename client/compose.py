@@ -49,7 +49,7 @@ from .network.following import AddressFollower
 from .network.funding import faucet_of, top_up
 from .network.membership import network_min_jury
 from .profile import program_id
-from .programs import ProgramFiles, earlier_cancel_file
+from .programs import ProgramFiles, cancel_file
 from .seeds import no_peers_error, seeds
 from .world import SystemClock, SystemRandomness
 
@@ -233,7 +233,7 @@ async def _poll_cancel_requests(service: BuyerService) -> None:
         await trio.sleep(STOP_POLL_S)
         for job in (run.job for run in service.runs if not run.job.stopping.is_set()):
             job.notice_stop()
-            if isinstance(programs, ProgramFiles) and earlier_cancel_file(programs.identity, job.log.number).exists():
+            if isinstance(programs, ProgramFiles) and cancel_file(programs.identity, job.log.number).exists():
                 job.request_stop()
 
 

@@ -5,7 +5,7 @@ program-N.lock      held by the process in slot N
 program-N.reserved  the escrow funds that this process needs
 sale.lock           held by the process whose job is being auctioned on a network with a member list
 job-N.lock          held by the process that follows job N
-job-N.cancel        a cancellation from or for a running process of release 0.7.0 or earlier, which knows no other
+job-N.cancel        asks that process to cancel the job, if it is of release 0.7.0 or the journal cannot be written
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ class ProgramFiles:
 
     def unfollow(self, number: int) -> None:
         if (lock := self._followed.pop(number, None)) is not None:
-            earlier_cancel_file(self.identity, number).unlink(missing_ok=True)
+            cancel_file(self.identity, number).unlink(missing_ok=True)
             lock.release(remove=True)
 
     def follows_here(self, number: int) -> bool:
@@ -144,11 +144,16 @@ class ProgramFiles:
         return FileLock(self.folder / f"job-{number}.lock")
 
 
-def tell_earlier_follower(identity: Path, number: int) -> None:
-    """Keep a follower of an earlier release from taking its worker's stop for a failure, and buying the rest again."""
-    with suppress(OSError):  # The stored cancellation reaches the worker in any case.
-        earlier_cancel_file(identity, number).touch()
+def tell_follower(identity: Path, number: int) -> bool:
+    """Ask a job's follower to cancel it, and return whether that worked. An empty file fits on a full disk.
+
+    A follower of release 0.7.0 reads nothing else, and would buy the rest of a job whose worker has stopped.
+    """
+    with suppress(OSError):
+        cancel_file(identity, number).touch()
+        return True
+    return False
 
 
-def earlier_cancel_file(identity: Path, number: int) -> Path:
+def cancel_file(identity: Path, number: int) -> Path:
     return identity / RUN_FOLDER / f"job-{number}.cancel"

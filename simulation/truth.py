@@ -83,14 +83,14 @@ class TruthWitness:
         return f"its blocker '{blocker.cause}' does not exist"
 
     def _sale_statements(self, buyer: Peer) -> Iterator[Statement]:
-        """Yield what can be true of a job without a worker."""
+        """Yield what can be true of a job without a worker. One that waits for its buyer has no process."""
         world = self.auditor.world
-        yield from ((BlockerCause.STOPPED, "buyer"), (BlockerCause.UNSOLD, "buyer"))
-        yield BlockerCause.NO_PROVIDER, "owner"
         if self.auditor.open_contracts or any(peer.cheat or peer.compute.device.is_blocked for peer in world.peers):
             yield BlockerCause.BUSY, "time"
         if _is_anyone_missing(world, buyer, world.peers):
-            yield from ((BlockerCause.BUSY, "owner"), (BlockerCause.AWAITING_JURY, "owner"))
+            yield from (
+                (cause, "owner") for cause in (BlockerCause.NO_PROVIDER, BlockerCause.BUSY, BlockerCause.AWAITING_JURY)
+            )
             yield BlockerCause.ABSENT_JURORS, "time"
 
     def _contract_statements(self, buyer: Peer, worker: Peer, contract: Contract) -> Iterator[Statement]:

@@ -51,6 +51,7 @@ def updated_job_index(
 ) -> tuple[JobIndex, list[JobLog]]:
     """Return the closed job index and the jobs that `select` picks, with their costs updated from the chain.
 
+    Cancellations that have not reached their workers are delivered first.
     A job that another process is following is left to that process. If the chain is unreachable, a warning is printed.
     A caller that queries the chain about unfinished jobs, and reports failures itself, sets `caller_reads_chain` to
     omit the warning for those jobs.
@@ -58,6 +59,7 @@ def updated_job_index(
     from ...client.network.membership import current_rpc
     from ...client.requester.job_index import open_job_index
     from ...scheduler.buyer.log.costs import last_endpoint
+    from ...scheduler.buyer.log.stops import undelivered_stops
 
     with open_job_index(home, name) as job_index:
         jobs = select(job_index)
@@ -66,8 +68,13 @@ def updated_job_index(
             for job_log in jobs
             if not job_log.account.is_final and (job_log.ended or not job_index.running(job_log))
         ]
-        if job_index.journal is not None and (stale_jobs or not all(job_log.ended for job_log in jobs)):
+        has_stops = job_index.journal is not None and any(undelivered_stops(job_index.journal))
+        if job_index.journal is not None and (stale_jobs or has_stops or not all(job_log.ended for job_log in jobs)):
             rpc = rpc or current_rpc(job_index.folder.parent, last_endpoint(job_index.journal))
+    if has_stops and rpc:
+        from ...client.requester.cancelling import deliver_left_cancellations
+
+        trio.run(deliver_left_cancellations, job_index.folder, rpc)
     if not stale_jobs:
         return replace(job_index, rpc=rpc or ""), jobs
     if archived := [job_log for job_log in stale_jobs if job_log.archived is not None]:

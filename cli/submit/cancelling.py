@@ -15,22 +15,21 @@ from ...protocol.errors import CyxError
 
 JOB_TIMEOUT_S = ContextVar[int | None]("job_timeout_s", default=None)
 """If set, the number of seconds after which the job is cancelled as if by Ctrl-C."""
-UNDELIVERED = "the cancellation has not reached the worker yet: the next `cyxnode job` command delivers it"
+UNDELIVERED = "the cancellation has not reached the worker yet, so run `cyxnode job cancel ID` to deliver it"
 
 
 @asynccontextmanager
-async def cancelling(cancel: Callable[[], Awaitable[None]], console: Console) -> AsyncIterator[None]:
+async def cancelling(
+    cancel: Callable[[], Awaitable[None]], is_delivered: Callable[[], bool], console: Console
+) -> AsyncIterator[None]:
     """Call `cancel` at the first Ctrl-C inside the context, and raise KeyboardInterrupt at the second.
 
     Detaching loses nothing, because `cyxnode job result` resumes following the job.
     """
-    is_delivered = False
 
     async def request_cancel() -> None:
-        nonlocal is_delivered
         try:
             await cancel()
-            is_delivered = True
         except CyxError as error:
             console.print(f"the worker could not be notified: {error}", markup=False)
 
@@ -45,7 +44,7 @@ async def cancelling(cancel: Callable[[], Awaitable[None]], console: Console) ->
             cancel_requested = False
             async for _ in signals:
                 if cancel_requested:
-                    if not is_delivered:
+                    if not is_delivered():
                         console.print(UNDELIVERED)
                     console.print("detached: `cyxnode job result ID` resumes it, and `cyxnode job list` has its id")
                     raise KeyboardInterrupt

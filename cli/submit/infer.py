@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -111,15 +112,16 @@ def submit_infer(options: InferOptions) -> int:
         options.begin_draft()
 
     async def make_request(service: BuyerService) -> JobRequest:
-        from ...client.asking import prompts_draft, prompts_request
+        from ...client.asking import prompts_request
         from ...client.local.models import is_model_registered
+        from ...scheduler.buyer.draft import current_draft
 
         terms = replace(terms_of(options.terms), start_by_ms=options.start_by_ms)
         on_wait = None if options.estimate else partial(click.echo, err=True)
         is_registered = is_model_registered(options.profile.home, model)
-        with prompts_draft(service.party, model, task, terms) as draft:
-            async with draft.unless_cancelled():
-                request = await prompts_request(service, model, task, terms, on_wait, is_registered=is_registered)
+        draft = current_draft()
+        async with nullcontext() if draft is None else draft.unless_cancelled():
+            request = await prompts_request(service, model, task, terms, on_wait, is_registered=is_registered)
         if request.task is not None and (options.detach or options.pin):
             message = "is not possible for a model on a server, whose responses are streamed to this process"
             raise LocalError(message, field="detach" if options.detach else "pin", fix="leave it out")

@@ -116,7 +116,7 @@ def show_run(
                     await session.service.cancel()
                 await driver.cancel()
 
-            async with cancelling(cancel, view.console):
+            async with cancelling(cancel, session.are_cancellations_delivered, view.console):
                 outcome = await driver.start(plan, pin=options.pin, estimate=True)
             return outcome.result
 

@@ -258,7 +258,7 @@ def _run(options: ScriptOptions, request: JobRequest, continues: EarlierJob | No
             async def wait_for_result() -> Result:
                 return (await driver.start(RunPlan(request))).result
 
-            async with cancelling(cancel, view.console):
+            async with cancelling(cancel, session.are_cancellations_delivered, view.console):
                 if options.detach:
                     return await wait_for_result()
                 return await wait_with_output(session, reader, wait_for_result, view.show_output)

@@ -20,19 +20,16 @@ from ...protocol.ports.ledger import Ledger
 from ...scheduler.buyer.bookkeeper import Bookkeeper
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog, numbers_kept, read_job_logs
-from ...scheduler.buyer.log.stops import undelivered_stops
-from ..limits import ACCOUNTS_READ_TIMEOUT_S, CANCEL_AT_EXIT_S, PRIVATE_CHAIN_CONTACT_S
+from ..limits import ACCOUNTS_READ_TIMEOUT_S, PRIVATE_CHAIN_CONTACT_S
 from ..network.admission import stored_members
 from ..profile import load_key, program_id
 from ..world import SystemClock
-from .cancelling import delivery_without_session
 
 
 async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequence[JobLog]) -> str:
     """Update the costs of announced `jobs` from the chain, and return an error message, or "" on success.
 
-    If the identity's key is available, its stored cancellations are delivered and its abandoned contracts
-    are settled first.
+    If the identity's key is available, its abandoned contracts are settled first.
     """
     try:
         check_url(rpc)
@@ -40,8 +37,6 @@ async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequenc
         has_key = (folder / "key.json").is_file()
         key = load_key(folder / "key.json") if has_key else KeyPair.generate()
         address = jobs[0].jobs[-1].program if program is None else program_id(program)
-        if has_key:
-            await _deliver_cancellations(folder, rpc, key, address)
         with trio.move_on_after(timeout_s) as timeout:
             async with open_http_rpc(rpc) as client:
                 ledger = LedgerClient(client, key, address)
@@ -60,13 +55,6 @@ async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequenc
     except CyxError as error:
         return str(error)
     return f"the chain did not answer within {timeout_s:.0f} s"
-
-
-async def _deliver_cancellations(folder: Path, rpc: str, key: KeyPair, program: bytes) -> None:
-    with closing(open_buyer_journal(folder / "journal")) as journal, trio.move_on_after(CANCEL_AT_EXIT_S):
-        if any(undelivered_stops(journal)):
-            async with open_http_rpc(rpc) as client:
-                await delivery_without_session(folder, journal, LedgerClient(client, key, program), rpc).attempt_all()
 
 
 async def update_accounts(folder: Path, ledger: Ledger) -> tuple[list[Contract], list[tuple[list[bytes], Money]]]:

@@ -6,7 +6,8 @@ second key of the home can reach the worker.
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
 from pathlib import Path
 
@@ -17,36 +18,35 @@ from ...ledger.client.ledger import LedgerClient
 from ...ledger.client.policy import SendPolicy
 from ...ledger.identity_journal import open_buyer_journal
 from ...protocol.errors import CyxError, LocalError, with_fix
-from ...protocol.ports.ledger import Ledger
 from ...protocol.ports.machine import Journal
 from ...protocol.ports.programs import Programs
 from ...protocol.units import JobId, NodeId
 from ...scheduler.buyer.log.costs import last_endpoint
-from ...scheduler.buyer.log.job_log import JobLog
-from ...scheduler.buyer.log.stops import store_stop
+from ...scheduler.buyer.log.job_log import JobLog, read_job_log
+from ...scheduler.buyer.log.stops import store_stop, undelivered_stops
 from ...scheduler.buyer.purchase.link import ask_to_stop
 from ...scheduler.buyer.stop_delivery import StopDelivery, is_delivered
 from ..account import Account
+from ..limits import CANCEL_AT_EXIT_S
 from ..network.membership import current_rpc
 from ..network.outage import joined_policy, open_without_chain
-from ..profile import DEFAULT_RPC
-from ..programs import ProgramFiles, tell_earlier_follower
+from ..profile import DEFAULT_RPC, load_key
+from ..programs import ProgramFiles, tell_follower
 from .finishing import warn_of
 from .job_index import JobIndex
 
 
 def store_cancellation(identity: Path, journal: Journal, programs: Programs, job_log: JobLog) -> None:
-    """Store that a job is cancelled, unless it has ended. Raises LocalError if that cannot be written."""
+    """Store that a job is cancelled, unless it has ended. Raises LocalError if it can neither be stored nor told."""
     if job_log.ended:
         return
+    is_follower_told = programs.follows_elsewhere(job_log.number) and tell_follower(identity, job_log.number)
     try:
         store_stop(journal, job_log.number)
     except LocalError as error:
-        raise LocalError(
-            f"{job_log.name} is not cancelled: {error.message}", field=error.field, fix=error.fix
-        ) from None
-    if programs.follows_elsewhere(job_log.number):
-        tell_earlier_follower(identity, job_log.number)
+        if not is_follower_told:
+            message = f"{job_log.name} is not cancelled: {error.message}"
+            raise LocalError(message, field=error.field, fix=error.fix) from None
 
 
 def store_cancellation_of(identity: Path, name: str) -> tuple[JobLog, bool]:
@@ -74,8 +74,24 @@ def warn_of_undelivered(name: str) -> None:
     warn_of(with_fix(message, fix), fix)
 
 
-def delivery_without_session(identity: Path, journal: Journal, ledger: Ledger, rpc: str) -> StopDelivery:
-    return StopDelivery(journal, ProgramFiles(identity), ledger, partial(_tell_worker, identity.parent, rpc))
+@asynccontextmanager
+async def _open_delivery(
+    identity: Path, journal: Journal, rpc: str, program: bytes, policy: SendPolicy
+) -> AsyncIterator[StopDelivery]:
+    """Open a delivery without sending any request yet, since the chain may be off."""
+    async with open_http_rpc(rpc, policy) as client:
+        ledger = LedgerClient(client, load_key(identity / "key.json"), program)
+        yield StopDelivery(journal, ProgramFiles(identity), ledger, partial(_tell_worker, identity.parent, rpc))
+
+
+async def deliver_left_cancellations(identity: Path, rpc: str) -> None:
+    """Try once to deliver the cancellations that other processes have stored, for a command that only reads jobs."""
+    with suppress(CyxError), closing(open_buyer_journal(identity / "journal")) as journal:
+        job_logs = [read_job_log(journal, number) for number in undelivered_stops(journal)]
+        if programs := [job_log.jobs[-1].program for job_log in job_logs if job_log is not None and job_log.jobs]:
+            with trio.move_on_after(CANCEL_AT_EXIT_S):
+                async with _open_delivery(identity, journal, rpc, programs[-1], SendPolicy()) as delivery:
+                    await delivery.attempt_all()
 
 
 async def deliver_without_session(account: Account, job_log: JobLog, timeout_s: float) -> bool:
@@ -83,11 +99,12 @@ async def deliver_without_session(account: Account, job_log: JobLog, timeout_s: 
     with closing(open_buyer_journal(account.folder / "journal")) as journal:
         if job_log.jobs and not job_log.ended:
             rpc = _endpoint(account, journal)
-            with trio.move_on_after(timeout_s):
-                # Unlike `open_ledger`, this sends no request yet, since the chain may be off.
-                async with open_http_rpc(rpc, account.policy or SendPolicy()) as client:
-                    ledger = LedgerClient(client, account.profile.identity()[0], job_log.jobs[-1].program)
-                    await delivery_without_session(account.folder, journal, ledger, rpc).deliver(job_log.number)
+            program = job_log.jobs[-1].program
+            with trio.move_on_after(timeout_s), suppress(LocalError):  # The caller says that it is not delivered.
+                async with _open_delivery(
+                    account.folder, journal, rpc, program, account.policy or SendPolicy()
+                ) as delivery:
+                    await delivery.deliver(job_log.number)
         return is_delivered(journal, job_log.number)
 
 

@@ -307,9 +307,9 @@ class JobSession:
         return {step: path for job in ids for step, path in written_checkpoints(results, job).items()}
 
     async def cancel(self, name: str) -> None:
-        """Cancel a job, and wait until its worker knows or the chain has the notice. Work that is done is still paid.
+        """Cancel a job. Work that is already done is still paid.
 
-        The cancellation is stored first, so it holds even if this call is interrupted.
+        The cancellation is stored first. A job that this process follows or resumes may deliver it after the return.
         """
         job_log = self.job_index.find(name)
         party = self.service.party
@@ -338,6 +338,11 @@ class JobSession:
             self.warn_if_undelivered(job_log)
             raise
         self.warn_if_undelivered(job_log)
+
+    def are_cancellations_delivered(self) -> bool:
+        """Return whether all cancelled jobs of this process stop even if it exits now."""
+        jobs = (followed_job.run.job for followed_job in self.jobs)
+        return all(job.stop is None or is_delivered(self.service.party.journal, job.log.number) for job in jobs)
 
     def warn_if_undelivered(self, job_log: JobLog) -> None:
         if not is_delivered(self.service.party.journal, job_log.number):

@@ -165,6 +165,7 @@ class Driver:
                 try:
                     jobs.append(await self._host.submit(replace(request, previous_job=self._previous_job)))
                 except RunCancelled:  # It was waiting for a provider. The earlier jobs may still give a result.
+                    self._is_cancelled = True  # Another process may have cancelled its draft.
                     if not self._previous_job:
                         raise
                     if not jobs:

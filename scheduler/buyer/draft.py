@@ -88,6 +88,7 @@ class Draft:
 
     def hand_over(self, programs: Programs) -> int:
         """Return the log's number for a run that replaces the submission, and make its program the job's follower."""
+        change_submission(self.recorder.job_log, is_draft=False)  # No other process may delete it while it has no lock.
         forget_events(self.recorder.job_log)
         self.is_open = False
         if programs is not self.recorder.programs:

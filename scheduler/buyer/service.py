@@ -171,7 +171,8 @@ class BuyerService(Pricing):
 
     @property
     def stop_delivery(self) -> StopDelivery:
-        return StopDelivery(self.party.journal, self.party.programs, self.party.ledger, self._tell_worker)
+        party = self.party
+        return StopDelivery(party.journal, party.programs, party.ledger, self._tell_worker, party.wire.genesis)
 
     async def _tell_worker(self, worker: NodeId, job: JobId) -> bool:
         wire = self.party.wire

@@ -56,6 +56,7 @@ class StopDelivery:
     programs: Programs
     ledger: Ledger
     tell_worker: TellWorker
+    genesis: bytes = b""  # That of the ledger's chain, if it is known without asking.
 
     async def deliver(self, number: int) -> None:
         """Return once a job's stored cancellation has taken effect, however long that takes."""
@@ -71,7 +72,7 @@ class StopDelivery:
 
     async def attempt(self, number: int) -> bool:
         """Try once to deliver a job's stored cancellation, and return whether it has taken effect."""
-        with trio.move_on_after(FOLLOWER_REACTS_S):
+        with trio.move_on_after(0 if is_delivered(self.journal, number) else FOLLOWER_REACTS_S):
             while self.programs.follows_elsewhere(number) and not self._is_marked(number):  # noqa: ASYNC110
                 await trio.sleep(STOP_POLL_S)
         job_log = read_job_log(self.journal, number)
@@ -90,6 +91,9 @@ class StopDelivery:
 
     async def _send(self, job_log: JobLog) -> bool:
         assert job_log.job is not None
+        announcement = job_log.jobs[-1]
+        if announcement.program != self.ledger.program or self.genesis not in (b"", announcement.genesis):
+            return False  # The job belongs to another network.
         with trio.move_on_after(STOP_ATTEMPT_S):
             if job_log.bound is not None and await self.tell_worker(NodeId(job_log.bound.worker), job_log.job):
                 return True
@@ -103,7 +107,7 @@ class StopDelivery:
     async def _stop_on_chain(self, job_log: JobLog, job: JobId) -> bool:
         ledger = self.ledger
         network = job_log.jobs[-1].genesis, job_log.jobs[-1].program
-        if ((await ledger.config()).genesis, ledger.program) != network:
+        if (await ledger.config()).genesis != job_log.jobs[-1].genesis:
             return False
         # The escrow account is read first, so that a contract that is missing afterwards can no longer start.
         purse = await ledger.purse(ledger.signer)

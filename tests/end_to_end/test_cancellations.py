@@ -82,7 +82,7 @@ def test_a_detached_script_is_stopped_while_the_chain_is_off(group, cancel):
     os.killpg(group.chain.pid, signal.SIGKILL)
     assert "running" in in_process(group.laptop, "queue").stdout
     cancel(group.laptop)
-    until(lambda: node_is_idle(group), "the script has stopped")
+    until(lambda: "the computed work waits" in in_process(group.laptop, "queue").stdout, "the script has stopped")
     assert [job["job_state"] for job in listed_jobs(group.laptop)] == ["cancelling"]
 
 

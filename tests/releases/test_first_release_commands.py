@@ -193,7 +193,7 @@ async def test_work_seconds_cancel_the_job(autojump_clock):
         await trio.lowlevel.checkpoint()
 
     JOB_TIMEOUT_S.set(10)
-    async with cancelling(cancel, Console(quiet=True)):
+    async with cancelling(cancel, lambda: True, Console(quiet=True)):
         await trio.sleep(60)
     assert cancelled == [10]
 

@@ -24,6 +24,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.envelope.envelope import Signed
@@ -82,27 +85,40 @@ class Leader:
     node: NodeId
 
 
+class _Round(NamedTuple):
+    repetition: int
+    sent_at_ms: int
+    cost_limit: int  # as it was before any reopening
+
+
 @dataclass(slots=True)
 class OpenAuctions:
     """The auctions whose buyers have been heard within AUCTION_HEARD_S."""
 
     by_job: BoundedDict[JobId, OpenAuction] = field(default_factory=lambda: BoundedDict(limits.AUCTIONS_HEARD_MAX))
-    _rounds: BoundedDict[JobId, tuple[int, int]] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
-    """The repetition and time of each job's latest announce. A winner can stall for longer than we follow its job."""
+    _rounds: BoundedDict[JobId, _Round] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
+    """Each job's latest announce. A winner can stall for longer than we follow its job."""
 
     def on_announce(self, job: JobId, announce: Signed[Announce], now_ms: int) -> None:
         """Record an announce. A repetition means that the buyer has no valid bid, whatever we have heard."""
         message = announce.message
-        previous_round = self._rounds.get(job)
-        if previous_round is not None and (message.repetition, message.sent_at_ms) <= previous_round:
+        previous = self._rounds.get(job)
+        if previous is not None and (message.repetition, message.sent_at_ms) <= previous[:2]:
             return
-        self._rounds[job] = message.repetition, message.sent_at_ms
-        auction = OpenAuction(announce, now_ms, opened_at_ms=None if previous_round is None else now_ms)
-        if previous_round is not None and message.repetition == previous_round[0]:
-            auction.cost_to_beat = message.cost_limit
-            if (earlier := self.by_job.get(job)) is not None:
-                auction.bids = earlier.bids
-        self.by_job[job] = auction
+        if previous is None or message.repetition > previous.repetition:
+            self._rounds[job] = _Round(message.repetition, message.sent_at_ms, message.cost_limit)
+            self.by_job[job] = OpenAuction(announce, now_ms, opened_at_ms=None if previous is None else now_ms)
+            return
+        self._rounds[job] = previous._replace(sent_at_ms=message.sent_at_ms)
+        cost_to_beat = message.cost_limit
+        if (auction := self.by_job.get(job)) is None:
+            terms = replace(message, cost_limit=previous.cost_limit)
+            auction = self.by_job[job] = OpenAuction(Signed(announce.sender, terms, announce.raw), now_ms)
+        else:  # An honest buyer names the cost of a bid. A higher one would make the whole pool bid at once.
+            cost_to_beat = min(cost_to_beat, max(auction.heard_costs().values(), default=0))
+        auction.heard_at_ms = auction.opened_at_ms = now_ms
+        auction.winner = None
+        auction.cost_to_beat = cost_to_beat
 
     def on_bid(self, node: NodeId, bid: Bid, now_ms: int) -> None:
         if (auction := self._responded_to(JobId(bid.job), now_ms)) and len(auction.bids) < limits.BIDS_HEARD_MAX:

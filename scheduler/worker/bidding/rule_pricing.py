@@ -107,7 +107,7 @@ class RulePricer:
         self, job: JobId, announce: Announce, buyer: NodeId, offer: Offer, *, providers: int, is_awarded: bool
     ) -> Offer:
         """Return `offer` with the rule's price, or with the reason why there is none."""
-        terms = structs.replace(announce, repetition=0, sent_at_ms=0, addresses=())
+        terms = structs.replace(announce, repetition=0, sent_at_ms=0, addresses=(), cost_limit=0)
         key = job, terms, offer.device, lease_ms(announce, offer)
         answer = self._valid_answer(key)
         if answer is None and is_awarded:  # The measured throughput may have changed since the bid.

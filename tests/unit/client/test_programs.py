@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cyxnode.client.programs import ProgramFiles, tell_earlier_follower
+from cyxnode.client.programs import ProgramFiles, tell_follower
 from cyxnode.client.world import SystemClock
 from cyxnode.p2p.store.store import file_store
 from cyxnode.protocol.ports.programs import FundsReservation
@@ -20,7 +20,7 @@ def test_one_program_at_a_time_follows_a_job(tmp_path):
         with ProgramFiles(tmp_path).joined() as second:
             assert second.follow(7) and not first.follow(7) and first.follow(8)
             assert first.follows_elsewhere(7) and not second.follows_elsewhere(7)
-            tell_earlier_follower(tmp_path, 7)
+            tell_follower(tmp_path, 7)
         assert not first.follows_elsewhere(7) and first.follow(7)
     assert not list((tmp_path / "run").glob("job-*"))
 

@@ -4,7 +4,8 @@ import msgspec
 import pytest
 import trio
 
-from cyxnode.client.programs import earlier_cancel_file
+from cyxnode.client.programs import ProgramFiles, cancel_file
+from cyxnode.client.requester import cancelling
 from cyxnode.client.requester.client import _submit_and_wait_for_worker
 from cyxnode.client.runs.driver import Driver
 from cyxnode.client.runs.hosts import SessionHost
@@ -97,6 +98,33 @@ async def test_a_cancellation_that_cannot_be_stored_is_an_error(autojump_clock, 
         monkeypatch.setattr(scene.buyer.journal, "put", refuse)
         with pytest.raises(LocalError, match=f"{name} is not cancelled"):
             await second.session.cancel_and_confirm(name)
+
+
+async def test_a_follower_is_told_of_a_cancellation_although_the_disk_is_full(autojump_clock, tmp_path, monkeypatch):
+    def refuse(journal, number):
+        raise DiskFull("no space left", field="data dir")
+
+    async with open_session_world("group", tmp_path) as scene:
+        first, name = await start_job(scene)
+        monkeypatch.setattr(cancelling, "store_stop", refuse)
+        folder = first.session.folder
+        cancelling.store_cancellation(
+            folder, scene.buyer.journal, ProgramFiles(folder), first.session.job_index.find(name)
+        )
+        assert (await first.session.result(name)).outcome == "cancelled"
+
+
+async def test_a_cancellation_is_not_called_delivered_while_an_award_may_have_started(autojump_clock, tmp_path):
+    async with open_session_world("group", tmp_path) as scene:
+        session = (await scene.start_process()).session
+        name = await session.submit(sample_request(STEPS))
+        while "award" not in session.job_index.find(name).evidence:  # noqa: ASYNC110
+            await trio.sleep(0.001)
+        scene.world.stop_founder()
+        await session.cancel(name)
+        assert not session.are_cancellations_delivered()
+        await scene.world.start_founder()
+        assert (await session.ended(name)).outcome == "cancelled" and session.are_cancellations_delivered()
 
 
 async def test_an_interrupted_submission_pays_nothing_although_its_client_closes_at_once(autojump_clock, tmp_path):
@@ -240,9 +268,9 @@ async def test_a_cancellation_that_release_0_7_has_stored_holds(autojump_clock, 
 async def test_a_running_process_of_release_0_7_can_cancel_and_is_told_of_a_cancellation(autojump_clock, tmp_path):
     async with open_session_world("group", tmp_path) as scene:
         first, name = await start_job(scene)
-        earlier_cancel_file(first.session.folder, 1).touch()
+        cancel_file(first.session.folder, 1).touch()
         assert (await first.session.result(name)).outcome == "cancelled"
         name = await _submit_and_wait_for_worker(first.session, sample_request(STEPS))
         with suspended(first.task):
             await (await scene.start_process()).session.cancel_and_confirm(name)
-            assert earlier_cancel_file(first.session.folder, 2).exists()
+            assert cancel_file(first.session.folder, 2).exists()

@@ -21,6 +21,8 @@ from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.messages.trade import Reason
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
+from cyxnode.scheduler.buyer.log.job_log import last_number
+from cyxnode.scheduler.buyer.log.stops import store_stop
 from cyxnode.scheduler.buyer.request import Measured
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from cyxnode.scheduler.worker.bidding.quoting import Unfit
@@ -147,6 +149,27 @@ def plan_in_rounds(first_round, second_round):
         weights=lambda: b"combined",
     )
     return RunPlan(sample_request(), rounds=rounds)
+
+
+@pytest.mark.parametrize(("cancelled_number", "job_count"), [(2, 1), (3, 2)])
+async def test_a_run_ends_with_its_paid_rounds_when_one_of_its_drafts_is_cancelled(
+    autojump_clock, tmp_path, cancelled_number, job_count
+):
+    async def place(request):
+        if last_number(journal) == cancelled_number:
+            store_stop(journal, cancelled_number)
+        return await session.submit(request)
+
+    async def wait_for_progress(event):
+        if isinstance(event, Submitted):
+            await trio.sleep(5)
+
+    requests = [sample_request(400 + number) for number in range(4)]
+    async with open_laptop(2, min_jurors=0) as laptop, open_server(laptop, tmp_path) as session:
+        journal = laptop.peer.journal
+        driver = Driver(SessionHost(session, place), wait_for_progress)
+        outcome = await driver.start(plan_in_rounds(requests[:2], requests[2:]))
+    assert (outcome.result.outcome, len(outcome.jobs)) == ("cancelled", job_count)
 
 
 async def test_a_run_that_began_without_a_jury_gets_none_in_a_later_round(autojump_clock, tmp_path):

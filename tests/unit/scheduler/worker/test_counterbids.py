@@ -11,11 +11,18 @@ from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.envelope import Signed
 from cyxnode.protocol.envelope.gossip import trade_topic
 from cyxnode.protocol.evidence.ranking import asked, audit, counterbid_delay_ms, counterbids_window_ms
-from cyxnode.protocol.limits.trade import AUCTION_HEARD_S, AUCTIONS_HEARD_MAX, COUNTERBIDS_MAX_S, FIRST_ASKED
+from cyxnode.protocol.limits.trade import (
+    AUCTION_HEARD_S,
+    AUCTIONS_HEARD_MAX,
+    COUNTERBIDS_MAX_S,
+    FIRST_ASKED,
+    REOPENINGS_MAX,
+)
 from cyxnode.protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from cyxnode.scheduler.contract.events import Reached
 from cyxnode.scheduler.contract.market import MarketTopics
 from cyxnode.scheduler.worker.bidding.open_auctions import OpenAuctions
+from cyxnode.scheduler.worker.bidding.rule_pricing import RulePricer
 from support.market.sale_world import CONFIG, POOL, announce, sale, world
 
 BUYER = b"b" * 32
@@ -244,3 +251,41 @@ async def test_the_pool_hears_only_the_winning_bid_again_and_the_buyer_keeps_the
         heard, kept = (audit(award, CONFIG.genesis, buyer.party.ledger.program) for award in (raw, outcome.award))
         assert (len(heard.ranking), heard.fault, heard.terms) == (1, "", outcome.contract.terms)
         assert len(kept.ranking) == sum(isinstance(signed.message, Bid) for signed in messages) > 1
+
+
+async def test_more_false_bids_than_reopenings_silence_the_cheapest_node_only_once(autojump_clock):
+    async def decline(party, award):
+        await party.wire.publish(trade_topic(POOL), NoBid(job=award.job, reason=Reason.PRICE, hint=""))
+
+    async with world() as market:
+        sellers = await large_pool(market)
+        for step in range(REOPENINGS_MAX + 1):
+            await start_liar(market, on_award=decline, price=1 + 100_000 * step)
+        assert (await sell_in_turn(market, sellers, 3))[1:] == [0, 0]
+
+
+async def test_a_reopening_at_a_cost_that_nobody_has_bid_does_not_make_the_whole_pool_bid(autojump_clock):
+    async with world() as market:
+        sellers = await large_pool(market)
+        job_sale, _ = sale(await market.buyer(), announce())
+        await trio.sleep(5)
+        market.nursery.start_soon(job_sale.run)
+        await trio.sleep(0.1)
+        await job_sale._reopen_bidding(10**12)
+        await trio.sleep(AUCTION_HEARD_S)
+        assert sum(bool(seller.bidder.bid_log.counts["bid"]) for seller in sellers) < SELLERS / 2
+
+
+async def test_a_reopening_does_not_ask_a_price_rule_again(autojump_clock):
+    prices = []
+
+    async def falling_rule(job, node, market):
+        prices.append(0.5 - 0.01 * len(prices))
+        return prices[-1]
+
+    async with world() as market:
+        cheapest, *_ = sellers = await large_pool(market)
+        wire = cheapest.bidder.party.wire
+        cheapest.bidder.quoter.rule_pricer = RulePricer(falling_rule, wire, 1, cheapest.leaser.count_slots)
+        await start_liar(market, done=10**12)
+        assert (await sell_in_turn(market, sellers, 1), prices) == ([0], [0.5])
