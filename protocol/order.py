@@ -271,12 +271,15 @@ class ScriptOrder(_Order, frozen=True, kw_only=True, tag="script"):
     @property
     def title(self) -> str:
         """The words of the command that say what it runs. Further arguments may be confidential."""
-        match self.command:
+        command = self.command
+        if len(command) > 2 and command[0] == "env" and command[1].startswith("--chdir="):
+            command = command[2:]
+        match command:
             case (program, "-m", module, *_) if program.startswith("python"):
                 return f"{program} -m {module}"
             case ("bash", path, *_) if path.startswith("./"):
                 return f"bash {path}"
-        return self.command[0]
+        return command[0]
 
     @property
     def survives_pause(self) -> bool:

@@ -78,7 +78,7 @@ class _CommandWithArguments(click.Command):
     "--folder",
     type=click.Path(path_type=Path),
     show_default="the script's own; the current one for a command, or for a script that needs its project",
-    help="Folder that is uploaded, and in which the script starts.",
+    help="Folder that is uploaded, and in which the script starts unless it needs the current subfolder.",
     group=Heading.DATA,
 )
 @option(

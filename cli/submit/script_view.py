@@ -102,10 +102,13 @@ def script_lines(result: Result, display: Display) -> list[str]:
     files = result.files
     reason = f": {result.reason}" if result.outcome and result.reason not in ("", result.outcome) else ""
     rows = [("job id", result.job), ("status", f"{result.view}{reason}")]
+    stored_result = read_stored_result(files.get("manifest"))
     if result.exit_code is not None:
         rows.append(("exit code", str(result.exit_code)))
+    if result.exit_code == 0 and stored_result is not None and stored_result.exit.cause in _CONTINUED:
+        rows.append(("", "the script got SIGTERM and exited cleanly; what it has saved is in the folder"))
     rows += [(kind, files[kind]) for kind in ("folder", "log", "receipt") if kind in files]
-    if (stored_result := read_stored_result(files.get("manifest"))) is not None:
+    if stored_result is not None:
         rows += _file_rows(stored_result, result.job)
     if result.exit_code and "log" in files:
         rows += [("hint", hint) for hint in _hints(files["log"])]

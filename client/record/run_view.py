@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from ...common.text import clock_text, plain
+from ...common.text import clock_text, duration_text, plain
 from ...protocol.contract.accounts import Contract
 from ...protocol.job_kinds import traits
 from ...protocol.limits.deal import RESULTS_KEPT_S
@@ -108,13 +108,24 @@ def contract_activity(contract: Contract, kind: str, started_ms: int, now_ms: in
     """Return a detached job's activity if its contract alone shows that it is ready or has stopped."""
     if _is_complete(contract, kind):
         kept_until_ms = started_ms + int(1_000 * RESULTS_KEPT_S)
+        detail = "kept unless its worker needs the disk space"
         if kept_until_ms > now_ms:
-            return JobActivity(JobState.READY, f"kept at least until {clock_text(kept_until_ms, now_ms)}", progress=1.0)
-        return JobActivity(JobState.READY, "kept unless its worker needs the disk space", progress=1.0)
+            detail = f"kept at least until {clock_text(kept_until_ms, now_ms)}"
+        if traits(kind).counts_seconds:
+            detail += f"; {_script_end_text(contract)}"
+        return JobActivity(JobState.READY, detail, progress=1.0)
     if not contract.closed:
         return None
     detail = f"its contract closed with {contract.paid_units:,} of {contract.terms.units:,} units paid"
     return detached_activity(detail)
+
+
+def _script_end_text(contract: Contract) -> str:
+    """Say what a contract shows of a script's end. Its units are seconds, and only the result has the exit code."""
+    duration = duration_text(contract.paid_units)
+    if contract.paid_units == contract.terms.units:
+        return f"the job ran until its time limit of {duration}"
+    return f"the job ended after {duration}, and its result says whether the script succeeded"
 
 
 def detached_activity(detail: str) -> JobActivity:

@@ -47,8 +47,8 @@ def dependency_files(program: Program, arguments: Sequence[str], selection: Sele
     """Return the uploaded files that name packages, from the places in which a node looks for them."""
     entry = entry_point(program.runs, (*program.words, *arguments))
     script = Path(entry.path if entry is not None and entry.path in selection.sizes else "")
-    project_folders = [*script.parents, Path()]
-    requirements_folders = [Path()] if program.runs == "command" else [script.parent, Path()]
+    project_folders = [*(script.parents or (Path(program.start), *Path(program.start).parents)), Path()]
+    requirements_folders = [Path(program.start) if program.runs == "command" else script.parent, Path()]
     paths = []
     for name in (*_FILES, "poetry.lock", "setup.py"):
         folders = requirements_folders if name == "requirements.txt" else project_folders

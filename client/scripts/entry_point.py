@@ -5,9 +5,10 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
+START_OPTION = "--chdir="  # of `env`
 _PYTHON = re.compile(r"python(3(\.[0-9]+)?)?")
 _PYTHON_FLAGS = re.compile(r"-[bBdEiOqRsSuv]+|-[WX].+")
 _SHELL_FLAGS = re.compile(r"[-+][euxvl]+")
@@ -28,10 +29,11 @@ class EntryPoint:
     kind: Literal["python", "module", "notebook", "shell"]
     name: str
     is_certain: bool = True  # Whether every option before it is understood.
+    start: str = ""  # the subfolder of the upload in which the command starts
 
     @property
     def path(self) -> str:
-        return posixpath.normpath(self.name)
+        return posixpath.normpath(posixpath.join(self.start, self.name))
 
 
 def entry_point(runs: str, command: Sequence[str]) -> EntryPoint | None:
@@ -43,6 +45,10 @@ def entry_point(runs: str, command: Sequence[str]) -> EntryPoint | None:
 
 def _of_command(words: list[str]) -> EntryPoint | None:
     match words:
+        case ["env", option, *rest] if option.startswith(START_OPTION):
+            entry = _of_command(rest)
+            start = option.removeprefix(START_OPTION)
+            return entry and replace(entry, start=posixpath.join(start, entry.start))
         case ["env", *rest]:
             while rest and re.match(r"\w+=", rest[0]):
                 del rest[0]

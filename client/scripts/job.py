@@ -42,6 +42,7 @@ from .recipe import EarlierJob, Recipe, working_directory
 from .script_command import COMMIT_VARIABLE
 from .selection import IGNORED, LINKS, SECRETS, UNNAMED, Selection
 from .sources import read_sources
+from .start_folder import subfolder_reason, typed_subfolder
 from .variables import Variables, check_text, read_variables
 
 PATHS_SHOWN_MAX = 5
@@ -148,7 +149,7 @@ class CheckedScript:
         """Read the files, and return the job's request. `identity` is the buyer's folder. Raises LocalError."""
         with file_errors(identity, field="home", fix="make it writable"):
             identity.mkdir(mode=0o700, parents=True, exist_ok=True)
-        executables = [self.program.words[0].removeprefix("./")] if self.program.runs == "command" else []
+        executables = [self.program.executable] if self.program.executable else []
         recipe = self.recipe and structs.replace(self.recipe, submitted_ns=time.time_ns())
         packed = pack_folder(self.selection, identity, executables)
         earlier = self.continues
@@ -210,6 +211,7 @@ def check_script(job: ScriptJob, terms: JobTerms, home: Path) -> CheckedScript:
     )
     terms = _with_device(terms, job)
     program, selection, folder_note = _choose_folder(job, program, arguments, home)
+    _texts(arguments, "args", limits.ARGUMENTS_MAX - len(program.words))
     warnings = _find_mistakes(program, arguments, packages, variables | secrets, selection)
     commit = _add_git_snapshot(selection)
     if commit and COMMIT_VARIABLE not in variables | secrets and len(variables) < limits.VARIABLES_MAX:
@@ -270,6 +272,12 @@ def _choose_folder(
             note = f"the project is not sent, although {need.reason}: {obstacle}; --folder . asks for it"
         elif os.path.exists(os.curdir) and Path(os.path.realpath(os.curdir)) in program.folder.parents:
             note = "the script starts in its own folder, and only that is sent; --folder . sends the current one"
+    elif (subfolder := typed_subfolder(program.folder)) is not None and program.runs != "notebook":
+        if reason := subfolder_reason(program, arguments, subfolder):
+            program = program.started_in(subfolder)
+            note = f"the job starts in {program.start}/, because {reason} is found from there"
+        else:
+            note = f"the job starts in its copy of {program.folder}, and not in the current folder"
     return program, _select(job, program, arguments, home), note
 
 
@@ -288,7 +296,7 @@ def _select(job: ScriptJob, program: Program, arguments: Sequence[str], home: Pa
     if program.file is not None:
         selection.add_file(program.file)
     for value in input_values(arguments):
-        selection.add_input(value)
+        selection.add_input(os.path.join(program.start, value))
     add_lock_files(selection)
     selection.add_inner_links()
     return selection
@@ -307,7 +315,7 @@ def _find_mistakes(
         *check_program(entry, sources, selection),
         *check_dependencies(program, paths, selection),
         *host_warnings(sources, arguments, requirements, variables),
-        *missing_files(entry, sources, arguments, selection),
+        *missing_files(entry, sources, arguments, selection, program.start),
     )
 
 

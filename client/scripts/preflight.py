@@ -48,16 +48,18 @@ def input_values(arguments: Sequence[str]) -> list[str]:
 
 
 def missing_files(
-    entry: EntryPoint | None, sources: Sequence[Source], arguments: Sequence[str], selection: Selection
+    entry: EntryPoint | None, sources: Sequence[Source], arguments: Sequence[str], selection: Selection, start: str = ""
 ) -> list[str]:
     """Warn of the paths that exist here and not in the upload: the arguments, and the strings in the script."""
     values = [value for value in argument_values(arguments) if entry is None or value != entry.name]
-    start_folder = sources[0].path.parent if sources and entry and entry.kind == "notebook" else selection.folder
+    start_folder = (
+        sources[0].path.parent if sources and entry and entry.kind == "notebook" else selection.folder / start
+    )
     texts = sorted(text for source in sources[:1] for text in source.texts if re.search(r"\w[./]\w|^\.\./\w", text))
     of_arguments = [
         f"the script will not find its argument {value}: {cause}"
         for value in input_values(arguments)
-        if value in values and (cause := _why_missing(value, selection.folder, selection))
+        if value in values and (cause := _why_missing(value, selection.folder / start, selection))
     ]
     of_texts = [
         f"if the script reads {text}, it will not find it: {cause}"
@@ -100,7 +102,7 @@ def _left_out_text(path: str, selection: Selection) -> str:
 def _check_file(entry: EntryPoint, selection: Selection) -> Iterator[str]:
     if _JOB_FOLDERS.match(entry.name) or "://" in entry.name:
         return
-    cause = _why_missing(entry.name, selection.folder, selection)
+    cause = _why_missing(entry.name, selection.folder / entry.start, selection)
     if os.path.isabs(entry.name):  # The worker may have the same path.
         if cause:
             yield f"the job may not find {entry.name}: {cause}"
@@ -114,7 +116,8 @@ def _check_file(entry: EntryPoint, selection: Selection) -> Iterator[str]:
 
 def _check_module(entry: EntryPoint, selection: Selection) -> Iterator[str]:
     package = entry.name.partition(".")[0]
-    stem = entry.name.replace(".", "/")
+    stem = posixpath.join(entry.start, entry.name.replace(".", "/"))
+    package_path = posixpath.join(entry.start, package)
     if "/" in entry.name or (entry.name.endswith(".py") and entry.name in selection.sizes):
         name = entry.name.removesuffix(".py").replace("/", ".")
         raise LocalError(plain(f"{entry.name} is a path, and no module"), field="script", fix=plain(f"write -m {name}"))
@@ -123,9 +126,13 @@ def _check_module(entry: EntryPoint, selection: Selection) -> Iterator[str]:
     local_path = next((path for path in (f"{stem}.py", stem) if os.path.exists(selection.folder / path)), "")
     problem = f"the module {entry.name} is not among the uploaded files"
     fix = _left_out_text(local_path, selection) if local_path else "check its name"
-    if f"{package}/__init__.py" in selection.sizes and entry.is_certain and not _extends_path(package, selection):
+    if (
+        f"{package_path}/__init__.py" in selection.sizes
+        and entry.is_certain
+        and not _extends_path(package_path, selection)
+    ):
         raise LocalError(plain(problem), field="script", fix=plain(fix))
-    if local_path or selection.has(package):
+    if local_path or selection.has(package_path):
         yield f"{problem}: {fix}"
     elif package not in sys.stdlib_module_names and PathFinder.find_spec(package) is None:
         yield f"{problem}, nor installed here, so one of the job's packages must have it"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import posixpath
 import re
 import shutil
 import sysconfig
@@ -19,6 +20,7 @@ from packaging.specifiers import SpecifierSet
 from ...common.text import plain
 from ...protocol.causes import cause_of, shortened
 from ...protocol.errors import LocalError, file_errors
+from .entry_point import START_OPTION
 
 _FIRST_LINE_MAX_BYTES = 256  # Linux reads no more of a #! line.
 _RUNS: dict[str, Literal["script", "notebook"]] = {".py": "script", ".ipynb": "notebook"}
@@ -35,6 +37,23 @@ class Program:
     folder: Path
     file: Path | None = None
     has_metadata: bool = False  # Whether the script names its packages inline.
+    start: str = ""  # the subfolder in which it starts, if not in `folder` itself
+
+    @property
+    def executable(self) -> str | None:
+        """A command's program as a path in `folder`, where it need not exist."""
+        word = self.words[2 if self.start else 0]
+        return posixpath.normpath(posixpath.join(self.start, word)) if self.runs == "command" else None
+
+    def started_in(self, subfolder: Path) -> Program:
+        """Return the same program as a command that starts in a subfolder. A node of any release can run that."""
+        words = self.words
+        if self.file is not None:
+            path = Path(os.path.relpath(self.file, subfolder)).as_posix()
+            is_plain = self.runs == "script" and not path.startswith("-")
+            words = (*(["python"] if self.runs == "script" else words[:-1]), path if is_plain else f"./{path}")
+        start = subfolder.relative_to(self.folder).as_posix()
+        return replace(self, runs="command", words=("env", START_OPTION + start, *words), start=start)
 
     def moved_to(self, folder: Path) -> Program:
         """Return the same script as it is started in its folder or in one above."""

@@ -42,9 +42,10 @@ class Source:
 
 
 def read_sources(entry: EntryPoint | None, folder: Path) -> list[Source]:
-    """Return the entry point's file and then those that it imports. `folder` is where the command starts."""
+    """Return the entry point's file and then those that it imports. `folder` is the top of the upload."""
     if entry is None:
         return []
+    folder /= entry.start
     first_files = module_files(entry.name, [folder, folder / "src"]) if entry.kind == "module" else []
     if first_files and (main_file := first_files[-1].with_name("__main__.py")).is_file():
         first_files += [main_file] * (first_files[-1].name == "__init__.py")

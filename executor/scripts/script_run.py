@@ -9,8 +9,6 @@ from __future__ import annotations
 import json
 import os
 import socket
-import termios
-import tty
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -36,6 +34,7 @@ from .proxy import Proxy
 from .scope import has_run_out_of_memory, scope_command
 from .settings import SandboxSettings
 from .storage import Storage
+from .terminal import Terminal
 from .usage import UsageMeter
 from .variables import script_variables
 
@@ -76,17 +75,18 @@ class ScriptRun:
         with ExitStack() as resources:
             cache = resources.enter_context(self._storage.using_cache(self._launch.home))
             seccomp = resources.enter_context(memory_file(script_program()))
-            command = await trio.to_thread.run_sync(self._command, cache, seccomp)
+            terminal = Terminal(resources)
+            command = await trio.to_thread.run_sync(self._command, cache, seccomp, terminal)
             request = resources.enter_context(memory_file(self._request(secrets)))
-            terminal, script_terminal = _open_terminal(resources)
-            async with open_sandbox(command, script_terminal, [seccomp]) as sandbox, trio.open_nursery() as nursery:
+            async with open_sandbox(command, terminal.script_end, [seccomp]) as sandbox, trio.open_nursery() as nursery:
                 sandbox.send("start", [request])
-                nursery.start_soon(self._copy_output, terminal)
+                nursery.start_soon(self._copy_output, terminal.node_end)
+                nursery.start_soon(_end_waiting_reads, terminal)
                 nursery.start_soon(self._stop_on_request, wait_for_stop)
                 with self._lifetime:
                     code = await self._supervise(sandbox, resources, nursery)
                 nursery.cancel_scope.cancel()
-            while self._read_output(terminal):
+            while self._read_output(terminal.node_end):
                 await trio.lowlevel.checkpoint()
         cause, detail = self._ending or ("exited", "")
         return ScriptExit(cause=cause, code=code, detail=shortened(detail))
@@ -110,10 +110,11 @@ class ScriptRun:
             if self._sandbox is not None:
                 self._sandbox.send("terminate")
 
-    def _command(self, cache: Path, seccomp: int) -> list[str]:
+    def _command(self, cache: Path, seccomp: int, terminal: Terminal) -> list[str]:
         gpus = [slot.gpu_id for slot in self._launch.slots if slot.kind == "cuda"]
         devices = gpu_files(",".join(gpus)) if gpus else []
         mounts = ["--seccomp", str(seccomp), *script_mounts(self._folder, cache, self._memory_bytes, devices)]
+        mounts += ["--dev-bind", terminal.path, "/dev/tty"]
         scope = scope_command(self._memory_bytes, _KERNEL_HEADROOM * self._tasks_max)
         self._has_scope = bool(scope)
         return [*scope, *bubblewrap(self._storage.folder, mounts, inside_command("supervisor"))]
@@ -160,6 +161,9 @@ class ScriptRun:
             if code and self._ending is None:
                 await self._check_usage(meter, sandbox)
                 await self._check_disk(meter)
+        if report.get("was_installing") and self._ending is not None and self._ending[0] == "timeout":
+            problem = "the script has not started, because installing its packages reached the time limit after {}"
+            self._ending = "timeout", self._timeout_detail(problem)
         if report.get("problem"):
             self._ending = self._ending or ("setup", report["problem"])
         elif not report:
@@ -198,9 +202,11 @@ class ScriptRun:
             running_s += 0 if self._is_suspended else trio.current_time() - polled_at_s
             self._check_tasks(len(meter.processes()))
             if running_s >= self._launch.time_limit_s:
-                limit = duration_text(self._launch.time_limit_s)
-                fix = f"raise --timeout, up to the owner's `{cyxnode_command('up')} --script-time-limit`"
-                self._terminate("timeout", f"the script reached its time limit after {limit}; {fix}")
+                self._terminate("timeout", self._timeout_detail("the script reached its time limit after {}"))
+
+    def _timeout_detail(self, template: str) -> str:
+        fix = f"raise --timeout, up to the owner's `{cyxnode_command('up')} --script-time-limit`"
+        return f"{template.format(duration_text(self._launch.time_limit_s))}; {fix}"
 
     async def _watch_usage(self, meter: UsageMeter, sandbox: SandboxProcess) -> None:
         while True:
@@ -263,12 +269,7 @@ class ScriptRun:
             return room_bytes if room_bytes >= 0 else limits.GROWTH_MAX_BYTES
 
 
-def _open_terminal(resources: ExitStack) -> tuple[int, int]:
-    """Return the node's and the script's end of a pseudo-terminal, on which programs flush lines and draw bars."""
-    terminal, script_terminal = os.openpty()
-    resources.callback(os.close, terminal)
-    resources.callback(os.close, script_terminal)
-    tty.setraw(script_terminal)  # The log gets the bytes as they were written.
-    termios.tcsetwinsize(script_terminal, limits.TERMINAL_SIZE)
-    os.set_blocking(terminal, False)
-    return terminal, script_terminal
+async def _end_waiting_reads(terminal: Terminal) -> None:
+    while True:
+        await trio.sleep(limits.QUICK_POLL_S)
+        terminal.end_waiting_read()

@@ -140,3 +140,17 @@ def test_tensorboard_sees_the_curve_of_a_running_job_grow(group, project):
     assert subprocess.run(["diff", "--recursive", *exclusions, "live", folder], check=False).returncode == 0
     assert not (project / "live/weights.bin").exists()
     assert "exists" in in_process(group.laptop, "job", "sync", job, "--output", ".").stderr
+
+
+def test_a_command_that_is_typed_in_a_subfolder_runs_and_is_repeated_there(group, project, monkeypatch):
+    (project / "rows.txt").write_text("rows")
+    (project / "trainer").mkdir()
+    (project / "trainer/fit.py").write_text("print(open('../rows.txt').read()); open('model.txt', 'a').write('step')")
+    monkeypatch.chdir(project / "trainer")
+    options = "--folder", "..", "--run-name", "nested"
+    assert output_of(group.laptop, "submit", "script", *options, "--", "python", "fit.py") == "rows\n"
+    monkeypatch.chdir(project.parent)
+    second = answer(group.laptop, "job", "rerun", "nested", "--continue")
+    assert Path(second["folder"], "trainer/model.txt").read_text() == "stepstep"
+    output = in_process(group.laptop, "job", "sync", "nested-v2", "*.txt", "--once", "--output", "live")
+    assert output.returncode == 0 and Path("live/trainer/model.txt").read_text() == "stepstep"

@@ -5,3 +5,4 @@ HOME = "/home/job"
 CACHE = "/cache"
 JOB_ENVIRONMENT = f"{HOME}/.venv"
 MESSAGE_MAX_BYTES = 65_536  # between the node and a program inside
+TERMINAL_SIZE = (40, 100)  # rows and columns

@@ -7,13 +7,15 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from . import JOB_ENVIRONMENT
+from . import JOB_ENVIRONMENT, JOB_FOLDER
 from .environment import (
     NOTEBOOK_PACKAGES,
     SetupFailed,
     create_environment,
+    is_set,
     write_launchers,
     write_poetry_stand_in,
+    write_stty_wrapper,
     write_uv_wrapper,
 )
 from .imports import entry_scripts, missing_modules, needs_pkg_resources
@@ -24,14 +26,15 @@ _PROJECT_FILES = ("pyproject.toml", "setup.py")
 
 def prepare_command(runs: str, command: list[str], packages: list[str], node_folders: list[str]) -> list[str]:
     """Set up the job's environment, and return the command line that runs the job in it."""
+    start_folder, command = _split_start_folder(command) if runs == "command" else (Path(), command)
     script = Path(command[0])
     if runs != "command" and not script.is_file():
         raise SetupFailed(f"{command[0]!r:.80} is not among the uploaded files; check that it is not ignored")
     metadata = inline_metadata(script) if runs == "script" else None
-    folders = [Path()] if runs == "command" else [script.parent, Path()]
+    folders = [start_folder if runs == "command" else script.parent, Path()]
     file = next((path for folder in folders if (path := folder / "requirements.txt").is_file()), None)
     os.environ["PWD"] = os.getcwd()
-    project_folder = None if metadata is not None or skips_project() else _project_folder(runs, command)
+    project_folder = None if metadata is not None or skips_project() else _project_folder(runs, command, start_folder)
     if runs == "notebook":
         missing_names = [name for name in NOTEBOOK_PACKAGES if not _is_installed(name, node_folders)]
         packages = [*packages, *(NOTEBOOK_PACKAGES if missing_names or packages or file or project_folder else ())]
@@ -39,13 +42,14 @@ def prepare_command(runs: str, command: list[str], packages: list[str], node_fol
     sys.path += node_folders  # for `packaging`
     if metadata is not None or file or packages or project_folder:
         from .plan import install_layers
-        from .project import Selection, find_project
+        from .project import default_selection, find_project
         from .requirements import read_requirements
 
         project = find_project(project_folder) if project_folder else None
-        layers = install_layers(read_requirements(metadata, file, packages), project, Selection(), node_folders)
-    scripts = entry_scripts(runs, command) if metadata is None and not skips_project() else []
-    modules = missing_modules(scripts, layers, command)
+        requirements = read_requirements(metadata, file, packages)
+        layers = install_layers(requirements, project, default_selection(), node_folders)
+    scripts = entry_scripts(runs, command, start_folder) if metadata is None and not skips_project() else []
+    modules = missing_modules(scripts, layers, command, start_folder)
     if not skips_project() and needs_pkg_resources(layers, node_folders):
         modules.add("pkg_resources")
     if modules:
@@ -56,18 +60,32 @@ def prepare_command(runs: str, command: list[str], packages: list[str], node_fol
     state = {"file": file and str(file), "packages": packages, "node_folders": node_folders, "layers": layers}
     write_uv_wrapper(python, {**state, "folder": os.getcwd()})
     write_launchers(python, layers)
+    write_stty_wrapper(python)
     if project_folder:
         write_poetry_stand_in(python)
+    os.chdir(start_folder)
+    os.environ["PWD"] = os.getcwd()
     if runs == "notebook":
         return [str(python), "-P", str(Path(__file__).with_name("notebook.py")), *command]
     return command if runs == "command" else [str(python), "--", *command]
 
 
 def skips_project() -> bool:
-    return os.environ.get("UV_NO_SYNC", "").lower() in ("1", "true", "yes", "on")
+    return is_set("UV_NO_SYNC")
 
 
-def _project_folder(runs: str, command: list[str]) -> Path | None:
+def _split_start_folder(command: list[str]) -> tuple[Path, list[str]]:
+    """Return the folder and the command of `env --chdir=FOLDER COMMAND`, which starts a job in a subfolder."""
+    match command:
+        case ["env", option, program, *arguments] if option.startswith("--chdir="):
+            folder = Path(option.removeprefix("--chdir=")).resolve()
+            is_program = not program.startswith("-") and "=" not in program
+            if is_program and folder.is_dir() and folder.is_relative_to(JOB_FOLDER):
+                return folder.relative_to(JOB_FOLDER), [program, *arguments]
+    return Path(), command
+
+
+def _project_folder(runs: str, command: list[str], start_folder: Path) -> Path | None:
     """Return the nearest folder with a project's file: above the script, or above the first file that a command names.
 
     uv's own commands get none, because they choose the project and its extras themselves.
@@ -75,9 +93,11 @@ def _project_folder(runs: str, command: list[str]) -> Path | None:
     if runs == "command" and command[0] == "uv" and command[1:2] in (["run"], ["sync"]):
         return None
     paths = (
-        Path(os.path.relpath(word)) for word in command if word.endswith((".py", ".sh", ".ipynb")) or runs != "command"
+        Path(os.path.relpath(start_folder / word))
+        for word in command
+        if word.endswith((".py", ".sh", ".ipynb")) or runs != "command"
     )
-    script = next((path for path in paths if os.path.isfile(path) and path.parts[0] != ".."), Path("none"))
+    script = next((path for path in paths if os.path.isfile(path) and path.parts[0] != ".."), start_folder / "none")
     return next(
         (folder for folder in script.parents if any(os.path.isfile(folder / name) for name in _PROJECT_FILES)), None
     )

@@ -24,6 +24,7 @@ from packaging.requirements import Requirement
 
 from . import JOB_FOLDER
 from .environment import say
+from .imports import WELL_KNOWN_PACKAGES
 from .layers import cached_layer, installer_inputs
 from .packages import accepts, applies, installed_packages, name_of, needs, parse_requirements
 from .sources import imported_modules
@@ -41,7 +42,8 @@ def without_conflicts(own_layers: list[str], lower_layers: list[str], required_n
         own_packages = installed_packages(own_layers)
         lower_packages = installed_packages(lower_layers)
         hidden_names = _unfit_packages(own_packages, lower_packages, required_names, modules)
-        if names := ", ".join(sorted(hidden_names - {"cyxnode"})):
+        known_modules = {*modules, *WELL_KNOWN_PACKAGES, "torch"}  # The others are mostly the node's own tools.
+        if names := ", ".join(sorted(name for name in hidden_names if _modules(lower_packages[name]) & known_modules)):
             say(f"The node's packages that do not fit these versions are hidden, unless you require them: {names}")
         # Python asks the finder of an editable installation last, so a package of the same name would win.
         editable_names = {name for name, package in own_packages.items() if _is_editable(package)}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -11,11 +12,13 @@ from packaging.markers import Marker
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from . import JOB_FOLDER
 from .editable import editable_layer
 from .environment import SetupFailed
 from .packages import applies, installed_packages, name_of
 from .poetry import poetry_requirements
 from .project import Project, Selection, read_project, shown
+from .sources import imported_modules
 
 
 class Declared:
@@ -29,6 +32,7 @@ class Declared:
         self.sources = dict[str, dict[str, Any]]()
         self.extras = list[str]()  # that the selections have chosen
         self.groups = list[str]()
+        self.skipped_names = set[str]()  # of the default groups' entries that are not installed
         self._layers = layers
         self._members = {member.name: member for member in root.members()}
         self._visited = set[tuple[Path, str]]()
@@ -42,9 +46,13 @@ class Declared:
             self.extras += extras
             self.add(member, extras)
             for group in selection.groups_of(member):
-                for text in member.group_requirements(group):
+                is_default = not selection.all_groups and group not in map(canonicalize_name, selection.groups)
+                for requirement in map(Requirement, member.group_requirements(group)):
                     self.groups.append(group)
-                    self._require(member, Requirement(text), extras, group)
+                    if is_default and self._is_dispensable(member, requirement, extras, group):
+                        self.skipped_names.add(name_of(requirement))
+                    else:
+                        self._require(member, requirement, extras, group)
 
     def add(self, project: Project, extras: Collection[str]) -> None:
         """Add a project with these extras, and without its dependency groups."""
@@ -56,10 +64,27 @@ class Declared:
             for requirement in self._requirements_of(project, extras):
                 self._require(project, requirement, extras, None)
 
+    def left_out_names(self) -> list[str]:
+        """Return the skipped entries of default groups that nothing else requires."""
+        return sorted(self.skipped_names - set(map(name_of, self.requirements)) - self.local_names())
+
     def local_names(self) -> set[str]:
         """Return the names of the added projects that are packages, which no index may supply instead."""
         names = {name for name, member in self._members.items() if member.folder in self.projects and member.is_package}
         return (names | {self.projects[folder].name for folder in self.required_folders}) - {""}
+
+    def _is_dispensable(self, project: Project, requirement: Requirement, extras: Collection[str], group: str) -> bool:
+        """Return whether a group's entry names a path that the job lacks, or a Git repository that no file imports."""
+        source = self._source(project, name_of(requirement), extras, group)
+        url = requirement.url or ""
+        if path := unquote(urlsplit(url).path) if url.startswith("file:") else source.get("path"):
+            return not any(Path(path, name).is_file() for name in ("", "pyproject.toml", "setup.py"))
+        is_from_git = url.startswith("git+") or "git" in source
+        return is_from_git and name_of(requirement) not in self._imported_names
+
+    @cached_property
+    def _imported_names(self) -> set[str]:
+        return set(map(canonicalize_name, imported_modules(Path(JOB_FOLDER))))
 
     def _requirements_of(self, project: Project, extras: Collection[str]) -> Iterator[Requirement]:
         dynamic_keys = project.get("project", "dynamic") or ()

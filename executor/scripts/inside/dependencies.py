@@ -26,7 +26,8 @@ from .packages import accepts, installed_packages, name_of, needs, parse_require
 from .poetry import poetry_pins
 from .project import Project, shown
 from .pytorch import TORCH_COMPANIONS, TORCH_FAMILY, match_torch_build, names_unreachable_index, without_build
-from .requirements import WHEEL_CHECK, allow_newer, depends_on_job, index_options
+from .requirements import WHEEL_CHECK, allow_newer, depends_on_job, index_options, source_options
+from .upload_dates import PinnedProject, pinned_project
 from .uv import UvFailed, run_uv, stand_ins, toml_text
 
 _FREED_PINS_MAX = 5
@@ -42,15 +43,16 @@ def dependency_layer(
     """
     others = {name_of(other): other for other in parse_requirements(other_lines)}
     root = declared.root
-    lock = next((path for name in ("uv.lock", "poetry.lock") if (path := root.folder / name).is_file()), None)
+    lock = find_lock(root)
     requirements = [each for each in declared.requirements if name_of(each) not in others]
     sources = {name: source for name, source in declared.sources.items() if name not in others}
+    pinned = None if lock else _pinned_project(root, requirements, sources, other_lines)
 
     def build(environment: Path) -> list[str]:
         installation = _Installation(environment, declared, local_names, other_lines, layers)
         say("Installing the project's dependencies. `--env UV_NO_SYNC=1` would skip this.")
         try:
-            return installation.install(project, lock, requirements, sources)
+            return installation.install(project, lock, requirements, sources, pinned)
         except SetupFailed:
             newer_requirements = [
                 each if name_of(each) in sources else Requirement(allow_newer(str(each), installation.has_wheel))
@@ -64,10 +66,27 @@ def dependency_layer(
     settings = [root.get("tool", "uv"), root.get("project", "requires-python"), declared.extras, declared.groups]
     inputs = [sorted(map(str, requirements)), sources, other_lines, sorted(local_names), project.folder, settings]
     inputs += [lock and file_digest(lock), list(map(file_digest, files)), installer_inputs(layers)]
+    inputs += [[pinned.commit_day]] if pinned else []
     has_branch = any("git" in source and not source.keys() & {"rev", "tag"} for source in sources.values())
     is_reusable = lock is not None or not (has_branch or any(depends_on_job(str(each)) for each in requirements))
     layer, followed = cached_layer(["dependencies", inputs], build, is_reusable=is_reusable)
     return layer, followed
+
+
+def find_lock(root: Project) -> Path | None:
+    return next((path for name in ("uv.lock", "poetry.lock") if (path := root.folder / name).is_file()), None)
+
+
+def _pinned_project(
+    root: Project, requirements: list[Requirement], sources: dict[str, Any], other_lines: Sequence[str]
+) -> PinnedProject | None:
+    """Return the project if its pins may limit its other packages, which uv's own settings may decide instead."""
+    keys = ("index-url", "extra-index-url", "find-links", "exclude-newer")
+    settings = [*filter(None, (root.get("tool", "uv", key) for key in keys)), *(root.get("tool", "uv", "index") or ())]
+    if (root.folder / "uv.toml").is_file():
+        return None
+    indexed_requirements = [each for each in requirements if name_of(each) not in sources]
+    return pinned_project(indexed_requirements, [*settings, *source_options(other_lines)])
 
 
 class _Installation:
@@ -99,7 +118,12 @@ class _Installation:
         self._torch_version = self._lower_packages["torch"].version if "torch" in self._lower_packages else None
 
     def install(
-        self, project: Project, lock: Path | None, requirements: list[Requirement], sources: dict[str, Any]
+        self,
+        project: Project,
+        lock: Path | None,
+        requirements: list[Requirement],
+        sources: dict[str, Any],
+        pinned: PinnedProject | None = None,
     ) -> list[str]:
         """Return the layer, and words for what it follows."""
         file = shown(project.folder / ("pyproject.toml" if project.get("project") or project.name else "setup.py"))
@@ -121,12 +145,19 @@ class _Installation:
             attempts[f"the versions in {shown(lock)}"] = lambda: self._resolve_pinned(
                 requirements, sources, self._pins(project, lock)
             )
+        if pinned is not None and (bounds := pinned.upper_bounds(self._python, self._others, self._layers)):
+            attempts[f"{file} with the versions of its time"] = lambda: self._resolve_dated(
+                requirements, sources, bounds
+            )
         attempts[file] = lambda: self._resolve(requirements, sources, [])
         for followed, attempt in attempts.items():
             try:
                 attempt()
             except UvFailed:
-                say(f"uv could not follow {followed}.")
+                if lock is not None and followed == shown(lock):
+                    say(f"uv could not install the very files that {followed} names, so it tries their versions.")
+                else:
+                    say(f"uv could not follow {followed}.")
                 shutil.rmtree(self._environment)
                 create_environment(self._environment, self._layers)
                 continue
@@ -230,6 +261,17 @@ class _Installation:
                 say(f"{pin} cannot be built, so another version is chosen.")
                 pins = [other for other in pins if other != pin]
         return self._resolve(requirements, sources, pins)
+
+    def _resolve_dated(self, requirements: list[Requirement], sources: dict[str, Any], bounds: list[str]) -> None:
+        """Install within upper bounds. Raises UvFailed if they would replace PyTorch or what pip has chosen."""
+        pins = [f"{other.name}=={self._lower_packages[name_of(other)].version}" for other in self._others]
+        if self._torch_version is not None:
+            other_sources = {name: source for name, source in sources.items() if name not in TORCH_FAMILY}
+            held_pins = [*pins, f"torch=={self._torch_version}"]
+            plan = self._plan(self._request(requirements, other_sources, [*held_pins, *bounds]))
+            if plan is None and self._plan(self._request(requirements, other_sources, held_pins)) is not None:
+                raise UvFailed
+        self._resolve(requirements, sources, [*pins, *bounds])
 
     def _resolve(self, requirements: list[Requirement], sources: dict[str, Any], pins: list[str]) -> None:
         """Install with the node's PyTorch if possible. uv alone would replace it to get the latest torchvision."""

@@ -24,6 +24,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from . import TERMINAL_SIZE
+
 NOTEBOOK_PACKAGES = ("nbclient", "ipykernel")
 UV_STATE = "uv-state.json"  # in the job's environment: what the wrapper of uv must know of it
 _FIRST_LINE_MAX_BYTES = 256
@@ -36,6 +38,14 @@ esac
 echo "cyxnode: the project is installed, and only 'poetry run' is provided; for more, add --with poetry" >&2
 exit 127
 """
+_STTY = """#!/bin/sh
+[ /proc/self/fd/0 -ef /dev/null ] && exec < /dev/tty
+exec {program} "$@"
+"""
+_TERMINAL_SIZE_OF_INPUT = (
+    "import os; os.get_terminal_size = lambda fd=1, /, *, os=os, measure=os.get_terminal_size: "
+    f"measure(fd) if fd or os.isatty(0) else os.terminal_size({TERMINAL_SIZE[::-1]})\n"
+)
 
 
 class SetupFailed(Exception):
@@ -44,6 +54,11 @@ class SetupFailed(Exception):
 
 def say(line: str) -> None:
     print(f"cyxnode: {line}", flush=True)
+
+
+def is_set(variable: str) -> bool:
+    """Return whether a variable switches an option of uv on."""
+    return os.environ.get(variable, "").lower() in ("1", "true", "t", "yes", "y", "on")
 
 
 def site_packages(environment: Path) -> Path:
@@ -56,6 +71,7 @@ def create_environment(environment: Path, layers: Sequence[str]) -> Path:
     # The call reads a layer's own .pth files. By the plain path, pip knows to remove the layer from an isolated build.
     lines = [f"{folder}\nimport site; site.addsitedir({folder!a})\n" for folder in layers]
     lines.append("import os; os.getlogin = lambda: 'job'\n")  # It fails without a login session.
+    lines.append(_TERMINAL_SIZE_OF_INPUT)
     (site_packages(environment) / "zz-layers.pth").write_text("".join(lines))  # The last, so that others come first.
     return environment / "bin" / "python"
 
@@ -69,6 +85,13 @@ def write_uv_wrapper(python: Path, state: dict[str, object]) -> None:
         code += f"; sys.path += {state['node_folders']!a}; from inside.uv_command import main; main()"
         wrapper.write_text(f'#!/bin/sh\nexec {shlex.join([sys.executable, "-I", "-S", "-B", "-c", code])} "$@"\n')
         wrapper.chmod(0o755)
+
+
+def write_stty_wrapper(python: Path) -> None:
+    """Provide an `stty` that asks the job's terminal, since the real one asks standard input, which is none."""
+    if program := shutil.which("stty", path=os.defpath):
+        python.with_name("stty").write_text(_STTY.format(program=program))
+        python.with_name("stty").chmod(0o755)
 
 
 def write_poetry_stand_in(python: Path) -> None:

@@ -45,11 +45,11 @@ _COMMENT_OR_DOCSTRING = re.compile("|".join((r"#.*", r'"""[\s\S]*?"""', r"'''[\s
 _TOP_LEVEL_IMPORT = re.compile(r"(?m)^(?:from +(\.*)([\w.]*) +)?import +(\([^)]*\)|[^;\n]*)")
 
 
-def entry_scripts(runs: str, command: Sequence[str]) -> list[Path]:
+def entry_scripts(runs: str, command: Sequence[str], start_folder: Path = Path()) -> list[Path]:
     """Return the Python files that a command or its shell script starts, unless that installs packages by itself."""
     if runs != "command":
         return [Path(command[0])] if runs == "script" else []
-    shell_scripts = [_read(Path(word)) for word in command[:3] if word.endswith(".sh")]
+    shell_scripts = [_read(start_folder / word) for word in command[:3] if word.endswith(".sh")]
     text = re.sub(r"(?m)^\s*#.*", "", "\n".join([" ".join(command), *shell_scripts]))
     if _INSTALLS_PACKAGES.search(text):
         return []
@@ -59,18 +59,20 @@ def entry_scripts(runs: str, command: Sequence[str]) -> list[Path]:
             for module, path in re.findall(r" -m +([\w.]+)|([\w./-]+\.py)\b", line[start.start() :]):
                 stems = (f"{root}{module.replace('.', '/')}" for root in ("", "src/"))
                 choices = [path] if path else [f"{stem}{end}.py" for stem in stems for end in ("", "/__main__")]
-                if name := next(filter(os.path.isfile, choices), None):
+                if name := next(filter(os.path.isfile, map(start_folder.joinpath, choices)), None):
                     names.append(os.path.relpath(name))
                     break  # Later files are its arguments.
     return [Path(name) for name in dict.fromkeys(names) if not name.startswith("..")]
 
 
-def missing_modules(scripts: Sequence[Path], layers: Sequence[str], command: Sequence[str] = ()) -> set[str]:
+def missing_modules(
+    scripts: Sequence[Path], layers: Sequence[str], command: Sequence[str] = (), start_folder: Path = Path()
+) -> set[str]:
     """Return the top-level modules that the scripts are certain to import, and that no layer and no file provides.
 
     TensorBoard counts too if the command asks for it, as with `--report_to tensorboard`.
     """
-    folders = list(dict.fromkeys([*(script.parent for script in scripts), Path(), Path("src")]))
+    folders = list(dict.fromkeys([*(script.parent for script in scripts), start_folder, Path(), Path("src")]))
     find_files = cache(lambda folder, name: list(_module_files(folder, name)))
     modules = {"tensorboard"} if scripts and any(map(_TENSORBOARD_VALUE.fullmatch, command)) else set[str]()
     pending_files = list(scripts)

@@ -33,7 +33,7 @@ def locked_requirements(
     root = declared.root
     options = [f"--extra={extra}" for extra in set(declared.extras)]
     options += [f"--group={group}" for group in set(declared.groups)]
-    options += [f"--prune={name}" for name in pruned_names]
+    options += [f"--prune={name}" for name in (*pruned_names, *declared.left_out_names())]
     members = [member for member in root.members() if member.name]
     if len(members) > 1 and all(member.folder in declared.projects for member in members):
         options.append("--all-packages")

@@ -15,7 +15,7 @@ from pathlib import Path
 from . import CACHE, HOME
 from .conflicts import without_conflicts
 from .declared import Declared
-from .dependencies import dependency_layer
+from .dependencies import dependency_layer, find_lock
 from .editable import editable_layer, path_layer
 from .environment import SetupFailed, say
 from .imports import WELL_KNOWN_PACKAGES, provided_modules
@@ -44,6 +44,8 @@ def install_layers(
     """
     installer = _Installer(node_folders)
     named_projects = requirements.local_projects()
+    if _has_lock(project):
+        requirements = replace(requirements, may_be_dated=False)
     try:
         installer.install_requirements(requirements.without_local_projects())
         if project is not None or named_projects:
@@ -82,12 +84,22 @@ def add_undeclared(
             return layers
 
     if file not in (None, followed_file) and modules - {"pkg_resources", "tensorboard"}:
-        layers = add(read_requirements(None, file, ()))
+        layers = add(replace(read_requirements(None, file, ()), may_be_dated=False))
         modules = modules - provided_modules(layers)
     if names := sorted({WELL_KNOWN_PACKAGES[module] for module in modules & WELL_KNOWN_PACKAGES.keys()}):
-        origin = f"the script's imports of {', '.join(names)}"
-        layers = add(Requirements(names, [], None, [origin], sorted(_pins(layers) - _pins(node_folders))))
+        setuptools = WELL_KNOWN_PACKAGES["pkg_resources"]
+        imported_names = ", ".join(name for name in names if name != setuptools)
+        origins = [f"the script's imports of {imported_names}"] if imported_names else []
+        if setuptools in names:
+            origins.append(f"an import of pkg_resources in the job's code or packages, which needs {setuptools}")
+        layers = add(Requirements(names, [], None, origins, sorted(_pins(layers) - _pins(node_folders))))
     return layers
+
+
+def _has_lock(project: Project | None) -> bool:
+    with suppress(*_PROJECT_ERRORS):
+        return project is not None and find_lock(project.workspace()) is not None
+    return False
 
 
 def _is_installed_by_job(layer: str) -> bool:
@@ -126,7 +138,14 @@ class _Installer:
             project = read_project(next(iter(named)))
             selection = Selection(default_groups=False)
         selection = replace(selection, extras=[*selection.extras, *named.get(project.folder, ())])
-        declared = self._declare(project, selection, named)
+        try:
+            declared = self._declare(project, selection, named)
+        except _PROJECT_ERRORS as error:
+            selection = replace(selection, default_groups=False)
+            declared = self._declare(project, selection, named)
+            say(f"The default dependency groups are left out, because {error}.")
+        if names := ", ".join(declared.left_out_names()):
+            say(f"Left out of the default dependency groups, as they come from Git or from a missing path: {names}")
         if named and declared.local_names() & metadata_folders(self._layers).keys():
             raise SetupFailed("one of them depends on it")
         try:

@@ -13,7 +13,7 @@ from typing import Any
 from packaging.utils import canonicalize_name
 
 from . import JOB_FOLDER
-from .environment import SetupFailed, say
+from .environment import SetupFailed, is_set, say
 
 _BUILD_LIBRARY = re.compile(rb"(?m)^\s*(?:from|import)\s+(?:setuptools|distutils|skbuild)\b")
 
@@ -113,6 +113,12 @@ class Selection:
             names = (["dev"] if defaults is None else defaults) if self.default_groups else []
         chosen_names = {canonicalize_name(name) for name in (*names, *self.groups)}
         return sorted((chosen_names - set(map(canonicalize_name, self.no_groups))) & project.groups.keys())
+
+
+def default_selection() -> Selection:
+    """Return what uv would install without options, given the job's variables."""
+    no_groups = [*os.environ.get("UV_NO_GROUP", "").split(), *(["dev"] if is_set("UV_NO_DEV") else [])]
+    return Selection(no_groups=no_groups, default_groups=not is_set("UV_NO_DEFAULT_GROUPS"))
 
 
 def read_project(folder: Path) -> Project:

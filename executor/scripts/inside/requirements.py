@@ -6,6 +6,7 @@ import json
 import os
 import platform
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -22,8 +23,9 @@ from packaging.utils import canonicalize_name
 from . import JOB_FOLDER
 from .environment import NOTEBOOK_PACKAGES, SetupFailed, create_environment, say, site_packages
 from .layers import cached_layer, installer_inputs
-from .packages import accepts, applies, installed_packages
+from .packages import accepts, applies, installed_packages, metadata_folders, name_of, parse_requirements
 from .pytorch import TORCH_COMPANIONS, match_torch_build, names_unreachable_index, predates_numpy_2, without_build
+from .upload_dates import PinnedProject, is_pin, pinned_project
 
 _INDEX_OPTIONS = ("-i ", "--index-url", "--extra-index-url", "--pre", "--hash", "--trusted-host")
 WHEEL_CHECK = ("--no-deps", "--only-binary=:all:")  # options of both pip and uv
@@ -41,6 +43,8 @@ class Requirements:
     file: Path | None  # None if there is none, or if pip must get only `file_lines`
     origins: list[str]  # for the log
     held_versions: Sequence[str] = ()  # of lower packages, which pip must not replace
+    added_packages: Sequence[str] = ()  # those of `packages` that come from `--with`
+    may_be_dated: bool = False  # whether pins may limit the other packages to their time (`upload_dates.py`)
 
     @property
     def lines(self) -> list[str]:
@@ -67,34 +71,54 @@ def read_requirements(metadata: str | None, file: Path | None, packages: Sequenc
         *([str(file)] if file else []),
         *(["--with"] if set(packages) - set(NOTEBOOK_PACKAGES) else []),
     ]
+    has_runner = tuple(packages[-len(NOTEBOOK_PACKAGES) :]) == NOTEBOOK_PACKAGES
+    added_packages = packages[: -len(NOTEBOOK_PACKAGES)] if has_runner else packages
     packages = [*([] if metadata is None else _dependencies(metadata)), *packages]
-    return Requirements(packages, list(_read_lines(file, ())) if file else [], file, origins)
+    file_lines = list(_read_lines(file, ())) if file else []
+    return Requirements(packages, file_lines, file, origins, added_packages=added_packages, may_be_dated=True)
 
 
 def install_requirements(requirements: Requirements, node_folders: list[str]) -> list[str]:
     """Install the requirements, unless an earlier job has. Return their layer, or none if they name no package."""
     if all(line.startswith((*_INDEX_OPTIONS, "-f", "--find-links", "--no-index")) for line in requirements.lines):
         return []
+    has_numpy = "numpy" in metadata_folders(node_folders) and sys.version_info < (3, 13)  # as NumPy 1's wheels
+    numpy_lines = ["numpy<2"] if has_numpy and predates_numpy_2(requirements.lines) else []
+    project = _pinned_project(requirements, numpy_lines)
 
     def build(environment: Path) -> str:
         say("Installing the script's requirements.")
         python = create_environment(environment, node_folders)
-        has_numpy = "numpy" in installed_packages(node_folders) and sys.version_info < (3, 13)  # as NumPy 1's wheels
 
         def install(lines: list[str]) -> None:
             with suppress(SetupFailed):
-                if has_numpy and predates_numpy_2(requirements.lines):
+                if numpy_lines:
                     say("The requirements name a PyTorch from before NumPy 2, so NumPy 1 is tried first.")
-                    return install_exactly([*lines, "numpy<2"])
+                    return install_exactly([*lines, *numpy_lines])
             install_exactly(lines)
 
-        def install_exactly(lines: list[str]) -> None:
+        def install_dated(lines: list[str]) -> bool:
+            added_requirements = list(parse_requirements(requirements.added_packages))
+            bounds = project.upper_bounds(python, added_requirements, node_folders) if project else []
+            try:
+                if bounds:
+                    install_exactly([*lines, *numpy_lines], bounds)
+            except SetupFailed:
+                say("That did not work, so the packages without a pin are today's.")
+                shutil.rmtree(environment)
+                create_environment(environment, node_folders)
+                return False
+            return bool(bounds)
+
+        def install_exactly(lines: list[str], bounds: Sequence[str] = ()) -> None:
             file = requirements.file
             if file is None or lines != requirements.file_lines:
                 file = environment / "requirements.txt"  # pip would look for a file of constraints beside this one.
                 file.write_text(_RELATIVE_CONSTRAINTS.sub(f"-c {JOB_FOLDER}/", "\n".join(lines)))
-            (held_file := environment / "held.txt").write_text("\n".join(requirements.held_versions))
-            _install(python, ["-c", str(held_file), "-r", str(file), "--", *requirements.packages], node_folders)
+            (held_file := environment / "held.txt").write_text("\n".join([*requirements.held_versions, *bounds]))
+            arguments = ["-c", str(held_file), "-r", str(file), "--", *requirements.packages]
+            keeps_torch = bool(bounds) and not _chooses_torch(requirements.lines, node_folders)
+            _install(python, arguments, node_folders, keeps_torch=keeps_torch)
 
         def has_wheel(text: str) -> bool:
             options = [word for line in index_options(lines) for word in line.split()]
@@ -102,7 +126,8 @@ def install_requirements(requirements: Requirements, node_folders: list[str]) ->
 
         lines = _reachable_lines(requirements.file_lines)
         try:
-            install(lines)
+            if not install_dated(lines):
+                install(lines)
         except SetupFailed:
             newer_lines = [allow_newer(line, has_wheel) for line in lines]
             if newer_lines == lines:
@@ -111,8 +136,28 @@ def install_requirements(requirements: Requirements, node_folders: list[str]) ->
         create_environment(environment, [])
         return str(site_packages(environment))
 
-    inputs = ["requirements", requirements.lines, installer_inputs(node_folders)]
+    inputs: list[object] = ["requirements", requirements.lines, installer_inputs(node_folders)]
+    inputs += [[project.commit_day, requirements.added_packages]] if project else []
     return [cached_layer(inputs, build, is_reusable=not any(map(depends_on_job, requirements.lines)))]
+
+
+def _pinned_project(requirements: Requirements, more_lines: list[str]) -> PinnedProject | None:
+    lines = [line for line in requirements.packages if line not in requirements.added_packages]
+    lines += [*requirements.file_lines, *more_lines]
+    if not requirements.may_be_dated or any("--hash" in line for line in lines):  # With hashes, all is pinned.
+        return None
+    return pinned_project(list(parse_requirements(map(without_build, lines))), source_options(lines))
+
+
+def _chooses_torch(lines: Sequence[str], node_folders: list[str]) -> bool:
+    """Return whether requirements exclude the node's PyTorch, or pin a companion, which decides its version."""
+    torch = installed_packages(node_folders).get("torch")
+    return torch is None or any(
+        not accepts(each, torch.version)
+        if name_of(each) == "torch"
+        else name_of(each) in TORCH_COMPANIONS and is_pin(each)
+        for each in filter(applies, parse_requirements(lines))
+    )
 
 
 def allow_newer(line: str, has_wheel: Callable[[str], bool]) -> str:
@@ -141,9 +186,14 @@ def allow_newer(line: str, has_wheel: Callable[[str], bool]) -> str:
 
 
 def index_options(lines: Sequence[str]) -> list[str]:
+    """Return the lines that say where packages come from, without an index of PyTorch that the job cannot reach."""
+    return source_options(_reachable_lines(lines))
+
+
+def source_options(lines: Sequence[str]) -> list[str]:
     """Return the lines that say where packages come from."""
     options = ("-i ", "--index-url", "--extra-index-url", "-f ", "--find-links", "--no-index")
-    return [line for line in _reachable_lines(lines) if line.startswith(options)]
+    return [line for line in lines if line.startswith(options)]
 
 
 def _reachable_lines(lines: Sequence[str]) -> list[str]:
@@ -209,8 +259,11 @@ def depends_on_job(line: str) -> bool:
     return not re.fullmatch(r"https?://[^$]+\.whl|git\+https://[^$]+@[0-9a-f]{40}", requirement.url)
 
 
-def _install(python: Path, arguments: list[str], node_folders: list[str]) -> None:
-    """Install with the node's PyTorch if possible. pip alone would replace it to get the latest torchvision."""
+def _install(python: Path, arguments: list[str], node_folders: list[str], *, keeps_torch: bool) -> None:
+    """Install with the node's PyTorch if possible. pip alone would replace it to get the latest torchvision.
+
+    With `keeps_torch`, it fails rather than install another version.
+    """
 
     def install_from(index: str, requirement: str) -> bool:
         return _pip(python, "--no-deps", "--retries=1", f"--index-url={index}", requirement)
@@ -222,9 +275,11 @@ def _install(python: Path, arguments: list[str], node_folders: list[str]) -> Non
         if _pip(python, "-c", str(constraints), *arguments):
             if match_torch_build(python, torch.version, install_from):
                 return
+            keeps_torch = False  # Only its build changes.
             arguments = [*arguments, f"torch==={torch.version.partition('+')[0]}"]
-        say(f"That did not work with the node's PyTorch {torch.version}, so pip may now install another.")
-    if not _pip(python, *arguments):
+        if not keeps_torch:
+            say(f"That did not work with the node's PyTorch {torch.version}, so pip may now install another.")
+    if keeps_torch or not _pip(python, *arguments):
         raise SetupFailed("pip could not install the script's requirements; its messages are in the job's log")
 
 

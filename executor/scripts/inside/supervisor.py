@@ -8,6 +8,7 @@ which makes the kernel kill all the rest.
 from __future__ import annotations
 
 import ctypes
+import fcntl
 import json
 import os
 import resource
@@ -16,6 +17,7 @@ import shutil
 import signal
 import socket
 import sys
+import termios
 import time
 from contextlib import suppress
 from typing import Any, NoReturn
@@ -48,6 +50,7 @@ def main() -> None:
     ctypes.CDLL(None).prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)  # The script must not write to this process's memory.
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # Process 1 gets only the signals that it handles or blocks.
     signals = open_signal_descriptor()
+    fcntl.ioctl(1, termios.TIOCSCTTY, 0)  # Else a new session would get the terminal by opening /dev/tty.
     with socket.create_server(("127.0.0.1", 0), backlog=socket.SOMAXCONN) as listener:
         proxy_url = f"http://127.0.0.1:{listener.getsockname()[1]}"
         folders = [os.open(path, os.O_RDONLY) for path in ("/proc", "/dev/shm")]
@@ -60,12 +63,13 @@ def main() -> None:
         channel.close()
         _become_script(request, problem_writer)
     os.close(problem_writer)
-    code = _Supervisor(channel, signals, script_pid).run()
+    supervisor = _Supervisor(channel, signals, script_pid, problem_reader)
+    code = supervisor.run()
     os.set_blocking(problem_reader, False)
     problem = ""
     with suppress(BlockingIOError):
         problem = os.read(problem_reader, _PROBLEM_MAX_BYTES).decode(errors="replace")
-    channel.send(json.dumps({"code": code, "problem": problem}).encode())
+    channel.send(json.dumps({"code": code, "problem": problem, "was_installing": supervisor.was_installing}).encode())
     while channel.recv(MESSAGE_MAX_BYTES):
         pass
 
@@ -74,6 +78,7 @@ def _become_script(request: dict[str, Any], problem_writer: int) -> NoReturn:
     """Set up the environment and execute the command, or write to the pipe why that fails."""
     try:
         os.setpgid(0, 0)  # as a shell starts a command
+        fcntl.ioctl(1, termios.TIOCNOTTY)  # Only the supervisor has a controlling terminal.
         os.umask(_UMASK)
         reset_signals()
         os.nice(request["niceness"])
@@ -125,7 +130,9 @@ def _allow_open_files() -> None:
 class _Supervisor:
     """Obeys the node and the machine until the script has ended."""
 
-    def __init__(self, channel: socket.socket, signals: int, script_pid: int) -> None:
+    def __init__(self, channel: socket.socket, signals: int, script_pid: int, problem_reader: int) -> None:
+        self.was_installing = False  # when the stop began
+        self._problem_reader = problem_reader  # Its other end closes when the command is executed.
         self._channel = channel
         self._signals = signals
         self._script_pid = script_pid
@@ -182,5 +189,6 @@ class _Supervisor:
 
     def _begin_stop(self, *, is_everyone_signalled: bool) -> None:
         if self._stop is None:
+            self.was_installing = not select.select([self._problem_reader], [], [], 0)[0]
             self._stop = Stop(is_everyone_signalled=is_everyone_signalled)
             send_signal(_ALL_OTHERS, signal.SIGCONT)  # The script may be suspended.

@@ -27,7 +27,7 @@ from .command import inline_metadata, skips_project
 from .environment import UV_STATE, SetupFailed, create_environment, say, site_packages, write_launchers
 from .layers import file_digest
 from .plan import install_layers
-from .project import Project, Selection, find_project
+from .project import Project, Selection, default_selection, find_project
 from .requirements import read_requirements
 from .uv import find_uv, stand_ins
 
@@ -143,10 +143,13 @@ def _sync(command: _Command, project: Project, packages: list[str], state: dict[
     selection.extras = sorted({*selection.extras, *command.values("--extra")})
     selection.groups = sorted({*selection.groups, *command.values("--group")})
     selection.no_groups = [*command.values("--no-group"), *(["dev"] if "--no-dev" in command.options else [])]
+    defaults = default_selection()
+    requested_groups = [*command.values("--group"), *(["dev"] if "--dev" in command.options else [])]
+    selection.no_groups += [group for group in defaults.no_groups if group not in requested_groups]
     selection.all_extras |= "--all-extras" in command.options
     selection.all_groups |= "--all-groups" in command.options
     selection.all_packages |= "--all-packages" in command.options
-    selection.default_groups = "--no-default-groups" not in command.options
+    selection.default_groups = defaults.default_groups and "--no-default-groups" not in command.options
     files = [project.folder / "pyproject.toml", project.workspace().folder / "uv.lock"]
     request = [str(project.folder), asdict(selection), packages, *map(file_digest, files)]
     if request == state.get("request"):

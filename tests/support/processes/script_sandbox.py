@@ -130,6 +130,13 @@ def serving(folder: Path) -> Iterator[tuple[int, list[str]]]:
         def log_message(self, *_: object) -> None:
             requests.append(self.path)
 
+        def translate_path(self, path: str) -> str:
+            listing = Path(super().translate_path(path), "index.json")  # a package's files, as in PEP 691
+            return str(listing) if listing.is_file() else super().translate_path(path)
+
+        def guess_type(self, path: str) -> str:
+            return "application/vnd.pypi.simple.v1+json" if path.endswith("/index.json") else super().guess_type(path)
+
     with ThreadingHTTPServer(("127.0.0.1", 0), partial(Handler, directory=folder)) as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()

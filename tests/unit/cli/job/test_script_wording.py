@@ -14,6 +14,7 @@ from cyxnode.cli.job.text import audit_lines
 from cyxnode.cli.provider import down as down_command
 from cyxnode.cli.submit.script_view import script_lines
 from cyxnode.client.network.display import MARKET
+from cyxnode.client.record.run_view import contract_activity
 from cyxnode.client.record.states import JobState
 from cyxnode.client.requester.estimate import estimate_of
 from cyxnode.client.requester.explanation import explain
@@ -176,3 +177,24 @@ def test_the_summary_tells_an_empty_folder_and_how_to_mend_an_import(tmp_path, c
     rows = {line[:13].strip(): line[14:] for line in script_lines(result, MARKET)}
     assert (rows["folder"], "files" in rows) == (files["folder"], is_empty)
     assert hint in rows["hint"] if hint else "hint" not in rows
+
+
+@pytest.mark.parametrize(
+    ("cause", "code", "is_explained"),
+    [("timeout", 0, True), ("stopped", 0, True), ("timeout", 143, False), ("exited", 0, False)],
+)
+def test_the_summary_explains_a_clean_exit_after_a_stop(tmp_path, cause, code, is_explained):
+    script_result = ScriptResult(
+        exit=ScriptExit(cause=cause, code=code), files=(), log=cid_of(b""), log_bytes=0, seconds=1
+    )
+    (tmp_path / "manifest").write_bytes(codec.encode(script_result))
+    files = {"manifest": str(tmp_path / "manifest")}
+    result = Result("job", "settled", "", 0, None, (), None, files=files, outcome=Outcome.FAILED, exit_code=code)
+    assert any("SIGTERM" in line for line in script_lines(result, MARKET)) == is_explained
+
+
+@pytest.mark.parametrize(("seconds", "text"), [(60, "ran until its time limit"), (7, "ended after 7 s")])
+def test_a_ready_script_says_how_long_it_has_run(seconds, text):
+    contract = SimpleNamespace(paid_units=seconds, terms=SimpleNamespace(units=60))
+    activity = contract_activity(contract, "script", 0, 0)
+    assert activity.state == JobState.READY and text in activity.detail

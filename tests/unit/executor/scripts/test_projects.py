@@ -10,6 +10,8 @@ import zipfile
 import pytest
 from uv import find_uv_bin
 
+from cyxnode.executor.scripts.inside import declared
+from cyxnode.executor.scripts.inside.project import Selection, read_project
 from support.processes.script_packages import VERSIONS, indexed_node, use_tiny_packages, write_wheel
 from support.processes.script_sandbox import needs_bubblewrap
 
@@ -317,7 +319,10 @@ async def test_a_package_that_imports_pkg_resources_gets_a_setuptools_that_has_i
         with zipfile.ZipFile(write_wheel(tmp_path / "index" / name, name, version), "a") as wheel:
             wheel.writestr(f"{module}.py", text)
     write_wheel(tmp_path / "index" / "setuptools", "setuptools", "82.0")
-    assert await node.versions("setuptools", "import legacy\n", {"requirements.txt": "old"}) == "80.0"
+    log = await node.output(
+        "import legacy\n" + VERSIONS, {"requirements.txt": "old"}, command=("main.py", "setuptools")
+    )
+    assert log.endswith("\n80.0\n") and "script's imports" not in log and "import of pkg_resources" in log
 
 
 async def test_uv_venv_takes_the_nodes_python_if_it_cannot_get_the_projects(node) -> None:
@@ -350,3 +355,66 @@ async def test_only_a_bound_that_is_too_old_for_the_nodes_python_is_lifted(node,
 async def test_a_version_that_does_not_exist_yet_fails_the_job(node) -> None:
     job = await node.job("", {"requirements.txt": "tool==9"})
     assert (await job.run()).cause == "setup"
+
+
+async def test_a_command_in_a_subfolder_gets_its_requirements_its_project_and_its_imports(node) -> None:
+    files = {
+        "in/train.py": "import einops, numbers2, os, tool\nprint(os.environ['PWD'], numbers2.version, tool.version)",
+        "in/requirements.txt": "tool<2",
+        "in/pyproject.toml": pyproject("numbers2<2"),
+    }
+    log = await node.output(files=files, runs="command", command=("env", "--chdir=in", "python", "train.py"))
+    assert log.endswith("\n/job/in 1.0 1.0\n")
+
+
+@pytest.mark.parametrize("variable", [("UV_NO_DEV", "1"), ("UV_NO_DEFAULT_GROUPS", "true"), ("UV_NO_GROUP", "dev")])
+@pytest.mark.parametrize("program", ["python", "uv run"])
+async def test_uvs_variables_leave_out_a_default_group(node, variable, program) -> None:
+    files = {"pyproject.toml": pyproject("tool", more='[dependency-groups]\ndev = ["einops"]')}
+    log = await shell(node, f"{program} main.py tool einops", files, variables=(variable,))
+    assert log.endswith("\n2.0 None\n")
+
+
+@pytest.mark.parametrize("has_lock", [False, True])
+async def test_a_missing_path_in_a_default_group_costs_only_that_entry(node, has_lock) -> None:
+    more = '[dependency-groups]\ndev = ["einops", "notes"]\n[tool.uv.sources]\nnotes = {path = "notes"}'
+    files = {"pyproject.toml": pyproject("tool", more=more)}
+    if has_lock:
+        files["uv.lock"] = locked(node, files | {"notes/pyproject.toml": pyproject(name="notes")})["uv.lock"]
+    log = await shell(node, "python main.py tool einops", files)
+    assert "missing path: notes" in log and "could not" not in log and log.endswith("\n2.0 1.0\n")
+
+
+@pytest.mark.parametrize(("code", "names"), [("", ["tool"]), ("import doc_tools", ["tool", "doc-tools"])])
+def test_a_git_repository_in_a_default_group_counts_only_if_it_is_imported(tmp_path, monkeypatch, code, names) -> None:
+    monkeypatch.setattr(declared, "JOB_FOLDER", str(tmp_path))
+    (tmp_path / "main.py").write_text(code)
+    more = '[dependency-groups]\ndev = ["doc-tools @ git+https://example.org/doc-tools"]'
+    (tmp_path / "pyproject.toml").write_text(pyproject("tool", more=more))
+    dependencies = declared.Declared(read_project(tmp_path), [])
+    dependencies.select(dependencies.root, Selection())
+    assert [requirement.name for requirement in dependencies.requirements] == names
+
+
+async def test_an_unreadable_default_group_does_not_cost_the_dependencies(node) -> None:
+    files = {"pyproject.toml": pyproject("tool", more='[dependency-groups]\ndev = ["-e ../notes"]')}
+    assert await node.versions("tool", files=files) == "2.0"
+
+
+async def test_the_log_tells_a_locks_files_from_its_versions(node) -> None:
+    files = locked(node, {"pyproject.toml": pyproject("tool")})
+    files["uv.lock"] = files["uv.lock"].replace("/tool/tool-", "/gone/tool-")
+    log = await node.output("", files)
+    assert "could not follow uv.lock" not in log and "so it tries their versions" in log
+    assert log.endswith("The packages follow the versions in uv.lock.\n")
+
+
+async def test_the_log_names_only_hidden_packages_that_a_script_may_miss(node) -> None:
+    log = await node.output("def draw():\n    import plots", packages=("numbers2<2",))
+    assert log.endswith("unless you require them: plots\n")
+
+
+async def test_a_timeout_during_the_installation_is_not_the_scripts(node) -> None:
+    files = package(pyproject()) | {"backend.py": "import signal; signal.pause()"}
+    script_exit = await (await node.job("", files)).run(time_limit_s=0.2)
+    assert script_exit.cause == "timeout" and "installing its packages" in script_exit.detail

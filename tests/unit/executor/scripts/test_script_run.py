@@ -350,3 +350,40 @@ async def test_a_bad_interpreter_line_is_named(tmp_path, first_line, text) -> No
     job = await ScriptNode(tmp_path).job(files={"run.sh": f"{first_line}\n"}, runs="command", command=("./run.sh",))
     script_exit = await job.run()
     assert script_exit.cause == "setup" and text in script_exit.detail
+
+
+@pytest.mark.ordinary_account(also_as_root=True)
+async def test_the_terminals_size_is_found_in_every_usual_way(tmp_path) -> None:
+    script = """
+        import os, sys
+        print(os.popen("stty size").read().split(), tuple(os.get_terminal_size(0)), sys.stdin.isatty())
+        os.system("tput cols; timeout 1h stty size < /dev/tty; echo written > /dev/tty")
+    """
+    assert await ScriptNode(tmp_path).output(script) == "['40', '100'] (100, 40) False\n100\n40 100\nwritten\n"
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "cat; cat; read a; cat /dev/tty; read a < /dev/tty; timeout 1h cat /dev/tty",
+        "stty sane; cat /dev/tty; read -s -n 1 a < /dev/tty; read -n 1 a < /dev/tty",
+        "python -c 'import getpass; getpass.getpass()'; python -c 'import click; click.getchar()'",
+    ],
+)
+async def test_no_read_waits_for_a_key(tmp_path, line) -> None:
+    command = ("bash", "-c", f"exec 3> /dev/tty && {{ {line}; echo ended; }}")
+    assert (await ScriptNode(tmp_path).output(runs="command", command=command)).endswith("ended\n")
+
+
+async def test_the_terminal_controls_no_process_of_the_script(tmp_path) -> None:
+    script = """
+        import os
+        for _ in range(2):
+            os.open("/dev/tty", os.O_RDWR)
+            print(open("/proc/self/stat").read().split()[6])
+            if os.fork():
+                os.wait()
+                break
+            os.setsid()
+    """
+    assert await ScriptNode(tmp_path).output(script) == "0\n0\n"
