@@ -46,7 +46,7 @@ class Declared:
             self.extras += extras
             self.add(member, extras)
             for group in selection.groups_of(member):
-                is_default = not selection.all_groups and group not in map(canonicalize_name, selection.groups)
+                is_default = not selection.all_groups and group not in set(map(canonicalize_name, selection.groups))
                 for requirement in map(Requirement, member.group_requirements(group)):
                     self.groups.append(group)
                     if is_default and self._is_dispensable(member, requirement, extras, group):
