@@ -42,10 +42,10 @@ from .prepare.jobs.order import Recipe as Recipe
 from .prepare.jobs.predictions import PredictJob as PredictJob
 from .protocol.errors import ChainRejected as ChainRejected
 from .protocol.errors import ChainUnreachable as ChainUnreachable
-from .protocol.errors import NetworkReplaced as NetworkReplaced
 from .protocol.errors import CyxError as CyxError
 from .protocol.errors import ExecutionFailed as ExecutionFailed
 from .protocol.errors import LocalError as LocalError
+from .protocol.errors import NetworkReplaced as NetworkReplaced
 from .protocol.errors import RemoteError as RemoteError
 from .protocol.errors import TransientError as TransientError
 from .protocol.evidence.verification import FailedClaim as FailedClaim
@@ -74,7 +74,6 @@ __all__ = [
     "BlockerCause",
     "ChainRejected",
     "ChainUnreachable",
-    "NetworkReplaced",
     "ChatResponse",
     "Client",
     "ContractMoney",
@@ -98,6 +97,7 @@ __all__ = [
     "Measured",
     "Money",
     "NetworkQueue",
+    "NetworkReplaced",
     "Outcome",
     "PaidUnits",
     "PredictJob",
