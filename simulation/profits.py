@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from ..protocol.limits.trade import REFERENCE_MICRO_PER_S
 from .cheaters.decoys import TREASURY
-from .cheaters.recruiting import WORKER_CHEATS
+from .cheaters.recruiting import CHEATS, WORKER_CHEATS
 from .invariants import Auditor
 from .world.market_job import MarketJob
 from .world.world import Peer, World
@@ -134,7 +134,8 @@ def against(profits: Mapping[str, Total], work_profits: Mapping[str, Total]) -> 
     """
     violations = list[str]()
     for kind in sorted(profits.keys() - {HONEST, JUROR, BUYER, TREASURY}):
-        totals = work_profits if kind in WORKER_CHEATS else profits
+        is_worker = kind in WORKER_CHEATS and CHEATS[kind].says is None
+        totals = work_profits if is_worker else profits
         if _beats_honest_nodes(kind, totals):
             means = mean(totals)
             violations.append(f"{kind} earns {means[kind]} micro-CYX per node, honest work {means[HONEST]}")

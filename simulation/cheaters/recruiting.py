@@ -118,7 +118,7 @@ CHEATS: dict[str, Cheat] = {
     **BIDDER_CHEATS,
 }
 WORKER_CHEATS = tuple(name for name, cheat in CHEATS.items() if not cheat.buys and "juror" not in name)
-"""The strategies that aim at the pay for work, so that jurors' fees say nothing about them."""
+"""The strategies that may raise a node's pay for work. A false accuser does so if it drives rivals away."""
 
 
 def check_cheats(names: tuple[str, ...]) -> None:

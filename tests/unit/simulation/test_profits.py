@@ -38,10 +38,10 @@ def test_a_gain_within_the_sampling_error_is_not_reported() -> None:
 
 
 def test_the_fees_of_jurors_count_only_for_a_jurors_strategy() -> None:
-    work_profits = dict.fromkeys(("honest", "hoarder", "blind-juror"), total(10, LEAST_NODES))
-    profits = work_profits | dict.fromkeys(("hoarder", "blind-juror"), total(20, LEAST_NODES))
+    work_profits = dict.fromkeys(("honest", "hoarder", "false-accuser"), total(10, LEAST_NODES))
+    profits = work_profits | dict.fromkeys(("hoarder", "false-accuser"), total(20, LEAST_NODES))
     [violation] = against(profits, work_profits)
-    assert violation.startswith("blind-juror earns 20")
+    assert violation.startswith("false-accuser earns 20")
 
 
 def test_dishonest_bidders_are_recruited_only_where_counterbids_exist() -> None:
