@@ -45,6 +45,7 @@ from .protocol.errors import ChainUnreachable as ChainUnreachable
 from .protocol.errors import CyxError as CyxError
 from .protocol.errors import ExecutionFailed as ExecutionFailed
 from .protocol.errors import LocalError as LocalError
+from .protocol.errors import NetworkReplaced as NetworkReplaced
 from .protocol.errors import RemoteError as RemoteError
 from .protocol.errors import TransientError as TransientError
 from .protocol.evidence.verification import FailedClaim as FailedClaim
@@ -96,6 +97,7 @@ __all__ = [
     "Measured",
     "Money",
     "NetworkQueue",
+    "NetworkReplaced",
     "Outcome",
     "PaidUnits",
     "PredictJob",
