@@ -38,7 +38,7 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
     from ...client.requester.job_index import open_job_index
 
     with open_job_index(profile.home, profile.name) as job_index:
-        job_log = job_index.find(job_id)
+        job_log = job_index.find_to_cancel(job_id)
         running = job_index.running(job_log)
     if job_log.ended:
         raise LocalError(

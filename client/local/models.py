@@ -31,7 +31,7 @@ async def register_model(home: Path, name: str, source: str | Path, context: int
     `source` is a GGUF file, a transformers or PEFT folder, or the URL of a model server. `context` is the context
     length in tokens, or 0 for the default. The work runs in a subprocess, because it imports torch.
     """
-    command = [sys.executable, "-m", "cyxnode.cli.main", "models", "add", name, "--from", str(source)]
+    command = [sys.executable, "-P", "-m", "cyxnode.cli.main", "models", "add", name, "--from", str(source)]
     command += ["--home", str(home), *(["--context", str(context)] if context else [])]
     process = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
     if process.returncode:

@@ -63,7 +63,7 @@ async def open_child(
     log = home / f"{name}.log"
     with file_errors(log, field="home", fix="choose a writable --home"):
         sink = log.open("wb")
-    command = [sys.executable, "-m", "cyxnode.cli.main", "--log-level", "info", "--log-format", "json"]
+    command = [sys.executable, "-P", "-m", "cyxnode.cli.main", "--log-level", "info", "--log-format", "json"]
     environment = isolated_environment(home) if isolated else os.environ | {"CYXNODE_HOME": str(home)}
     with sink:
         process = subprocess.Popen(  # noqa: ASYNC220 - must be the main thread: a parent-death signal follows the thread

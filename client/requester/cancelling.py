@@ -53,7 +53,7 @@ def store_cancellation_of(identity: Path, name: str) -> tuple[JobLog, bool]:
     """Store the cancellation of the job with this name. Return its log, and whether another process follows it."""
     with closing(open_buyer_journal(identity / "journal")) as journal:
         job_index = JobIndex(identity, journal)
-        job_log = job_index.find(name)
+        job_log = job_index.find_to_cancel(name)
         store_cancellation(identity, journal, ProgramFiles(identity), job_log)
         return job_log, job_index.running(job_log)
 

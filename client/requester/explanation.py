@@ -164,6 +164,8 @@ def _cost_text(job_log: JobLog) -> str:
 
 def _explain_running(job_log: JobLog, now_ms: int, shows_prices: bool) -> Explanation:
     match job_log.phase:
+        case JobPhase.DRAFT if job_log.is_draft:
+            return Explanation("the job is being prepared, and has no price yet", "the process that submitted it")
         case JobPhase.DRAFT:
             return Explanation(
                 "the job was just submitted; the escrow balance and the chain are being checked", "the chain's answer"

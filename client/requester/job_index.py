@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -65,15 +65,20 @@ class JobIndex:
             raise LocalError(message, field="job_id", fix=FIX_ID)
         return job_log
 
+    def find_to_cancel(self, text: str) -> JobLog:
+        """Resolve `text` as `find` does, except that a reused name stands for its only job that has not ended."""
+        open_logs = [job_log for job_log in self.named(text) if not job_log.ended]
+        return open_logs[0] if len(open_logs) == 1 and not is_share(open_logs[0]) else self.find(text)
+
     def lookup(self, text: str, *, whole_run: bool = False) -> JobLog | None:
         """Resolve `text` as `find` does, but return None if no job matches. A whole id is never ambiguous."""
         if self.journal is None or not text:
             return None
         matches = numbers_named(self.journal, text)
         ids = {number: job_id for job_id, number in matches.items()}
-        run_numbers = [] if text in matches else numbers_of_run(self.journal, text)
+        run_numbers = [] if text in matches else _without_cancelled_drafts(self.journal, text)
         numbers = sorted({*ids, *run_numbers}, reverse=True)
-        is_one_run = len(numbers) > 1 and not ids and _names_one_run(self.journal, text)
+        is_one_run = len(numbers) > 1 and not ids and _names_one_run(self.journal, set(numbers))
         if len(numbers) < 2 or (whole_run and is_one_run):
             return read_job_log(self.journal, numbers[0]) if numbers else None
         candidates = []
@@ -144,9 +149,19 @@ def is_share(job_log: JobLog) -> bool:
     return bool(link) and RunLink.decode(link).round_index is not None
 
 
-def _names_one_run(journal: Journal, name: str) -> bool:
-    """Return whether all jobs of this name share one run's record."""
-    links = [submission.run for _, submission in read_submissions(journal) if submission.name == name]
+def _without_cancelled_drafts(journal: Journal, name: str) -> list[int]:
+    """Return the numbers of the jobs with this run name. Cancelled drafts count only if there is no other job."""
+    numbers = numbers_of_run(journal, name)
+    if len(numbers) < 2:
+        return numbers
+    job_logs = (read_job_log(journal, number) for number in numbers)
+    drafts = {job_log.number for job_log in job_logs if job_log is not None and job_log.is_draft and job_log.ended}
+    return [number for number in numbers if number not in drafts] or numbers
+
+
+def _names_one_run(journal: Journal, numbers: Collection[int]) -> bool:
+    """Return whether all these jobs share one run's record."""
+    links = [submission.run for number, submission in read_submissions(journal) if number in numbers]
     return all(links) and len({RunLink.decode(link).id for link in links}) == 1
 
 

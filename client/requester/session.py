@@ -311,7 +311,7 @@ class JobSession:
 
         The cancellation is stored first. A job that this process follows or resumes may deliver it after the return.
         """
-        job_log = self.job_index.find(name)
+        job_log = self.job_index.find_to_cancel(name)
         party = self.service.party
         job = self._find_followed(job_log)
         if job is None or job.ended:
@@ -326,7 +326,7 @@ class JobSession:
 
     async def cancel_and_confirm(self, name: str) -> None:
         """Cancel a job so that this process may exit. Warns if that takes too long, or the call is interrupted."""
-        job_log = self.job_index.find(name)
+        job_log = self.job_index.find_to_cancel(name)
         try:
             with trio.move_on_after(CANCEL_TIMEOUT_S):
                 await self.cancel(name)

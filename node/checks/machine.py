@@ -160,7 +160,8 @@ def check_key(path: Path) -> Sequence[CheckResult]:
 def seccomp_works() -> bool:
     """Return whether a child process can install the workers' seccomp filter."""
     code = "import sys; from cyxnode.executor.sandbox.seccomp import confine; sys.exit(not confine())"
-    process = subprocess.run([sys.executable, "-c", code], capture_output=True, timeout=CHECK_TIMEOUT_S, check=False)
+    command = [sys.executable, "-P", "-c", code]
+    process = subprocess.run(command, capture_output=True, timeout=CHECK_TIMEOUT_S, check=False)
     return process.returncode == 0
 
 

@@ -92,7 +92,7 @@ def _convert_graph(manifest: ModelManifest, graph: Path, weights: Path) -> tuple
     """Capture an old model graph. Returns (captured graph, "") on success, and (b"", reason) on failure."""
     if cid_of(graph.read_bytes()) != manifest.graph_cid or sha256(weights.read_bytes()).digest() != manifest.digest:
         return b"", f"{graph.name} or {weights.name} has changed since the model was added"
-    command = [sys.executable, "-m", __name__, str(graph), str(weights)]
+    command = [sys.executable, "-P", "-m", __name__, str(graph), str(weights)]
     try:
         process = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=CAPTURE_TIMEOUT_S)
     except subprocess.TimeoutExpired:

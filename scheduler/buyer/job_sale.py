@@ -11,7 +11,7 @@ from msgspec import structs
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.statements import job_id
-from ...protocol.errors import ChainUnreachable, CyxError, LocalError
+from ...protocol.errors import ChainUnreachable, CyxError, LocalError, NetworkReplaced
 from ...protocol.job_kinds import traits
 from ...protocol.limits import job as limits
 from ...protocol.limits.deal import LATENESS_FACTOR
@@ -119,7 +119,8 @@ class JobSeller:
             if is_outage(error) and job.stop is not None and not job.log.jobs:
                 return Unsold("cancelled")
             if is_outage(error) and self._waits_for_chain:
-                job.recorder.warn(f"{policy.chain_outage}: {error}")
+                cause = error.cause if isinstance(error, NetworkReplaced) else error
+                job.recorder.warn(f"{policy.chain_outage}: {cause}")
                 return _Retry(chain_blocker(policy), limits.PROVIDER_POLL_S)
             if not job.log.jobs:
                 facts = problem_facts(Problem.of(error).after("refused before it was announced"))
@@ -285,7 +286,7 @@ class JobSeller:
         return outcome
 
     async def _show_blockers(self) -> None:
-        """Show what holds up a task that waits silently: an outage of the chain, or an auction's busy nodes."""
+        """Show what holds up a task that waits silently: an outage of the chain, or an auction without bids."""
         recorder = self.job.recorder
         while True:
             await trio.sleep(limits.PROVIDER_POLL_S)
@@ -297,9 +298,8 @@ class JobSeller:
                     recorder.set_blocker(chain_blocker(self.party.policy))
             else:
                 self._clear_chain_blocker()
-                if self._is_patient and self.sale is not None and (reasons := self.sale.busy_reasons):
-                    detail = "the nodes that could take it are busy or paused, so the job waits"
-                    recorder.set_blocker(Blocker.of(BlockerCause.BUSY, detail, _who_frees(reasons)))
+                if self._is_patient and self.sale is not None and (blocker := _auction_blocker(self.sale)):
+                    recorder.set_blocker(blocker)
 
     def _clear_chain_blocker(self) -> None:
         if (blocker := self.job.log.blocker) is not None and blocker.cause is BlockerCause.CHAIN:
@@ -430,6 +430,15 @@ class JobSeller:
         if self.job.is_resumable:
             recorder.begin_contract(self.job.request.order.before)
         recorder.emit(Bound(worker=contract.worker, price=contract.terms.price, deadline_ms=deadline_ms))
+
+
+def _auction_blocker(sale: Sale) -> Blocker | None:
+    if reasons := sale.busy_reasons:
+        detail = "the nodes that could take it are busy or paused, so the job waits"
+        return Blocker.of(BlockerCause.BUSY, detail, _who_frees(reasons))
+    if sale.is_unanswered:
+        return Blocker.of(BlockerCause.NO_PROVIDER, "no node answers its announces, so the job waits")
+    return None
 
 
 def _who_frees(reasons: Collection[Reason]) -> Actor | None:

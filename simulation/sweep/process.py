@@ -64,7 +64,7 @@ class RunProcesses:
         if self._closed:
             raise ExecutionFailed("no more runs are started")
         child = subprocess.Popen(
-            [sys.executable, "-m", self.module],
+            [sys.executable, "-P", "-m", self.module],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL if self.quiet else None,

@@ -255,6 +255,10 @@ class JobLog:
         return self.stages.get("submitted", 0)
 
     @property
+    def is_draft(self) -> bool:
+        return self.placed is not None and self.placed.is_draft
+
+    @property
     def ended(self) -> bool:
         return self.phase in FINAL
 

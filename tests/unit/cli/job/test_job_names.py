@@ -14,6 +14,8 @@ from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
+from cyxnode.scheduler.buyer.log.phases import Outcome
+from cyxnode.scheduler.contract.events import Reached
 from support.market.chronicles import JOB, NAMED, PLACED, STATES, write
 
 ID = base58(JOB)
@@ -52,6 +54,28 @@ def test_a_name_never_silently_hides_an_id(tmp_path):
     assert job_index.find(ID).job == JOB
     with pytest.raises(LocalError, match="matches 2 jobs"):
         job_index.find(ID[:2])
+
+
+def test_a_cancelled_draft_does_not_make_a_name_ambiguous(tmp_path):
+    journal = MemoryJournal()
+    cancellation = Reached("cancelled", outcome=Outcome.CANCELLED)
+    write_run(journal, "night", JOB)
+    write(journal, (replace(PLACED, name="night", is_draft=True), cancellation))
+    write(journal, (replace(PLACED, name="day", is_draft=True), cancellation))
+    job_index = JobIndex(tmp_path, journal)
+    assert job_index.find("night").job == JOB
+    assert job_index.find("day").outcome == "cancelled"
+
+
+def test_cancelling_a_reused_name_means_its_only_open_job(tmp_path):
+    journal = MemoryJournal()
+    write_run(journal, "night", b"a" * 32)
+    write(journal, (replace(PLACED, name="night"), NAMED))
+    job_index = JobIndex(tmp_path, journal)
+    assert job_index.find_to_cancel("night").job == JOB
+    write(journal, (replace(PLACED, name="night"), replace(NAMED, job=b"b" * 32)))
+    with pytest.raises(LocalError, match="matches 3 jobs"):
+        job_index.find_to_cancel("night")
 
 
 @pytest.mark.parametrize(
