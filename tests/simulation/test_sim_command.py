@@ -44,6 +44,13 @@ def test_a_run_writes_json_and_html_reports_and_is_reproducible(tmp_path: Path) 
     assert json.loads(replay.stdout)["trace_hash"] == report["trace_hash"]
 
 
+def test_a_run_imports_nothing_from_the_current_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "trio.py").write_text("raise SystemExit(1)")
+    monkeypatch.chdir(tmp_path)
+    with RunProcesses() as processes:
+        assert processes.play(Plan(seed=1, peers=4, minutes=0.1, jobs=0))["invariants_violated"] == []
+
+
 class RecordingRuns(RunProcesses):
     """Records each plan and reports a crash instead of running it."""
 
