@@ -5,8 +5,8 @@ on purpose, such as a teacher or a warm-up. The file goes on with a warning if i
 it defines a model and data and one of these holds:
 
 - The step is outside any loop, or trains other weights than those of `model`.
-- The file assigns a setting that it never reads, so it was written for cyxnode, and the loop does not count the job's
-  own epochs or steps.
+- The file assigns a setting that it never reads, so it was written for cyxnode, and either the loop does not count the
+  job's own epochs or steps, or it also trains weights outside `model`, such as the decoder of a pretraining.
 """
 
 from __future__ import annotations
@@ -91,7 +91,9 @@ class OwnLoops:
             return True
         if not any(_is_in_loop(frame) for frame in stack if not _module_of(frame).startswith("torch.")):
             return True
-        return self._has_unread_setting and not any(frame.f_lineno in self._epoch_loop_lines for frame in own_frames)
+        counts_epochs = any(frame.f_lineno in self._epoch_loop_lines for frame in own_frames)
+        trains_only_model = set(weights).issubset(model.parameters())
+        return self._has_unread_setting and not (counts_epochs and trains_only_model)
 
     @cached_property
     def _nodes(self) -> list[ast.AST]:

@@ -6,8 +6,8 @@ that breaks RFC 4180, or spans several lines, is therefore checked against the w
 - `"Great" she said` stays as it is written, with a note.
 - If a stray quote spans lines that are all whole rows, a TSV file gives those rows, since such files are often written
   without quoting. A CSV file is refused.
-- A properly quoted cell stays one cell. It gets a note if its lines look like rows, and counts as two stray quotes if
-  there are too many of those to be a coincidence, unless they are indented or the file has had cells of several lines.
+- A record that follows RFC 4180 and has the width of the table is never refused or split. It gets a note if its lines
+  look like rows, since two stray quotes give the same text.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ Row = tuple[int, list[str], str]
 _DELIMITERS = ",;\t|"
 _UNQUOTED_DELIMITERS = "\t|"
 _SAMPLED_LINES = 100
-_SWALLOWED_CELLS_MIN = 50  # A real cell hardly has this many delimiters, with those of one row in each of its lines.
 _ONE_COLUMN_LINES_MIN = 12  # Fewer lines do not show that a column has one text per line.
 _DELIMITER_LINE = re.compile(r'"?sep=(?:([^"\r\n])["\s,;]*\Z)?', re.IGNORECASE)  # Excel's hint
 _STRAY_QUOTE = "a quote does not enclose its cell, and is read as part of the text"
@@ -186,13 +185,11 @@ class _Splitter:
         if not line_count or (line_count == 1 and self._fits(cells)):
             return [(number, cells, "")]
         row_count = self._count_rows()
-        is_indented = all(line[0].isspace() for line in self._lines.record[1:])
-        is_far = (line_count - 1) * (self._width - 1) >= _SWALLOWED_CELLS_MIN
-        is_far = is_far and not (is_indented or self._has_multiline_cells)
-        if row_count == line_count and self._delimiter in _UNQUOTED_DELIMITERS and (is_far or not self._fits(cells)):
-            return self._separate_rows()
-        if row_count == line_count > 1 and (is_far or not self._fits(cells)):
-            raise self._quote_error()
+        if row_count == line_count and not self._fits(cells):
+            if self._delimiter in _UNQUOTED_DELIMITERS:
+                return self._separate_rows()
+            if line_count > 1:
+                raise self._quote_error()
         is_unusual = number > 2 and number + line_count > _ONE_COLUMN_LINES_MIN and not self._has_multiline_cells
         if self._width == 1 and is_unusual and line_count == len(self._lines.record):
             row_count = line_count  # In a column that has had one text per line, any line could be a row.

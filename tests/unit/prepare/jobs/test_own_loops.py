@@ -107,6 +107,27 @@ def test_a_job_file_may_train_a_little_with_one_warning(ending) -> None:
     assert Path("steps").exists()
 
 
+PRETRAINING = """encoder = torch.nn.Linear(2, 2)
+model = torch.nn.Sequential(encoder, torch.nn.Linear(2, 1))
+epochs = 3
+batch_size = 2
+def pretrain(head):
+    for epoch in range(epochs):
+        step({})
+pretrain(torch.nn.Linear(2, 1))
+"""
+
+
+@pytest.mark.parametrize(
+    "module", ["torch.nn.Sequential(encoder, head)", "torch.nn.Sequential(model, torch.nn.PReLU())"]
+)
+def test_a_job_file_may_pretrain_with_further_weights_for_the_epochs_of_the_job(module) -> None:
+    with pytest.warns(UserWarning, match="the file trains on this machine"):
+        read(SETUP + PRETRAINING.format(module))
+    with pytest.raises(LocalError, match="loop of its own"):
+        read(SETUP + PRETRAINING.format("model"))
+
+
 def test_a_teacher_does_not_excuse_the_loop_after_it() -> None:
     with pytest.warns(UserWarning, match="trains on this"), pytest.raises(LocalError, match="loop of its own"):
         read(SETUP + "step(torch.nn.Linear(2, 1))\n" + LOOP)

@@ -19,9 +19,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::cyxnode.prepare.datasets.notes.
 STRAY_QUOTES = {
     "never closed": {10: '"check this'},
     "closed by the start of a cell": {10: '"check this', 60: '"and this'},
-    "closed by the end of a cell": {10: '"check this', 60: 'a disk of 5"'},
     "closed within a cell": {10: '"check this', 11: 'a 5" disk', 12: '"again'},
-    "alone": {10: '"', 60: '"'},
 }
 
 
@@ -63,9 +61,12 @@ def test_an_open_quote_is_found_beyond_the_length_limit(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("delimiter", [",", "\t"])
-def test_a_quoted_cell_whose_lines_look_like_rows_stays_one_cell_with_a_note(tmp_path, delimiter):
-    columns = load(write_table(tmp_path / "table.csv", delimiter, {10: '"check this', 12: 'a disk of 5"'}))
-    assert columns.rows == 98 and columns.notes[0].startswith("line 10: quotes join several lines")
+@pytest.mark.parametrize("place", [0, 1, 2])
+@pytest.mark.parametrize("last_line", [12, 60])
+def test_a_quoted_cell_whose_lines_look_like_rows_stays_one_cell_with_a_note(tmp_path, delimiter, place, last_line):
+    path = write_table(tmp_path / "table.csv", delimiter, {10: '"check this', last_line: 'a disk of 5"'}, place)
+    columns = load(path, inputs=["size"])
+    assert columns.rows == 110 - last_line and columns.notes[0].startswith("line 10: quotes join several lines")
 
 
 @pytest.mark.parametrize(
@@ -141,17 +142,13 @@ def test_what_the_csv_module_writes_is_read_unchanged(tmp_path_factory, rows, de
     assert [cells for _, cells, _ in found_rows[1:]] == [cells for cells in rows if "".join(cells).strip()]
 
 
-@pytest.mark.parametrize(
-    ("delimiter", "earlier_answer", "answer"),
-    [
-        ("\t", "yes", "func main() {" + "\n\tstep()" * 60),
-        (",", "two\nlines", "The squares:" + "\n2,4" * 60),
-        ("|", "two\nlines", "The table:" + "\na|b" * 60),
-    ],
-    ids=["indented", "numbers", "bars"],
-)
-def test_a_long_cell_stays_whole_if_it_is_indented_or_follows_another(tmp_path, delimiter, earlier_answer, answer):
-    rows = [["q", "a"], ["first", earlier_answer], ["second", answer]]
+@pytest.mark.parametrize("delimiter", ",;\t|")
+@pytest.mark.parametrize("place", [0, 1])
+@pytest.mark.parametrize("line", ["2000{}17", "{}step()", 'say "a"{}b'])
+def test_a_table_in_a_cell_stays_whole(tmp_path, delimiter, place, line):
+    row = ["rising"]
+    row.insert(place, "\n".join([line.format(delimiter)] * 300))
+    rows = [["q", "a"], row, ["plain", "row"], row]
     text = io.StringIO()
     csv.writer(text, delimiter=delimiter).writerows(rows)
     assert [cells for _, cells, _ in split(tmp_path, text.getvalue())] == rows
@@ -190,8 +187,8 @@ def test_commas_of_prose_in_a_cell_of_several_lines_give_no_note(tmp_path, cells
 def test_stray_quotes_are_still_found_after_a_cell_with_commas_of_prose(tmp_path):
     path = tmp_path / "table.csv"
     path.write_text('id,a,b\n7,"Dear Ann, thanks\nBest, Bob",sent\n9,x,"check\n' + "0,y,fine\n" * 40 + '50,z,disk 5"\n')
-    with pytest.raises(LocalError, match="would swallow the lines up to 45"), split_csv(path) as (_, rows):
-        list(rows)
+    with split_csv(path) as (_, rows):
+        assert [number for number, _, note in rows if "quotes join several lines" in note] == [4]
 
 
 def test_stray_quotes_in_different_columns_before_an_empty_cell_get_a_note(tmp_path):
