@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+from ...client.record.reader import with_dead_step_rule
 from ...client.record.store import RunRecord
 from ...client.record.views import NOT_RECORDED
 from ...client.scripts.script_command import ScriptCommand
@@ -23,7 +24,7 @@ def record_lines(record: RunRecord | None, job: str) -> list[str]:
     for name, source in sources.items():
         lines.append(f"{name:13} {source.path or 'as captured'} ({source.hash or 'no hash'})")
     lines.append(f"curves        cyxnode job metrics {job}")
-    for index, (name, value) in enumerate(settings.spec.items()):
+    for index, (name, value) in enumerate(with_dead_step_rule(settings.spec, record).items()):
         lines.append(f"{'' if index else 'settings':13} {name} = {_value_text(value)}")
     for index, (name, description) in enumerate(settings.objects.items()):
         lines.append(f"{'' if index else 'objects':13} {name} = {_value_text(description)}")

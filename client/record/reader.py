@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections import defaultdict
 from pathlib import Path
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -13,6 +14,7 @@ from .database import RecordDatabase
 from .entries import Curve, RunEvent, RunSettings
 
 DATABASE_FILE = "record.sqlite3"
+DEAD_STEP_SETTING = "stop_on_dead_gradient"
 NO_CURVES = ("step", "batch_loss", "batch_accuracy")  # The last two repeat loss and accuracy.
 decode_event = msgspec.msgpack.Decoder(RunEvent).decode
 
@@ -68,3 +70,10 @@ class RecordedRun:
     @property
     def _home(self) -> Path:
         return self.folder.parent.parent.parent
+
+
+def with_dead_step_rule(spec: dict[str, Any], record: RecordedRun) -> dict[str, Any]:
+    """Return a run's settings with the rule for dead steps that applied, or the default if that is not recorded."""
+    with record._database.transaction() as connection:
+        row = connection.execute("SELECT json FROM documents WHERE name = ?", (DEAD_STEP_SETTING,)).fetchone()
+    return spec | {DEAD_STEP_SETTING: spec.get(DEAD_STEP_SETTING, row is None or json.loads(row[0]))}

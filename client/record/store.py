@@ -17,7 +17,7 @@ from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Stage
 from .config_copy import write_config
 from .entries import Level, RunEvent, RunLink, RunSettings, metrics_row, validation_row
-from .reader import RecordedRun, decode_event
+from .reader import DEAD_STEP_SETTING, RecordedRun, decode_event
 
 RUNS_FOLDER = "runs"
 CASES_DOCUMENT = "held_out_cases"
@@ -53,6 +53,10 @@ class RunRecord(RecordedRun):
 
     def set_settings(self, settings: RunSettings) -> None:
         self.set_documents({"settings": settings})
+
+    def set_dead_step_rule(self, stops: bool) -> None:
+        """Store whether a dead step ends the run, which the network decides unless the user has."""
+        self.set_documents({DEAD_STEP_SETTING: stops})
 
     def set_outcome(self, outcome: Outcome) -> None:
         """Store how a run on several nodes has ended, which none of its jobs knows."""

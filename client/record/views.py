@@ -13,6 +13,7 @@ from ...protocol.limits.shared import MICRO
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.contract.training_metrics import LEARNING_RATE, STEP_TIME
 from .entries import VALIDATION_PREFIX, Curve
+from .reader import with_dead_step_rule
 from .store import RunRecord
 
 NOT_RECORDED = "settings not recorded"
@@ -25,7 +26,7 @@ def record_json(record: RunRecord | None) -> dict[str, Any]:
     if record is None or settings is None:
         return {"settings": None, "settings_note": NOT_RECORDED, "run": None}
     run = {"id": record.id, **msgspec.to_builtins(settings), "files": record.files()}
-    return {"settings": run.pop("spec"), "settings_note": "", "run": run}
+    return {"settings": with_dead_step_rule(run.pop("spec"), record), "settings_note": "", "run": run}
 
 
 def journal_curves(job_log: JobLog) -> dict[str, Curve]:

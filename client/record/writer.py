@@ -9,6 +9,7 @@ from pathlib import Path
 import structlog
 
 from ...protocol.errors import LocalError
+from ...protocol.order import TrainOrder
 from ...scheduler.buyer.log.delays import TASK
 from ...scheduler.buyer.request import JobUpdate, Measured, Stage
 from .entries import RunLink, metrics_row, validation_row
@@ -26,6 +27,11 @@ class JobWriter:
         self._record = RunRecord.open(identity, self._link.id)
         self._has_ended = has_ended
         self._has_warned = False
+
+    def set_order(self, order: TrainOrder) -> None:
+        """Store what the pricing has decided about the job's order."""
+        with self._logging_errors():
+            self._record.set_dead_step_rule(order.reference_entries != 0)
 
     def add_event(self, event: JobUpdate) -> None:
         with self._logging_errors():

@@ -174,14 +174,18 @@ class JobSession:
             request = replace(request, adapter=with_home(request.adapter, self.folder))
         job = replace(job, request=request) if isinstance(job, Quote) else request
 
-        def warn_of_secrets(quote: Quote) -> None:
+        writer = JobWriter(self.folder, request.run) if request.run else None
+
+        def on_priced(quote: Quote) -> None:
+            if writer is not None and isinstance(quote.request.order, TrainOrder):
+                writer.set_order(quote.request.order)
             if warning := secrets_warning(self.service, quote.request):
                 warn_of(warning, "name the members who may run the job, with --node or node=")
 
         async def work(run: JobRun) -> JobResult:
-            return await run.submit(job, stored_location(folder, self.folder), detach=detach, on_priced=warn_of_secrets)
+            return await run.submit(job, stored_location(folder, self.folder), detach=detach, on_priced=on_priced)
 
-        followed_job = self._follow(work, folder, JobWriter(self.folder, request.run) if request.run else None)
+        followed_job = self._follow(work, folder, writer)
         try:
             return await followed_job.wait_announced()
         except trio.Cancelled:  # The caller never gets the id, so it could not cancel the job later.

@@ -28,7 +28,7 @@ from ...prepare.jobs.hub_weights import pin_base_revision
 from ...prepare.jobs.module import set_unsaved, unsaved_tensors, using_weights
 from ...prepare.jobs.predictions import load_raw, model_inputs, preprocessed_inputs
 from ...protocol.loss_curve import metric_text
-from ..record.reader import RecordedRun
+from ..record.reader import RecordedRun, with_dead_step_rule
 from ..requester.client import home_of
 from ..requester.result import Result
 from .chart import DERIVED, draw
@@ -69,7 +69,7 @@ class Run:
         self.record = record
         """The stored settings, events and curves of the run."""
         settings = None if record is None else record.settings()
-        self.settings = {} if settings is None else settings.spec
+        self.settings = {} if record is None or settings is None else with_dead_step_rule(settings.spec, record)
         """The settings that applied, with their defaults. `record.settings()` also has the hashes of the data."""
         self.curves = {} if record is None else record.curves()
         """The `steps` and `values` of each metric: the loss of every step, and validation metrics from step 0 on."""

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from cyxnode.client.record.entries import RunSettings
+from cyxnode.client.record.views import record_json
 from cyxnode.client.requester.session import JobSession
 from cyxnode.client.runs.driver import Driver
 from cyxnode.client.runs.events import Estimated, Note, Submitted
@@ -28,6 +29,7 @@ from cyxnode.scheduler.wire.supervision import plain_nursery
 from cyxnode.scheduler.worker.bidding.quoting import Unfit
 from support.market.laptop_world import open_laptop
 from support.market.node_world import add_nodes, sample_request
+from support.market.session_world import open_session_world
 
 SPEC = FinetuneSpec(model="owner/model", data="chats.jsonl")
 
@@ -66,6 +68,15 @@ async def test_a_specification_is_captured_estimated_run_and_recorded(autojump_c
     assert (record.id, record.settings()) == (outcome.record.id, settings)
     assert record.events()[0].detail == "read chats.jsonl"
     assert record.curves()["validation_f1"] == ([100], [0.5])
+
+
+@pytest.mark.parametrize(("network", "stops"), [("group", False), ("market", True)])
+async def test_a_record_says_whether_a_dead_step_would_have_ended_its_run(autojump_clock, tmp_path, network, stops):
+    async with open_session_world(network, tmp_path) as scene:
+        session = (await scene.start_process()).session
+        record = session.job_index.record(session.job_index.find(await session.submit(sample_request())))
+    assert record_json(record)["settings"]["stop_on_dead_gradient"] is stops
+    assert "stop_on_dead_gradient" not in record.settings().spec  # A rerun would take it for the user's choice.
 
 
 async def test_a_shutdown_detaches_and_the_next_process_resumes(autojump_clock, tmp_path):
