@@ -298,6 +298,8 @@ def _select(job: ScriptJob, program: Program, arguments: Sequence[str], home: Pa
     for value in input_values(arguments):
         selection.add_input(os.path.join(program.start, value))
     add_lock_files(selection)
+    if program.start and not selection.has(program.start):
+        selection.empty_folders.append(program.start)
     selection.add_inner_links()
     return selection
 

@@ -201,7 +201,8 @@ def undercut(announce: Announce, own_bid: Bid, rival_cost: int) -> Bid:
 def bid_last(world: World, peer: Peer, saving: float = 0.0) -> Callable[[GossipMessage], None]:
     """Return a gossip listener with which a provider holds back its bid, and then undercuts the best one.
 
-    It saves the buyer one unit, or the share `saving` of the cost. It never goes below its honest price.
+    It saves the buyer one unit, or the share `saving` of the cost. It never goes below its honest price, and knows
+    which bids are false.
     """
     heard_bids = dict[JobId, dict[NodeId, Bid]]()
 
@@ -212,7 +213,8 @@ def bid_last(world: World, peer: Peer, saving: float = 0.0) -> Callable[[GossipM
         await trio.sleep(max(0.2, counterbids_window_ms(len(registry.places)) / 1_000 - LATE_BID_MARGIN_S))
         own_bid = await bidder.quote(job, signed.message, signed.sender)
         if isinstance(own_bid, Bid):
-            costs = [cost(signed.message, bid) for bid in heard_bids[job].values()]
+            providers = {provider.node_id for provider in world.peers}
+            costs = [cost(signed.message, bid) for node, bid in heard_bids[job].items() if node in providers]
             rival_cost = int(min(costs, default=0) * (1 - saving))
             await bidder.publish_bid(job, signed, undercut(signed.message, own_bid, rival_cost))
 

@@ -66,9 +66,10 @@ class Counterbidder:
                 self.auctions.on_award(signed.sender, JobId(award.job), NodeId(award.worker), now_ms)
 
     def heard_bid_count(self, job: JobId) -> int:
-        """Return the number of a job's standing bids, which an award in a large pool does not repeat."""
-        auction = self.auctions.by_job.get(job)
-        return 0 if auction is None else len(auction.bids)
+        """Return the number of a job's bids from registered keys, which a large pool's award does not repeat."""
+        if (auction := self.auctions.by_job.get(job)) is None:
+            return 0
+        return sum(self.bidder.chain.is_registered(auction.announce.message.pool, node) for node in auction.bids)
 
     async def _watch(self) -> None:
         try:

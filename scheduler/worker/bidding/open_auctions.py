@@ -110,15 +110,12 @@ class OpenAuctions:
             self.by_job[job] = OpenAuction(announce, now_ms, opened_at_ms=None if previous is None else now_ms)
             return
         self._rounds[job] = previous._replace(sent_at_ms=message.sent_at_ms)
-        cost_to_beat = message.cost_limit
         if (auction := self.by_job.get(job)) is None:
             terms = replace(message, cost_limit=previous.cost_limit)
             auction = self.by_job[job] = OpenAuction(Signed(announce.sender, terms, announce.raw), now_ms)
-        else:  # An honest buyer names the cost of a bid. A higher one would make the whole pool bid at once.
-            cost_to_beat = min(cost_to_beat, max(auction.heard_costs().values(), default=0))
         auction.heard_at_ms = auction.opened_at_ms = now_ms
         auction.winner = None
-        auction.cost_to_beat = cost_to_beat
+        auction.cost_to_beat = message.cost_limit
 
     def on_bid(self, node: NodeId, bid: Bid, now_ms: int) -> None:
         if (auction := self._responded_to(JobId(bid.job), now_ms)) and len(auction.bids) < limits.BIDS_HEARD_MAX:

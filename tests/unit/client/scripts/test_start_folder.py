@@ -49,6 +49,13 @@ def test_a_command_that_is_written_for_the_subfolder_starts_there(check, line, c
     assert set(script.selection.sizes) == set(FILES)
 
 
+def test_a_job_has_its_start_folder_even_if_all_its_files_are_ignored(check, tmp_path, monkeypatch):
+    monkeypatch.chdir(write_files(tmp_path / "project", {".gitignore": "logs/", "logs/old.txt": ""}) / "logs")
+    script = check("python ../top.py")
+    assert "--chdir=logs" in script.order.command
+    assert script.selection.empty_folders == ["logs"] and "logs/old.txt" not in script.selection.sizes
+
+
 @pytest.mark.parametrize(
     ("line", "command"),
     [

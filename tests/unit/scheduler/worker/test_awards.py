@@ -296,17 +296,17 @@ async def test_a_sale_can_be_cancelled(autojump_clock: object) -> None:
         await market.seller(silent=True)
         one, _ = sale(await market.buyer(), announce())
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(cancel_after, one.cancel, 1.0)
+            nursery.start_soon(cancel_after, one, 1.0)
             outcome = await one.run()
         assert isinstance(outcome, Unsold) and outcome.why.startswith("cancelled")
         assert 60 < trio.current_time() < 80  # until the award is void
         assert not one.sales.sales
 
 
-async def cancel_after(cancel: object, seconds: float) -> None:
+async def cancel_after(running_sale, seconds: float) -> None:
     await trio.sleep(seconds)
-    assert callable(cancel)
-    cancel()
+    running_sale.is_cancelled = lambda: True
+    running_sale.notice_cancellation()
 
 
 @pytest.mark.parametrize(("starts_s", "is_sold"), [(50, True), (70, False)])

@@ -264,16 +264,16 @@ async def test_more_false_bids_than_reopenings_silence_the_cheapest_node_only_on
         assert (await sell_in_turn(market, sellers, 3))[1:] == [0, 0]
 
 
-async def test_a_reopening_at_a_cost_that_nobody_has_bid_does_not_make_the_whole_pool_bid(autojump_clock):
-    async with world() as market:
-        sellers = await large_pool(market)
-        job_sale, _ = sale(await market.buyer(), announce())
-        await trio.sleep(5)
-        market.nursery.start_soon(job_sale.run)
-        await trio.sleep(0.1)
-        await job_sale._reopen_bidding(10**12)
-        await trio.sleep(AUCTION_HEARD_S)
-        assert sum(bool(seller.bidder.bid_log.counts["bid"]) for seller in sellers) < SELLERS / 2
+def test_a_second_reopening_counts_although_a_stalled_winner_has_outlasted_the_bids():
+    auctions = OpenAuctions()
+    terms = announce()
+    job = job_id(BUYER, terms.number)
+    auctions.on_announce(job, Signed(BUYER, terms, b""), 0)
+    assert auctions.forget_ended(60_000)
+    for now_ms, cost_to_beat in ((60_000, 200), (61_000, 900)):
+        reopening = structs.replace(terms, sent_at_ms=terms.sent_at_ms + now_ms, cost_limit=cost_to_beat)
+        auctions.on_announce(job, Signed(BUYER, reopening, b""), now_ms)
+    assert auctions.by_job[job].cost_to_beat == 900
 
 
 async def test_a_reopening_does_not_ask_a_price_rule_again(autojump_clock):
