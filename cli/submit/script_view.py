@@ -31,8 +31,8 @@ ADAPTERS_SHOWN_MAX = 3
 LOG_END_BYTES = 2_000  # The part of a failed script's log that is searched for a known error.
 _CONTINUED = ("timeout", "interrupted", "stopped")  # the causes after which a script has more to do
 _HINTS = {
-    rb"ModuleNotFoundError.*No module named": "name the missing package: --with PACKAGE, or --with '.[EXTRA]'",
-    rb"was removed in the NumPy 2.0 release": "the script needs NumPy 1: add --with 'numpy<2'",
+    rb"ModuleNotFoundError": "name the missing package: --with PACKAGE, or --with '.[EXTRA]'",
+    rb"removed in the NumPy 2.0|numpy.dtype size changed": "the script needs NumPy 1: add --with 'numpy<2'",
     rb"relative import with no known parent": "run it as a module: cyxnode submit script -- python -m PACKAGE.MODULE",
 }
 
