@@ -197,6 +197,8 @@ class Sale:
 
     @property
     def is_unanswered(self) -> bool:
+        if self.job not in self.sales.sales:
+            return False
         auction = self._auction
         return auction.announced >= UNANSWERED_AFTER and not (
             auction.has_candidates or auction.awarded or auction.declines

@@ -291,6 +291,12 @@ async def test_a_start_that_never_lands_frees_the_slot_when_its_award_expires(au
         assert not seller.leaser.busy
 
 
+async def test_a_sale_that_still_reads_the_chain_has_no_blocker(autojump_clock: object) -> None:
+    async with world() as market:
+        waiting_sale, _ = sale(await market.buyer(), announce())
+        assert not waiting_sale.is_unanswered and not waiting_sale.busy_reasons
+
+
 async def test_a_sale_can_be_cancelled(autojump_clock: object) -> None:
     async with world() as market:
         await market.seller(silent=True)
