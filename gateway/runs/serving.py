@@ -11,7 +11,6 @@ from msgspec import Struct
 from starlette.requests import Request
 
 from ...client.record.entries import RunEvent, RunSettings
-from ...client.record.reader import with_dead_step_rule
 from ...client.record.repeating import Rerun
 from ...client.record.store import RunRecord
 from ...prepare.spec import FinetuneSpec, GraphSpec, JobSpec
@@ -173,7 +172,6 @@ async def read_curves(record: RunRecord | None, query: NodeQuery) -> dict[str, C
 def _run_object(runner: Runner, run: StoredRun) -> Run:
     run = with_verdict(run, runner.orders.session.job_index)
     view = view_of(run, runner.orders.session)
-    record = runner.record_of(run)
     return Run(
         id=run.id,
         kind=run.kind,
@@ -186,7 +184,7 @@ def _run_object(runner: Runner, run: StoredRun) -> Run:
         finished_at=run.finished_at,
         fix=run.fix,
         error=run.error,
-        settings=with_dead_step_rule(run.settings, record) if record and run.settings else run.settings,
+        settings=run.settings,
         data_hashes=run.data_hashes,
         rerun_of=run.rerun_of,
         steps=run.steps,
