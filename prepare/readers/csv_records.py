@@ -35,6 +35,8 @@ class CsvFile:
     width: int  # The number of cells in the first line, including trailing empty ones.
     header_line: int  # 0 if the file has no header
     notes: tuple[str, ...]
+    locale: str = ""  # The locale of numbers and dates, if the user has named one.
+    is_workbook: bool = False  # A workbook's stored numbers have a decimal point, whatever the locale.
 
     def pieces(self, places: Sequence[int], lines_by_note: dict[str, list[int]] | None = None) -> Iterator[Piece]:
         """Yield the columns with the indices `places`, a few records at a time, without the header.
@@ -120,7 +122,9 @@ def _read_header(
             line = 0
             names = [f"column_{place + 1}" for place in range(column_count)]
     check_names(names, str(path))
-    return CsvFile(path, delimiter, tuple(names), width, line, tuple(notes))
+    return CsvFile(
+        path, delimiter, tuple(names), width, line, tuple(notes), is_workbook=format_suffix(path) in EXCEL_SUFFIXES
+    )
 
 
 def _is_number(cell: str) -> bool:
