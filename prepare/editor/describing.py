@@ -162,6 +162,7 @@ def _add_shapes(report: GraphData, columns: Columns, spec: GraphSpec) -> None:
         parts = [train] if validation is None else [train, validation]
         table = fit_table(parts, *selection, spec.value("skip_invalid"))
         report.notes += [*table.notes, *notes]
+        report.preparation_notes = table.notes
         report.warnings = table.leak_notes
         examples = table.preprocessing.examples(table.parts[0].take(slice(1)))
     else:

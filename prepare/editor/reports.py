@@ -27,7 +27,9 @@ class GraphData(Struct, kw_only=True):
     rows_without_target: int = 0
     sheet: str = ""  # the one that is read, if the file is a workbook
     sheets: list[str] = []
+    holds_texts: bool = False  # Whether it rather suits a fine-tuning.
     notes: list[str] = []
+    preparation_notes: list[str] = []  # those of `notes` that say how columns become a model's input
     warnings: list[str] = []  # about inputs that give the target away
     problem: str = ""
 
@@ -38,6 +40,7 @@ class TrialPrediction(Struct, kw_only=True):
     place: str
     value: str
     probability: float | None = None
+    id: str = ""  # the row's cell in the trial's `id_column`
 
 
 class ModelTrial(Struct, kw_only=True):
@@ -47,3 +50,5 @@ class ModelTrial(Struct, kw_only=True):
     count: int
     csv: str
     notes: list[str]
+    category_notes: list[str] = []  # those of `notes` that list a column's unknown categories
+    id_column: str = ""  # the given table's column that names its rows, if it has one

@@ -29,6 +29,7 @@ from ..readers.opening import opened
 from ..readers.pictures import SUFFIXES, ImageReader
 from .image_archive import read_image_archive
 from .reports import ModelTrial, TrialPrediction
+from .row_ids import add_row_ids
 from .table_cells import table_cells
 
 EXAMPLES_MAX = 100_000
@@ -60,9 +61,11 @@ def try_model(definition: str, weights: Path, source: Mapping[str, str] | str) -
     # The readers' notes on single columns are about training.
     notes = [note for note in columns.notes if not note.startswith("column ")]
     given_cells = {}
+    first_cells = {}
     if isinstance(source, str) and preprocessing.columns:
         with opened(source) as content:
             if columns.rows * len(table_cells(content, 1)) > _REPEATED_CELLS_MAX:
+                first_cells = table_cells(content, _PREDICTIONS_SHOWN)
                 notes.append(
                     f"the saved predictions lack the given columns, which have over {_REPEATED_CELLS_MAX:,} cells"
                 )
@@ -71,11 +74,20 @@ def try_model(definition: str, weights: Path, source: Mapping[str, str] | str) -
         if any(len(cells) != columns.rows for cells in given_cells.values()):
             given_cells = {}
             notes.append("the saved predictions lack the given columns; to keep those, give the table as one file")
+    category_notes = []
     for column in preprocessing.columns:
         if column.categories:
-            notes += unknown_notes(column.name, categories_in(columns, column.name), column.categories)
+            category_notes += unknown_notes(column.name, categories_in(columns, column.name), column.categories)
     text = _csv_text(predictions, given_cells)
-    return ModelTrial(predictions=predictions[:_PREDICTIONS_SHOWN], count=columns.rows, csv=text, notes=notes)
+    trial = ModelTrial(
+        predictions=predictions[:_PREDICTIONS_SHOWN],
+        count=columns.rows,
+        csv=text,
+        notes=notes + category_notes,
+        category_notes=category_notes,
+    )
+    add_row_ids(trial, given_cells or first_cells, preprocessing)
+    return trial
 
 
 def _csv_text(predictions: list[TrialPrediction], given_cells: Mapping[str, list[str]]) -> str:

@@ -33,7 +33,8 @@ def for_model(table: FittedTable, job: Job) -> tuple[Preprocessing, list[str]]:
     if job.loss in _REGRESSION_LOSSES or isinstance(job.loss, nn.MSELoss | nn.L1Loss):
         batch = on_model_device(job.model, {"x": torch.tensor(preprocessing.inputs(table.parts[0].take(slice(2))))})
         if math.prod(output_shape(job.model, batch["x"])) == 1:
-            note = f"losses and metrics count {target.name!r} in standard deviations of {target.scale:.4g}"
+            spread = f"{float(f'{target.scale:.4g}'):,.15g}"
+            note = f"in losses and metrics, an error of 1 means {spread}, the usual spread of {target.name!r}"
             return preprocessing, [*notes, f"{note}; predictions have its own unit"]
     return replace(preprocessing, target=ColumnEncoding(target.name)), notes
 

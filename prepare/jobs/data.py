@@ -180,7 +180,7 @@ def training_data(job: Job) -> TrainingData:
         0,
         train.rows,
     ):
-        notes.append(f"each epoch drops {remainder} random examples of {train.rows:,}, which do not fill the last step")
+        notes.append(f"each epoch skips {remainder:,} of {train.rows:,} examples at random, so that every step is full")
     if flag("trim_padding", job.trim_padding):
         if plan is not None:
             message = "does not apply to batches from a DataLoader or a random Dataset"

@@ -22,6 +22,7 @@ from .chat_forms import EXTRA_COLUMNS, RECORD_COLUMNS, ConversationError, as_mes
 from .foreign_layouts import foreign_layout, has_speaker
 from .record import ChatRecord, is_blank, plain_value
 from .role_guesses import class_column, guess_roles, layout_roles, nested_column
+from .table_kinds import VALUES_ADVICE, table_kind
 
 HEAD_ROWS = 50
 _COMBINATIONS = ({"prompt", "answer"}, {"prompt", "answer", "rejected"}, {"answer", "rejected"}, {"messages"})
@@ -124,6 +125,8 @@ def _doubt_about(rows: list[Mapping[str, Any]], source: str) -> LocalError | Non
         return LocalError(message, field=source, fix=fix)
     option = _option_for(guess_roles(rows) or {"COLUMN": "text"})
     fix = f"give a fine-tuning their roles, such as {option}; or name the columns prompt and completion"
+    if table_kind(rows) == "values":
+        fix = f"{VALUES_ADVICE}; or {fix}"
     return LocalError(f"it is not clear what to learn from the columns {_listing(rows)}", field=source, fix=fix)
 
 

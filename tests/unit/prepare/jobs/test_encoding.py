@@ -162,7 +162,7 @@ def test_routine_conversions_are_reported_when_the_order_is_made(tmp_path: Path,
     ready = prepared(model, draw(tmp_path, "L", cat=(9, 5), dog=(6, 6)), size=4, batch_size=3, validation=0)
     training_request(ready, JobTerms())
     output = capsys.readouterr().err
-    for words in ("cat=0, dog=1", "4 x 4 pixels", "drops 1 random examples of 4", "divided by 255"):
+    for words in ("cat=0, dog=1", "4 x 4 pixels", "skips 1 of 4 examples at random", "divided by 255"):
         assert words in output
 
 

@@ -1,0 +1,56 @@
+"""Tells a table of texts, which a language model learns, from one of numbers and categories, which a graph learns."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, Literal
+
+from .record import is_blank
+from .role_guesses import layout_roles
+
+TableKind = Literal["texts", "values", "unclear"]
+VALUES_ADVICE = "to predict a column from numbers and categories, open the file in the studio's model editor"
+_WORD = re.compile(r"[\u0e00-\u0eff]{1,4}|[\u3040-\u9fff]{1,2}|[^\s\u0e00-\u0eff\u3040-\u9fff]+")  # also without spaces
+_VALUE = re.compile(r"[^\d\s]{0,4}\s?[-+]?\d[\d\s.,:/'T-]*[^\d\s]{0,4}")  # such as $9.50, 4 %, 12 kg or a date
+_CATEGORY_WORDS_MAX = 3  # on average
+_NUMBERS_MIN_SHARE = 0.8  # The other cells may be markers for gaps.
+
+
+def table_kind(rows: Sequence[Mapping[str, Any]]) -> TableKind:
+    """Return what a table's first rows mostly hold, by comparing a row's words of free text with its other cells.
+
+    A list of passengers has a name of four words beside eight numbers and categories, so it holds values. A review of
+    fifty words beside a date and a rating is a text. Columns with the names of a known layout decide at once.
+    """
+    columns = dict[str, list[Any]]()
+    for row in rows:
+        for name, cell in row.items():
+            if not is_blank(cell):
+                columns.setdefault(str(name), []).append(cell)
+    texts = {name: [str(cell).strip() for cell in cells] for name, cells in columns.items()}
+    roles = layout_roles(dict.fromkeys(columns, "filled"))
+    if any(
+        role in ("prompt", "messages", "rejected") and not _are_numbers(texts[name]) for name, role in roles.items()
+    ):
+        return "texts"
+    if any(isinstance(cells[0], list | Mapping | bytes) for cells in columns.values()):
+        return "unclear"
+    free_texts = [cells for cells in texts.values() if not (_are_numbers(cells) or _are_categories(cells))]
+    value_count = len(texts) - len(free_texts)
+    words_per_row = sum(map(_word_count, free_texts)) / max(len(rows), 1)
+    if value_count >= max(words_per_row, 2):
+        return "values"
+    return "texts" if words_per_row > 2 * value_count else "unclear"
+
+
+def _are_numbers(cells: Sequence[str]) -> bool:
+    return sum(bool(_VALUE.fullmatch(cell)) for cell in cells) >= _NUMBERS_MIN_SHARE * len(cells)
+
+
+def _are_categories(cells: Sequence[str]) -> bool:
+    return 2 * len(set(cells)) <= len(cells) and _word_count(cells) <= _CATEGORY_WORDS_MAX * len(cells)
+
+
+def _word_count(cells: Sequence[str]) -> int:
+    return sum(len(_WORD.findall(cell)) for cell in cells)
