@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+import unicodedata
 from collections import Counter
 from collections.abc import Sequence
 
@@ -24,6 +25,23 @@ def is_missing(text: str) -> bool:
 def is_missing_number(text: str) -> bool:
     """Return whether a cell among numbers is missing. There, words such as "None" cannot be categories."""
     return text.strip().lower() in ("-", "none", "null", "nan", "na", "n/a", "#n/a") or is_missing(text)
+
+
+def is_gap_marker(text: str) -> bool:
+    """Return whether a cell is missing, or has a sign that people and statistical offices write for a missing number.
+
+    These signs are gaps only in a column that has numbers. Elsewhere "x" or "unknown" is a category.
+    """
+    words = (
+        "x na nd ns nc np nr nv nb ka ke sd si so bd ip нд нет missing unknown unk tbd notavailable notapplicable "
+        "nodata notreported suppressed confidential unbekannt keineangabe fehlt inconnu nondisponible desconocido "
+        "sindatos desconhecido sconosciuto onbekend nvt brak brakdanych нетданных 不明 なし 无"
+    )
+    signs = r"[-–—―−－.…:?*/·_×]{1,4}|: [a-z]{1,3}|\[[a-z]\]|#[^\W\d_][\w/]{1,10}[!?]?"
+    text = text.strip().lower()
+    return is_missing_number(text.upper()) or bool(
+        re.fullmatch(signs, text) or re.sub(r"[ ./()]", "", text) in words.split() or is_missing_number(text)
+    )
 
 
 def category_of(cell: object) -> str:
@@ -55,9 +73,57 @@ def unknown_notes(column: str, values: Sequence[str], categories: Sequence[str],
     return [f"column {column!r} is ignored in {rows}, since the model does not know {listing}"]
 
 
-def number_of(cell: object) -> float:
-    """Return a cell's number, or NaN if it is missing. Raises ValueError for other text."""
-    text = category_of(cell).lower()
-    if is_missing_number(text):
+def split_number(text: str) -> tuple[str, str] | None:
+    """Split a displayed number into its signed digits and its unit, such as "($1,200)" into "-1,200" and "$".
+
+    The unit is any text before or after the digits. The result is None if the cell does not have this form.
+    """
+    if not text.isascii():
+        text = re.sub("[\u200e\u200f\u061c]", "", unicodedata.normalize("NFKC", re.sub("[²³¹]", "^", text)))
+        text = re.sub("[−–‒]", "-", text).replace("’", "'").replace("٫", ".").replace("٬", ",").replace("٪", "%")
+    match = re.fullmatch(
+        r"([-+(]?) *([^-+(\d]{0,8}?) *([-+(]?) *((?:\d(?:[\d.,' ]*\d)?|[.,]\d+)(?:[eE][-+]?\d+)?|-)(?:[.,]-{0,2})?"
+        r" *([-)]?) *((?:[^-+()\d][^-+()]{0,15}?|\([a-z]\))?) *([-)]?)",
+        " ".join(text.split()) if len(text) <= 60 else "",
+    )
+    if match is None or (match[2] and match[6]):
+        return None
+    signs = match[1] + match[3] + match[5] + match[7]
+    unit = match[2] or match[6]
+    if match[4] == "-":  # The accounting format of spreadsheets shows zero as "$ -".
+        return ("0", unit) if unit and not signs and unicodedata.category(unit[-1]) == "Sc" else None
+    if signs not in ("", "+", "-", "()"):
+        return None
+    return ("-" if signs in ("-", "()") else "") + match[4], unit
+
+
+def plain_digits(digits: str, decimal_mark: str) -> str | None:
+    """Return signed digits as Python writes them, or None if their separators do not fit the decimal mark."""
+    group = "[.' ]" if decimal_mark == "," else "[,' ]"
+    whole = rf"\d*|(?!0)\d{{1,3}}({group})\d{{3}}(?:\1\d{{3}})*|(?!0)\d\d?(?:,\d\d)+,\d{{3}}(?![,\d])"
+    if not re.fullmatch(rf"-?(?:{whole})(?:[{decimal_mark}]\d+)?(?:[eE][-+]?\d+)?", digits):
+        return None
+    if decimal_mark == "," and digits.count(",") > 1:
+        return None
+    return re.sub(group, "", digits).replace(",", ".")
+
+
+def number_of(cell: object, decimal_mark: str = ".", units: Sequence[str] = ()) -> float:
+    """Return a cell's number, or NaN if it is missing. Raises ValueError for other text.
+
+    `decimal_mark` decides what has two readings, such as 1.200. `units` are those that the cell may have. A percentage
+    becomes a fraction, as in a spreadsheet.
+    """
+    if not isinstance(cell, str):
+        text = category_of(cell).lower()
+        return math.nan if is_missing_number(text) else float({"true": "1", "false": "0"}.get(text, text))
+    digits, unit = split_number(cell) or ("", "")
+    marks = (decimal_mark, "," if decimal_mark == "." else ".") if digits and unit in ("", *units) else ()
+    for mark in marks:
+        if plain := plain_digits(digits, mark):
+            if "%" in units and not unit and float(plain):
+                raise ValueError(f"{cell!r} lacks the percent sign that its column has")
+            return float(plain) / (100 if unit == "%" else 1)
+    if is_gap_marker(cell):
         return math.nan
-    return float({"true": "1", "false": "0"}.get(text, text))
+    return float({"true": "1", "false": "0"}.get(cell.strip().lower(), cell))

@@ -54,6 +54,7 @@ To use the weights of a training with auto_preprocess:
 PREDICTOR_IMPORTS = """import json
 import math
 import re
+import unicodedata
 import warnings
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
