@@ -12,6 +12,7 @@ from random import Random
 import trio
 
 from ..protocol.contract.accounts import Contract
+from ..protocol.contract.statements import FLOAT32
 from ..protocol.errors import CyxError
 from ..protocol.limits.shared import SLOT_MS
 from ..protocol.ports.programs import SingleProgram
@@ -20,6 +21,7 @@ from ..scheduler.buyer.job_run import JobRun
 from ..scheduler.buyer.log.job_log import JobLog, last_number, read_job_log
 from ..scheduler.buyer.log.phases import Outcome
 from ..scheduler.buyer.log.stops import store_stop
+from ..scheduler.buyer.purchase.link import ask_to_stop
 from ..scheduler.buyer.request import JobRequest, JobUpdate, Stage
 from ..scheduler.buyer.stop_delivery import StopDelivery, is_delivered
 from .invariants import CANCELLATIONS_HOLD, Auditor
@@ -34,11 +36,6 @@ GRACE_S = 60.0
 """The work that may be paid beyond a cancellation: a checkpoint lags, and a claim must cover the jurors' fees."""
 AWAY_S = 300.0  # how long the follower stays suspended, or no process runs
 DELIVERY_S = 120.0  # how long a delivery may take while the chain is on
-
-
-async def _no_connection(worker: NodeId, job: JobId) -> bool:
-    """Tell no worker, since a suspended process holds its identity's libp2p host."""
-    return False
 
 
 @dataclass(slots=True)
@@ -99,7 +96,7 @@ class CancelledJob:
         world.network.stall(self.buyer.node_id, AWAY_S * self.time_scale)
         with suspended(run.sales.party.nursery.parent_task):
             store_stop(journal, last_number(journal))
-            delivery = StopDelivery(journal, SingleProgram(), world.ports(self.buyer).ledger, _no_connection)
+            delivery = StopDelivery(journal, SingleProgram(), world.ports(self.buyer).ledger, self._tell_worker)
             with trio.move_on_after(DELIVERY_S):
                 await delivery.deliver(last_number(journal))
             self._note_delivery()
@@ -108,6 +105,19 @@ class CancelledJob:
         run.job.notice_stop()
         with trio.move_on_after(AWAY_S * self.time_scale):
             await self._ended.wait()
+
+    async def _tell_worker(self, worker: NodeId, job: JobId) -> bool:
+        """Ask a worker to stop with a second key of the buyer's home, as `job cancel` does in a group.
+
+        The suspended process holds the libp2p host of the buyer's own key, and a market knows no homes.
+        """
+        world = self.auditor.world
+        if world.founder is None:
+            return False
+        observer = world.new_peer(f"{self.buyer.name}-observer", home=self.buyer.home)
+        async with world.open_presence(observer, world.bootstrap) as presence:
+            await presence.exchange.survey(FLOAT32)
+            return await ask_to_stop(presence.wire, worker, job)
 
     async def _cancel_after_kill(self) -> None:
         """Kill the follower, and the canceller as soon as it has stored its record. Then run any command."""

@@ -18,7 +18,7 @@ from ..options.settings import bundled, faucet_option, profile_options
 from ..submit.options import BuyerOptions
 
 if TYPE_CHECKING:
-    from ...scheduler.buyer.auction.auction import Unsold
+    from ...scheduler.buyer.auction.effects import Unsold
     from ...scheduler.buyer.service import DecoyReport
 
 NOT_TAKEN = 7
@@ -50,7 +50,7 @@ def decoy(job: Path, worker: str, options: BuyerOptions) -> int:
     """
     from ...node.decoys import marked_as_decoy
     from ...prepare.request import prepare_request
-    from ...scheduler.buyer.auction.auction import Unsold
+    from ...scheduler.buyer.auction.effects import Unsold
 
     request = prepare_request(job, budget=options.budget)
     node, folder = identity(options.profile.home, worker, None)

@@ -28,7 +28,7 @@ from ..contract.stage_facts import problem_facts
 from ..contract.usage import MeteredResponse
 from ..contract.watcher import ContractWatcher, FollowedContract
 from ..wire.supervision import plain_nursery
-from .auction.auction import Unsold
+from .auction.effects import Unsold
 from .conversation import Conversation, open_conversation
 from .job import Job
 from .job_sale import JobSeller

@@ -22,7 +22,7 @@ from ..contract.events import Kept, Reached
 from ..contract.instalments import read_claim
 from ..contract.retention import UNFETCHED_KEPT_MS
 from ..contract.stage_facts import StageFacts, problem_facts, stage_detail
-from .auction.auction import Unsold
+from .auction.effects import Unsold
 from .funds import Funds
 from .job import Job
 from .log.blocker import DELAY_CAUSES, PAYMENT_CAUSES, Blocker, BlockerCause, JobPaused, JobStopped

@@ -28,7 +28,7 @@ from ...protocol.problems import Problem
 from ...protocol.units import JobId
 from ..contract.events import JobEvent
 from ..wire.supervision import plain_nursery
-from .auction.auction import Unsold
+from .auction.effects import Unsold
 from .auction.sale import Sales
 from .conversation_job import ConversationJob
 from .draft import RunCancelled, current_draft, request_draft

@@ -27,8 +27,8 @@ from ..contract.funding import FaucetEmpty
 from ..contract.stage_facts import problem_facts
 from ..wire.party import Party
 from ..wire.supervision import plain_nursery
-from .auction.auction import Sold, Unsold
 from .auction.declines import QUEUEING_REASONS
+from .auction.effects import Sold, Unsold
 from .auction.sale import Sale, Sales
 from .funds import Funds
 from .job import CannotResume, Job
@@ -298,8 +298,21 @@ class JobSeller:
                     recorder.set_blocker(chain_blocker(self.party.policy))
             else:
                 self._clear_chain_blocker()
-                if self._is_patient and self.sale is not None and (blocker := _auction_blocker(self.sale)):
+                if self._is_patient and self.sale is not None and (blocker := await self._auction_blocker(self.sale)):
                     recorder.set_blocker(blocker)
+
+    async def _auction_blocker(self, sale: Sale) -> Blocker | None:
+        """Return why an auction has no bid. A node declines only once, and may have been switched off since."""
+        busy_nodes = sale.busy_nodes
+        gone_nodes = await self.pricing.providers.silent_members(busy_nodes)
+        if sale.busy_nodes != busy_nodes:
+            return None
+        if reasons := [reason for node, reason in busy_nodes.items() if node not in gone_nodes]:
+            detail = "the nodes that could take it are busy or paused, so the job waits"
+            return Blocker.of(BlockerCause.BUSY, detail, _who_frees(reasons))
+        if busy_nodes or sale.is_unanswered:
+            return Blocker.of(BlockerCause.NO_PROVIDER, "no node answers its announces, so the job waits")
+        return None
 
     def _clear_chain_blocker(self) -> None:
         if (blocker := self.job.log.blocker) is not None and blocker.cause is BlockerCause.CHAIN:
@@ -430,15 +443,6 @@ class JobSeller:
         if self.job.is_resumable:
             recorder.begin_contract(self.job.request.order.before)
         recorder.emit(Bound(worker=contract.worker, price=contract.terms.price, deadline_ms=deadline_ms))
-
-
-def _auction_blocker(sale: Sale) -> Blocker | None:
-    if reasons := sale.busy_reasons:
-        detail = "the nodes that could take it are busy or paused, so the job waits"
-        return Blocker.of(BlockerCause.BUSY, detail, _who_frees(reasons))
-    if sale.is_unanswered:
-        return Blocker.of(BlockerCause.NO_PROVIDER, "no node answers its announces, so the job waits")
-    return None
 
 
 def _who_frees(reasons: Collection[Reason]) -> Actor | None:

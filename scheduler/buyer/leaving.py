@@ -22,7 +22,7 @@ from ..contract.decline_text import PASSED_OVER, decline_text
 from ..contract.events import Declined, Reached, clipped
 from ..contract.ignore_list import IgnoreList
 from ..contract.stage_facts import StageFacts
-from .auction.auction import Unsold
+from .auction.effects import Unsold
 from .job import CannotResume, Job
 from .job_ending import UNVERIFIABLE_FIX, JobEnding
 from .plan import JobPlan

@@ -35,8 +35,8 @@ from ...protocol.units import JobId, MicroCyx, NodeId, Precision, parse_id
 from ..peers.service import PresenceService
 from ..peers.versions import refuse_outdated
 from ..wire.party import Party
-from .auction.auction import Unsold
 from .auction.declines import QUEUEING_REASONS, TEMPORARY_REASONS
+from .auction.effects import Unsold
 from .auction.sellers import Sellers
 from .capacity import NoNodeFits, gpu_precision, misplacement, shortfall
 from .jury import JuryChoice, JuryFinder

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 
 import trio
@@ -77,6 +77,19 @@ class Providers:
             if node in declined_nodes or await self.presence.exchange.ask(node, within_s=QUEUE_ASKED_S):
                 return True
         return False
+
+    async def silent_members(self, nodes: Iterable[NodeId]) -> set[NodeId]:
+        """Return those of `nodes` that do not answer. A market's nodes are not asked, since few can be dialled."""
+        silent_nodes = set[NodeId]()
+
+        async def ask(node: NodeId) -> None:
+            if not await self.presence.exchange.ask(node, within_s=QUEUE_ASKED_S):
+                silent_nodes.add(node)
+
+        async with trio.open_nursery() as nursery:
+            for node in nodes if self.party.policy.knows_members else ():
+                nursery.start_soon(ask, node)
+        return silent_nodes
 
     def remember(self) -> None:
         """Store the offers of the members that are online."""

@@ -31,8 +31,8 @@ from ..contract.watcher import NO_JOB
 from ..peers.known import KnownPeers
 from ..peers.service import PresenceService
 from ..wire.supervision import contained, plain_nursery, supervised
-from .auction.auction import Unsold
 from .auction.busy import busy_error
+from .auction.effects import Unsold
 from .auction.sale import Sales
 from .auction.sellers import Sellers
 from .bookkeeper import Bookkeeper

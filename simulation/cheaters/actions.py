@@ -27,7 +27,7 @@ from ...protocol.order import encode_order, order_hash
 from ...protocol.ports.ledger import Ledger
 from ...protocol.ports.transport import GossipMessage
 from ...protocol.units import MicroCyx
-from ...scheduler.buyer.auction.auction import PublishAward
+from ...scheduler.buyer.auction.effects import PublishAward
 from ...scheduler.buyer.request import JobRequest, OrderSize
 from ..plan import MFLOP_PER_STEP
 from ..world.buyers import simulated_request

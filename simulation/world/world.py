@@ -41,6 +41,7 @@ from ...scheduler.buyer.request import JobRequest, JobUpdate
 from ...scheduler.buyer.service import BuyerService, open_requester
 from ...scheduler.contract.records import ContractStore
 from ...scheduler.node import Node, NodeSettings, Ports, open_node, open_presence
+from ...scheduler.peers.service import PresenceService
 from ...scheduler.wire.wire import Wire
 from ...scheduler.worker.scripts.host import ScriptHost
 from ..geography import Geography
@@ -348,14 +349,20 @@ class World:
 
     async def serve_bootstrap(self, peer: Peer, peers: tuple[str, ...] = (), *, task_status: Any) -> None:
         """Run a bootstrap node that dials `peers`, and pass its addresses to `task_status`."""
+        async with self.open_presence(peer, peers) as presence:
+            task_status.started(presence.wire.transport.addresses())
+            await trio.sleep_forever()
+
+    @asynccontextmanager
+    async def open_presence(self, peer: Peer, peers: tuple[str, ...]) -> AsyncIterator[PresenceService]:
+        """Run a process that dials `peers` and learns who is online, but does not trade."""
         ports = self.ports(peer)
         assert isinstance(ports.transport, MemoryTransport)
         wire = Wire(
             ports.transport, peer.key, self.cluster.genesis_hash, peer.clock, self.opened, members=ports.members
         )
         async with ports.transport.run(), open_presence(wire, ports.randomness, peers) as presence:
-            task_status.started(presence.wire.transport.addresses())
-            await trio.sleep_forever()
+            yield presence
 
 
 def stake_of(machine: Machine) -> int:

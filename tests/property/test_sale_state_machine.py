@@ -22,8 +22,9 @@ from cyxnode.protocol.evidence.ranking import ranked, terms_of
 from cyxnode.protocol.limits.trade import CONCURRENT_PURSE_READS, OPEN_AWARDS_MAX, VOID_SLOTS
 from cyxnode.protocol.messages.trade import Bid, NoBid, Reason
 from cyxnode.protocol.units import MicroCyx, NodeId
-from cyxnode.scheduler.buyer.auction.auction import Auction, Effect, PublishAward, ReadPurse, Unsold
+from cyxnode.scheduler.buyer.auction.auction import Auction
 from cyxnode.scheduler.buyer.auction.bids import BidBook
+from cyxnode.scheduler.buyer.auction.effects import Effect, PublishAward, ReadPurse, Unsold
 from support.market.sale_world import announce
 
 ME = NodeId(b"B" * 32)

@@ -17,6 +17,23 @@ NIGHT = Plan(seed=1, private=True, peers=1, minutes=0.5, jobs=1, steps=4_000, re
 CANCELLATION = Plan(
     seed=1, private=True, peers=2, minutes=0.1, jobs=1, steps=20, requesters=1, decoys=0, cancellations=1
 )
+HOSTILE_GROUP = Plan(
+    seed=0,
+    private=True,
+    minutes=2.0,
+    jobs=3,
+    faults="default",
+    cheaters=0.5,
+    haste=6.0,
+    decoys=0,
+    interruptions=0.2,
+    long_jobs=0.15,
+    nights=0.2,
+    removals=0.1,
+    accepts=0.5,
+    unattended=0.4,
+    cancellations=1,
+)
 
 
 def violations(plan, number):
@@ -27,6 +44,19 @@ def violations(plan, number):
 
 def test_a_job_whose_worker_is_off_for_a_night_has_a_true_log():
     assert violations(NIGHT, LOGS_ARE_TRUE) == []
+
+
+def test_a_job_does_not_wait_for_time_to_free_a_busy_node_that_has_been_switched_off():
+    run = run_plan(replace(HOSTILE_GROUP, seed=44, peers=1, requesters=2))
+    assert "night" in {event[1] for event in run.trace.events}
+    assert run.violations == []
+
+
+def test_a_worker_is_told_directly_of_a_cancellation_shortly_before_the_chain_goes_off():
+    plan = replace(HOSTILE_GROUP, seed=95, peers=4, requesters=3)
+    run = run_plan(replace(plan, machine_faults=0.7, founder_sleeps=True))
+    assert {"cancelled", "founder off"} <= {event[1] for event in run.trace.events}
+    assert run.violations == []
 
 
 def test_a_blocker_that_is_wrongly_said_to_end_with_time_is_a_lie(monkeypatch):

@@ -45,28 +45,25 @@ n awards may be open concurrently, up to OPEN_AWARDS_MAX, so that many silent bi
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from enum import Enum, auto
 
-from ....protocol.contract.accounts import NUMBERS_KEPT, Contract, JurorRegistry, Purse, Terms
+from ....protocol.contract.accounts import NUMBERS_KEPT, Contract, JurorRegistry, Purse
 from ....protocol.envelope.envelope import Signed
 from ....protocol.errors import CauseCode
-from ....protocol.evidence.ranking import asked, slow_download_ms, slow_upload_ms, terms_of, trial_ms
-from ....protocol.job_kinds import traits
+from ....protocol.evidence.ranking import asked, slow_download_ms, slow_upload_ms
 from ....protocol.limits import trade as limits
-from ....protocol.limits.data import LOAD_MB_PER_S
-from ....protocol.limits.job import BUSY_AUCTION_S, QUEUE_AWARD_S, QUEUE_BIDS_WINDOW_S, UPLOAD_STALLED_S
-from ....protocol.limits.shared import SLOT_MS
+from ....protocol.limits.job import BUSY_AUCTION_S, QUEUE_BIDS_WINDOW_S
 from ....protocol.messages.queue import QueueBid
 from ....protocol.messages.trade import Bid, NoBid, Reason
-from ....protocol.problems import Problem
-from ....protocol.units import JobId, NodeId, format_cyx
+from ....protocol.units import JobId, NodeId
 from ...contract.decline_text import PASSED_OVER, decline_text
 from ...contract.events import Declined, Reached, clipped
+from .awards import build_award, longest_upload_ms, start_within_ms
 from .bids import READ_TIMEOUT_MS, RECHECK_INTERVAL_MS, BidBook, BidEntry
 from .busy import is_long_wait
 from .declines import QUEUEING_REASONS, TEMPORARY_REASONS, bid_timeout_s, why_unsold
+from .effects import Effect, PublishAnnounce, ReadPurse, ReopenBidding, Unsold, VoidAwards
 from .reopening import Reopenings
 
 ANNOUNCE_MS = int(1_000 * limits.ANNOUNCE_INTERVAL_S)
@@ -79,7 +76,6 @@ COUNTERBIDS_MAX_MS = int(1_000 * limits.COUNTERBIDS_MAX_S)
 REOPENING_DELAY_MS = int(1_000 * limits.REOPENING_DELAY_S)
 REOPENED_MS = int(1_000 * limits.REOPENED_S)
 WAITING_WINDOW_MS = int(1_000 * QUEUE_BIDS_WINDOW_S[1])
-CHUNKS_PER_MB = 4
 NUMBER_SPENT_READS = 3
 """After this many consecutive reads show our number used but no contract, our unconfirmed `cancel_awards` has landed.
 """
@@ -105,77 +101,6 @@ class EndCause(Enum):
 
     GAVE_UP = auto()
     CANCELLED = auto()
-
-
-@dataclass(frozen=True, slots=True)
-class PublishAnnounce:
-    """Effect: publish the job's announce."""
-
-    repetition: int
-
-
-@dataclass(frozen=True, slots=True)
-class ReopenBidding:
-    """Effect: ask for the bid of every node that saves at least COUNTERBID_SAVING_MIN of this effective cost."""
-
-    cost_to_beat: int
-
-
-@dataclass(frozen=True, slots=True)
-class ReadPurse:
-    """Effect: read a bidder's escrow account, and pass it to `on_purse`."""
-
-    node: NodeId
-
-
-@dataclass(frozen=True, slots=True)
-class PublishAward:
-    """Effect: publish an award. `bids` is a window of the ranking, and `turn` is the winner's index in it."""
-
-    worker: NodeId
-    turn: int
-    terms: Terms
-    bids: tuple[Signed[Bid], ...]
-    why: str
-
-
-@dataclass(frozen=True, slots=True)
-class VoidAwards:
-    """Effect: use up the contract number on the chain, and call `voided` once that is confirmed."""
-
-
-@dataclass(frozen=True, slots=True)
-class Sold:
-    """The outcome of an auction whose winner has started the contract."""
-
-    contract: Contract
-    award: bytes  # The signed Award, which `ranking.audit` can verify on its own.
-    transaction: str = ""  # The start transaction, as reported by the worker.
-    queue_bid: QueueBid | None = None  # Set if the contract has started in the worker's queue.
-
-
-@dataclass(frozen=True, slots=True)
-class Unsold:
-    """The outcome of an auction without a contract. All awards are void, and nothing was paid."""
-
-    cause: str
-    reasons: Mapping[NodeId, Reason] = field(default_factory=dict, compare=False)  # Each declining node's reason.
-    fix: str = ""
-    is_overtaken: bool = False  # So many later jobs have started that the chain no longer takes its number.
-    busy_hints: tuple[str, ...] = ()  # For a conversation, the hints of the nodes that are training or paused.
-    cause_codes: tuple[str, ...] = field(default=(), compare=False)
-
-    @property
-    def problem(self) -> Problem:
-        return Problem.with_fix(self.cause, self.fix, *self.cause_codes)
-
-    @property
-    def why(self) -> str:
-        """The cause and the fix as one message."""
-        return self.problem.text
-
-
-Effect = PublishAnnounce | ReopenBidding | ReadPurse | PublishAward | VoidAwards | Reached | Declined
 
 
 @dataclass(slots=True)
@@ -340,33 +265,19 @@ class Auction:
         entry = self.bidders.bids.get(node)
         # A winner that already timed out still gets its chance.
         if entry is not None and entry.due_ms and not entry.has_order and (entry.timed_out or not entry.is_passed_over):
-            entry.due_ms = now_ms + self._start_within_ms(entry)
+            entry.due_ms = now_ms + start_within_ms(self.bidders.announce, entry)
             entry.latest_ms = entry.due_ms + slow_upload_ms(self.bidders.announce)
             if entry.queue_bid is not None:
-                entry.latest_ms = now_ms + self._longest_upload_ms
+                entry.latest_ms = now_ms + longest_upload_ms(self.bidders.announce)
             entry.has_order = True
             entry.is_passed_over = False
             entry.timed_out = False
-
-    def _start_within_ms(self, entry: BidEntry) -> int:
-        """Return the time from a winner's last download until it must have started the contract."""
-        announce = self.bidders.announce
-        if entry.queue_bid is None:
-            return trial_ms(announce, entry.bid.message)
-        return int(1_000 * (UPLOAD_STALLED_S + (announce.data_mb - announce.hub_mb) / LOAD_MB_PER_S))
-
-    @property
-    def _longest_upload_ms(self) -> int:
-        """The time that an upload takes if each chunk almost stalls. A winner could fetch one chunk for ever."""
-        announce = self.bidders.announce
-        chunks = CHUNKS_PER_MB * (1 + announce.data_mb - announce.hub_mb)
-        return int(1_000 * min(QUEUE_AWARD_S, chunks * UPLOAD_STALLED_S))
 
     def record_upload(self, node: NodeId, now_ms: int) -> None:
         """Record that a winner downloaded a chunk. Our upload time extends both its deadline and the auction's."""
         entry = self.bidders.bids.get(node)
         if entry is not None and entry.has_order and (not entry.is_passed_over or entry.queue_bid is not None):
-            self._extend(entry, min(entry.latest_ms, now_ms + self._start_within_ms(entry)), now_ms)
+            self._extend(entry, min(entry.latest_ms, now_ms + start_within_ms(self.bidders.announce, entry)), now_ms)
 
     @property
     def downloading_winners(self) -> list[NodeId]:
@@ -382,7 +293,7 @@ class Auction:
         entry.downloaded_bytes = done_bytes
         if not self.bidders.has_candidates:
             latest_ms = entry.latest_ms + slow_download_ms(self.bidders.announce)
-            self._extend(entry, min(latest_ms, now_ms + self._start_within_ms(entry)), now_ms)
+            self._extend(entry, min(latest_ms, now_ms + start_within_ms(self.bidders.announce, entry)), now_ms)
 
     def _extend(self, entry: BidEntry, due_ms: int, now_ms: int) -> None:
         """Move a winner's deadline to `due_ms`, and take it back into the auction if it had only timed out."""
@@ -537,7 +448,7 @@ class Auction:
                 self._reopen_if_due(winner.cost, now_ms)
                 break
             self._reopens_at_ms = None
-            award = self._award(rank)
+            award = build_award(self.bidders, rank, self.slot)
             winner.due_ms = now_ms + (SILENT_MS if winner.queue_bid is None else WAITING_WINDOW_MS)
             self.awarded.append(winner)
             self.last_slot = max(self.last_slot, award.terms.last_slot)
@@ -552,33 +463,6 @@ class Auction:
             self.reopenings.costs_to_beat.append(cost_to_beat)
             self._effects.append(ReopenBidding(cost_to_beat))
             self._gather(now_ms + REOPENED_MS)
-
-    def _award(self, rank: int) -> PublishAward:
-        """Build the award for the bid at this rank, with the best BIDS_COUNTED_MAX bids or a window that ends at it."""
-        ranking = self.bidders.ranking
-        first = max(0, rank + 1 - limits.BIDS_COUNTED_MAX)
-        bid = ranking[rank].bid
-        window = tuple(entry.bid for entry in ranking[first : first + limits.BIDS_COUNTED_MAX])
-        terms = terms_of(self.bidders.announce, bid.message, self.slot)
-        slot_ms = self.bidders.announce.slot_ms or SLOT_MS
-        if ranking[rank].queue_bid is None:
-            spare_slots = max(0, self.slot + 1_000 * QUEUE_AWARD_S // slot_ms - terms.last_slot)
-            download_slots = min(spare_slots, slow_download_ms(self.bidders.announce) // slot_ms)
-            terms = replace(terms, last_slot=terms.last_slot + download_slots)
-        else:
-            terms = replace(terms, last_slot=self.slot + self._longest_upload_ms // slot_ms)
-        sellers = self.bidders.sellers
-        selection = "chosen by the buyer" if sellers.only or sellers.has_preference else "the best remaining"
-        if self.bidders.prefers_earliest_end and not (sellers.has_preference or len(sellers.only) == 1):
-            selection = "the first to finish"
-        rank_text = f"number {rank + 1}, and {selection}," if rank else "the best"
-        price_text = f"{format_cyx(terms.price)} CYX for {bid.message.work_ms / 1_000:.0f} s of work"
-        if traits(self.bidders.announce.kind).counts_seconds:
-            price_text = f"{format_cyx(terms.price)} CYX for the time limit of {terms.units} s"
-        cause = (
-            f"{rank_text} of {len(ranking)} bids: {price_text}" if len(ranking) > 1 else f"the only bid: {price_text}"
-        )
-        return PublishAward(bid.sender, rank - first, terms, window, cause)
 
     def _pass_over(self, entry: BidEntry, cause: str, reason: str) -> None:
         entry.is_passed_over = True

@@ -47,20 +47,10 @@ from ...wire.party import Party
 from ...wire.protocols import ORDER, QUEUE_BID, SCRIPT_CREDENTIALS, STARTED
 from ...wire.supervision import plain_nursery, supervised
 from ..queues import ask_queue
-from .auction import (
-    Auction,
-    EndCause,
-    PublishAnnounce,
-    PublishAward,
-    ReadPurse,
-    ReopenBidding,
-    Sold,
-    Unsold,
-    VoidAwards,
-    initial_invitees,
-)
+from .auction import Auction, EndCause, initial_invitees
 from .bids import BidBook
 from .declines import QUEUEING_REASONS
+from .effects import PublishAnnounce, PublishAward, ReadPurse, ReopenBidding, Sold, Unsold, VoidAwards
 from .sellers import ANYBODY, Sellers
 
 NUMBER_KEY = b"sale/number"
@@ -205,11 +195,12 @@ class Sale:
         )
 
     @property
-    def busy_reasons(self) -> set[Reason]:
-        """Why nodes cannot take the job yet, if the running auction has no bid and waits for them."""
+    def busy_nodes(self) -> dict[NodeId, Reason]:
+        """The nodes that cannot take the job yet and why, if the running auction has no bid and waits for them."""
         if self.job not in self.sales.sales or self._auction.has_candidates:
-            return set()
-        return {Reason(decline.reason) for decline in self._auction.declines.values()} & QUEUEING_REASONS
+            return {}
+        declines = self._auction.declines.items()
+        return {node: Reason(decline.reason) for node, decline in declines if decline.reason in QUEUEING_REASONS}
 
     async def run(self) -> Sold | Unsold:
         """Run the auction until a worker starts or all awards are void.

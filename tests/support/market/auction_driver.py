@@ -10,13 +10,9 @@ from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.envelope import Signed
 from cyxnode.protocol.messages.trade import Bid, NoBid, Reason
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
-from cyxnode.scheduler.buyer.auction.auction import (
-    Auction,
-    Effect,
-    PublishAward,
-    ReadPurse,
-)
+from cyxnode.scheduler.buyer.auction.auction import Auction
 from cyxnode.scheduler.buyer.auction.bids import BidBook
+from cyxnode.scheduler.buyer.auction.effects import Effect, PublishAward, ReadPurse
 from cyxnode.scheduler.buyer.auction.sellers import ANYBODY, Sellers
 from support.market.sale_world import announce
 

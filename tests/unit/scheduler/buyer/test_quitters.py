@@ -10,7 +10,7 @@ from msgspec.structs import replace as altered
 
 from cyxnode.protocol.contract.instructions import Close
 from cyxnode.protocol.messages.trade import Reason
-from cyxnode.scheduler.buyer.auction.auction import Unsold
+from cyxnode.scheduler.buyer.auction.effects import Unsold
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.buyer.log.job_log import read_job_logs
 from cyxnode.scheduler.buyer.log.phases import JobPhase

@@ -13,7 +13,7 @@ from cyxnode.protocol.limits.trade import EMPTY_AWARDS_MAX, IGNORED_MAX
 from cyxnode.protocol.order import ConversationOrder, encode_order, order_hash
 from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.protocol.units import NodeId
-from cyxnode.scheduler.buyer.auction.auction import Sold
+from cyxnode.scheduler.buyer.auction.effects import Sold
 from cyxnode.scheduler.buyer.auction.sale import Sales
 from cyxnode.scheduler.contract.events import Declined
 from cyxnode.scheduler.contract.ignore_list import IgnoreList

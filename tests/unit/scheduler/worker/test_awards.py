@@ -19,7 +19,7 @@ from cyxnode.protocol.messages.deal import OrderAnswer, OrderRequest
 from cyxnode.protocol.messages.trade import Award, Bid, NoBid, Reason
 from cyxnode.protocol.ports.compute import TrialResult
 from cyxnode.protocol.units import JobId, NodeId
-from cyxnode.scheduler.buyer.auction.auction import Sold, Unsold
+from cyxnode.scheduler.buyer.auction.effects import Sold, Unsold
 from cyxnode.scheduler.contract.events import Declined, JobEvent, Reached
 from cyxnode.scheduler.contract.market import MarketTopics
 from cyxnode.scheduler.wire.protocols import ORDER as ORDER_PROTOCOL
@@ -294,7 +294,7 @@ async def test_a_start_that_never_lands_frees_the_slot_when_its_award_expires(au
 async def test_a_sale_that_still_reads_the_chain_has_no_blocker(autojump_clock: object) -> None:
     async with world() as market:
         waiting_sale, _ = sale(await market.buyer(), announce())
-        assert not waiting_sale.is_unanswered and not waiting_sale.busy_reasons
+        assert not waiting_sale.is_unanswered and not waiting_sale.busy_nodes
 
 
 async def test_a_sale_can_be_cancelled(autojump_clock: object) -> None:

@@ -14,7 +14,7 @@ from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.hub import access_key, access_proof
 from cyxnode.protocol.messages.queue import QueueRequest
 from cyxnode.protocol.order import decode_order, encode_order, order_hash
-from cyxnode.scheduler.buyer.auction.auction import Sold, Unsold
+from cyxnode.scheduler.buyer.auction.effects import Sold, Unsold
 from cyxnode.scheduler.contract.events import Declined
 from cyxnode.scheduler.data.hub import HubFetcher
 from cyxnode.scheduler.data.service import DataService

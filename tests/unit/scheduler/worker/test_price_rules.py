@@ -6,7 +6,7 @@ import trio
 from contract_model.chain import CYX
 from cyxnode.protocol.ports.price_rule import PriceRuleFailed
 from cyxnode.protocol.units import base58
-from cyxnode.scheduler.buyer.auction.auction import Unsold
+from cyxnode.scheduler.buyer.auction.effects import Unsold
 from cyxnode.scheduler.worker.bidding.rule_pricing import RulePricer
 from support.market.sale_world import POOL, announce, sale, world
 

@@ -10,7 +10,7 @@ from cyxnode.protocol.evidence.ranking import audit
 from cyxnode.protocol.limits.trade import SPEED_CORRECTION_MAX, SPEED_CORRECTION_TTL_S
 from cyxnode.protocol.messages.trade import Bid
 from cyxnode.protocol.ports.compute import TrialResult
-from cyxnode.scheduler.buyer.auction.auction import Sold
+from cyxnode.scheduler.buyer.auction.effects import Sold
 from cyxnode.scheduler.worker.bidding.throughput import Throughput
 from support.harness.clocks import ManualClock
 from support.market.sale_world import UNITS, WORK_MFLOP, announce, sale, world

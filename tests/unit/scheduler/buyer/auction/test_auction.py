@@ -15,13 +15,7 @@ from cyxnode.protocol.evidence.ranking import trial_ms
 from cyxnode.protocol.limits.trade import BIDS_HEARD_MAX, CONCURRENT_PURSE_READS, OPEN_AWARDS_MAX, VOID_SLOTS
 from cyxnode.protocol.messages.queue import QueueBid
 from cyxnode.protocol.messages.trade import Bid, Reason
-from cyxnode.scheduler.buyer.auction.auction import (
-    PublishAnnounce,
-    PublishAward,
-    ReadPurse,
-    Unsold,
-    VoidAwards,
-)
+from cyxnode.scheduler.buyer.auction.effects import PublishAnnounce, PublishAward, ReadPurse, Unsold, VoidAwards
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.contract.events import Declined
 from support.market.auction_driver import JOB, AuctionDriver, bid, contract, node, purse

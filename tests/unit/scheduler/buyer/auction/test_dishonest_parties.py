@@ -25,7 +25,7 @@ from cyxnode.protocol.limits.trade import CONCURRENT_PURSE_READS, IGNORED_S, JOB
 from cyxnode.protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from cyxnode.protocol.order import TrainOrder, encode_order
 from cyxnode.protocol.units import JobId, NodeId
-from cyxnode.scheduler.buyer.auction.auction import Sold, Unsold
+from cyxnode.scheduler.buyer.auction.effects import Sold, Unsold
 from cyxnode.scheduler.contract.events import Declined
 from cyxnode.scheduler.contract.ignore_list import IgnoreList
 from cyxnode.scheduler.wire.party import Party

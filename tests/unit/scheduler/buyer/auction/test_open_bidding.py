@@ -7,7 +7,8 @@ from cyxnode.protocol.envelope.envelope import Signed
 from cyxnode.protocol.evidence.ranking import cost, ranked
 from cyxnode.protocol.limits.trade import REOPENINGS_MAX
 from cyxnode.protocol.messages.trade import Reason
-from cyxnode.scheduler.buyer.auction.auction import AuctionState, PublishAward, ReopenBidding, VoidAwards
+from cyxnode.scheduler.buyer.auction.auction import AuctionState
+from cyxnode.scheduler.buyer.auction.effects import PublishAward, ReopenBidding, VoidAwards
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from support.market.auction_driver import JOB, AuctionDriver, bid, contract, node
 from support.market.sale_world import announce

@@ -12,7 +12,7 @@ from cyxnode.protocol.envelope.envelope import open_as
 from cyxnode.protocol.errors import Refusal
 from cyxnode.protocol.messages.deal import OrderAnswer, OrderRequest
 from cyxnode.protocol.units import NodeId
-from cyxnode.scheduler.buyer.auction.auction import Sold
+from cyxnode.scheduler.buyer.auction.effects import Sold
 from cyxnode.scheduler.buyer.auction.sale import Sale
 from cyxnode.scheduler.wire.party import Party
 from cyxnode.scheduler.wire.protocols import ORDER as PROTOCOL
