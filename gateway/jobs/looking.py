@@ -14,6 +14,7 @@ from starlette.responses import FileResponse, Response
 from starlette.types import ASGIApp
 
 from ...client.limits import JOBS_LISTED_MAX
+from ...client.record.reader import with_dead_step_rule
 from ...client.record.store import RunRecord
 from ...client.requester.job_index import RESULTS
 from ...client.requester.queue import NetworkQueue, QueuedJob
@@ -78,7 +79,8 @@ class VisibleJobs:
         if record is None or (settings := record.settings()) is None:
             return replace(job, settings=None, data_hashes={})
         hashes = {name: source.hash for name, source in settings.data.items()}
-        return replace(job, settings=KeyRuns(self.keys, self.key).public_settings(settings.spec), data_hashes=hashes)
+        spec = with_dead_step_rule(settings.spec, record)
+        return replace(job, settings=KeyRuns(self.keys, self.key).public_settings(spec), data_hashes=hashes)
 
 
 @route("GET", "/v1/jobs")

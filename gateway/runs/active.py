@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from ...client.chat.adapter_folder import has_hub_base
 from ...client.local.models import is_model_registered, register_model
 from ...client.profile import load_key
+from ...client.record.reader import DEAD_STEP_SETTING, with_dead_step_rule
 from ...client.record.store import CASES_DOCUMENT, RunRecord
 from ...client.requester.adapter import plan_of_folder, plan_of_job
 from ...client.requester.finishing import SAVED
@@ -38,6 +39,7 @@ from .adapters import model_name
 from .planning import ModelSlots, Planner
 from .results import new_checkpoint, store_checkpoint, store_result
 from .stored import KeyRuns, StoredRun
+from .verdicts import with_applied_settings
 
 OFFER_TIMEOUT_S = 60  # for a local node to offer a newly registered model
 log = structlog.get_logger()
@@ -154,6 +156,8 @@ class ActiveRun:
             self._record.set_documents({TRAINED_DOCUMENT: captured.trained_keys})
         given_settings = {name: value for name, value in settings.given.items() if name in self.run.given}
         self._record.set_settings(replace(settings, given=given_settings))
+        if not self.run.jobs:  # A resumed run has been priced.
+            self._record.set_dead_step_rule(plan.request.stops_on_dead_step or self._expects_dead_step_rule())
         steps = plan.request.units
         if plan.rounds is not None:
             self._job_count = plan.rounds.jobs
@@ -169,6 +173,16 @@ class ActiveRun:
             guessing=captured.guessing,
         )
         return plan
+
+    def _expects_dead_step_rule(self) -> bool:
+        """Return whether the pricing will probably let a dead step end the run. On a market, a jury decides that."""
+        if self._session.service.party.policy.is_group:
+            return False
+        with suppress(LocalError):  # The run that this one repeats may have been removed.
+            if self.run.rerun_of:
+                earlier_record = RunRecord.open(self._session.folder, self._runs.records.get(self.run.rerun_of).record)
+                return bool(with_dead_step_rule({}, earlier_record)[DEAD_STEP_SETTING])
+        return True
 
     async def _place(self, request: JobRequest) -> str:
         terms = request.terms.updated(self.run.quoted_terms | {"run_name": self.run.name}).restricted_to(
@@ -210,7 +224,8 @@ class ActiveRun:
         plan = self._host.adapter or plan_of_job(job_log, self._session.folder)
         for step in sorted(weights_by_step.keys() - {checkpoint.step_number for checkpoint in self.run.checkpoints}):
             weights = weights_by_step[step]
-            checkpoint = await trio.to_thread.run_sync(store_checkpoint, self._runs, self.run, plan, step, weights)
+            run = with_applied_settings(self.run, self._record)
+            checkpoint = await trio.to_thread.run_sync(store_checkpoint, self._runs, run, plan, step, weights)
             self._update(checkpoints=[*self.run.checkpoints, checkpoint])
 
     async def _conclude(self, outcome: RunOutcome) -> None:
@@ -234,7 +249,8 @@ class ActiveRun:
             self._write_record(lambda record: record.add_rows(rows))
         if self._stores_files and not self.run.result_files:  # They may have been stored before a restart.
             await self._store_checkpoints(result.checkpoints)
-            file_id = await trio.to_thread.run_sync(store_result, self._runs, self.run, result)
+            run = with_applied_settings(self.run, self._record)
+            file_id = await trio.to_thread.run_sync(store_result, self._runs, run, result)
             checkpoints = self.run.checkpoints or [
                 new_checkpoint(_steps(outcome, self.run.spec.get("nodes", 1)), file_id)
             ]

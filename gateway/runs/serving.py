@@ -27,7 +27,7 @@ from ..routes.responses import DeletedObject, Listing
 from .objects import CurvePoints, Run, RunCheckpoint
 from .runner import Runner
 from .stored import KeyRuns, StoredRun
-from .verdicts import view_of, with_verdict
+from .verdicts import view_of, with_applied_settings, with_verdict
 
 KINDS: dict[str, type[JobSpec]] = {FinetuneSpec.kind: FinetuneSpec, GraphSpec.kind: GraphSpec}
 
@@ -118,6 +118,7 @@ async def show_run(runner: Runner, run: StoredRun) -> Run:
     """Get a run's status, resolved settings, data hashes, warnings and result.
 
     `given` is what you chose. `settings` is null until the job is prepared, and is then itself a valid body.
+    Unless you gave it, its `stop_on_dead_gradient` can still change when the job is priced.
     `result_files` and `checkpoints` name zipped PEFT adapters with tokenizer and `run.toml`, or a graph's weights.
     `jobs` has the ids for `/v1/jobs`, which has costs and receipts.
     """
@@ -170,7 +171,7 @@ async def read_curves(record: RunRecord | None, query: NodeQuery) -> dict[str, C
 
 
 def _run_object(runner: Runner, run: StoredRun) -> Run:
-    run = with_verdict(run, runner.orders.session.job_index)
+    run = with_applied_settings(with_verdict(run, runner.orders.session.job_index), runner.record_of(run))
     view = view_of(run, runner.orders.session)
     return Run(
         id=run.id,

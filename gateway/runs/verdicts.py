@@ -1,10 +1,13 @@
-"""Reads from a run's jobs its state, what was verified of it, and what it waits for."""
+"""Reads from a run's jobs its state, what was verified of it, what it waits for, and its rule for dead steps."""
 
 from __future__ import annotations
+
+from contextlib import suppress
 
 from msgspec.structs import replace
 
 from ...client.record.activity import JobActivity
+from ...client.record.reader import DEAD_STEP_SETTING, RecordedRun, with_dead_step_rule
 from ...client.record.run_view import RunView
 from ...client.record.states import JobState
 from ...client.requester.job_index import JobIndex
@@ -28,6 +31,19 @@ def with_verdict(run: StoredRun, job_index: JobIndex) -> StoredRun:
     verification = parts[0] if len(parts) == 1 else combined_verification(parts, ended=not run.is_active)
     waits = (job_log.decision for job_log in job_logs if job_log.decision)
     return replace(run, verification=verification, waiting=next(waits, ""))
+
+
+def with_applied_settings(run: StoredRun, record: RecordedRun | None) -> StoredRun:
+    """Return the run as it is shown, with the rule for dead steps among its settings.
+
+    The result must not be stored, since a rerun would take that rule for its user's choice.
+    """
+    if run.settings is None:
+        return run
+    if record is not None:
+        with suppress(LocalError):  # A damaged record must not hide the run.
+            return replace(run, settings=with_dead_step_rule(run.settings, record))
+    return replace(run, settings={DEAD_STEP_SETTING: True} | run.settings)
 
 
 def view_of(run: StoredRun, session: JobSession) -> RunView:

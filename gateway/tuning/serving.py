@@ -19,7 +19,7 @@ from ..routes.body import read_object
 from ..routes.declaration import route
 from ..runs.runner import Runner
 from ..runs.stored import KeyRuns, StoredRun
-from ..runs.verdicts import view_of, with_verdict
+from ..runs.verdicts import view_of, with_applied_settings, with_verdict
 from .legacy import older_events
 from .objects import Event, Tuning, TuningCheckpoint
 from .translation import FILE_FIELDS, TUNING, openai_fields, spec_of_request
@@ -115,4 +115,5 @@ def _find_tuning(runner: Runner, request: Request) -> StoredRun:
 
 def _tuning(runner: Runner, run: StoredRun) -> Tuning:
     session = runner.orders.session
+    run = with_applied_settings(run, runner.record_of(run))
     return tuning_of(with_verdict(run, session.job_index), view_of(run, session))

@@ -45,4 +45,4 @@ async def test_an_upload_is_captured_in_another_process(tmp_path):
     notes = []
     plan, _ = await Planner(runs, "run", None, ModelSlots(), notes.append).plan(spec)
     assert (plan.request.units, plan.request.terms.max_cost) == (8, 9_000_000)
-    assert any("drops 1" in note for note in notes)
+    assert any("skips 1 of" in note for note in notes)

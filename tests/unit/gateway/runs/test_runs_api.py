@@ -32,6 +32,7 @@ async def test_a_run_keeps_its_settings_and_is_repeated_with_changes(tmp_path, m
         archive = ZipFile(BytesIO((await http.get(f"/files/{run['result_files'][0]}/content")).content))
         assert FinetuneSpec.parse(tomllib.loads(archive.read("run.toml").decode())).given() == settings
         tuning = (await http.get(f"/fine_tuning/jobs/{run['id']}")).json()
+        assert tuning["settings"] == settings and "stop_on_dead_gradient" in settings
         assert tuning["hyperparameters"] == {"n_epochs": 3, "batch_size": "auto", "learning_rate_multiplier": 1}
 
         events = (await http.get(f"{path}/events")).json()["data"]
@@ -141,3 +142,17 @@ async def test_a_graph_job_that_got_no_job_id_is_not_kept(tmp_path, monkeypatch,
             assert len((await http.get("/runs")).json()["data"]) == 1
         async with world.gateway() as http:
             assert (await http.get("/runs")).json()["data"] == []
+
+
+@pytest.mark.parametrize("choice", [{}, {"stop_on_dead_gradient": True}, {"stop_on_dead_gradient": False}])
+async def test_a_run_shows_the_rule_for_dead_steps_that_applied_and_a_rerun_does_not_choose_it(
+    tmp_path, monkeypatch, autojump_clock, choice
+):
+    async with runs_world(tmp_path, monkeypatch) as world, world.gateway() as http:
+        run = await run_with(http, await start_run(http, **choice), "result_files")
+        job = (await http.get(f"/jobs/{run['jobs'][0]}")).json()
+        (listed_run,) = (await http.get("/runs")).json()["data"]
+        stops = choice.get("stop_on_dead_gradient", False)  # This network has no jury.
+        assert [view["settings"]["stop_on_dead_gradient"] for view in (run, job, listed_run)] == [stops] * 3
+        await run_with(http, (await http.post(f"/runs/{run['id']}/rerun")).json()["id"], "settings")
+        assert world.captured[-1].spec.given().get("stop_on_dead_gradient") == choice.get("stop_on_dead_gradient")
