@@ -7,7 +7,7 @@ import re
 from .cell_values import plain_digits, split_number
 from .locales import is_currency
 
-_FLAG = re.compile(r"[bcdefnprsuz]{1,3}|\*{1,3}|[†‡^]|\([a-z]\)|\[[a-z]\]")
+_FLAG = re.compile(r"[bcdefnprsuz]{1,3}|\*{1,3}|[†‡]|\([a-z]\)|\[[a-z]\]")
 
 
 def is_flag(unit: str) -> bool:

@@ -37,11 +37,10 @@ def is_gap_marker(text: str) -> bool:
         "nodata notreported suppressed confidential unbekannt keineangabe fehlt inconnu nondisponible desconocido "
         "sindatos desconhecido sconosciuto onbekend nvt brak brakdanych нетданных 不明 なし 无"
     )
-    signs = r"[-–—―−－.…:?*/·_×]{1,4}|: [a-z]{1,3}|\[[a-z]\]|#[^\W\d_][\w/]{1,10}[!?]?"
-    text = text.strip().lower()
-    return is_missing_number(text.upper()) or bool(
-        re.fullmatch(signs, text) or re.sub(r"[ ./()]", "", text) in words.split() or is_missing_number(text)
-    )
+    signs = r"[-–—―−－.…:?*/·_×]{1,4}|: [a-z]{1,3}|\[[a-z]\]|#[^\W\d][\w/]{1,10}[!?]|#n/?[vdb]"
+    marker = text.strip().lower()
+    is_word = re.sub(r"[ ./()]", "", marker) in words.split()
+    return is_word or re.fullmatch(signs, marker) is not None or is_missing_number(text)
 
 
 def category_of(cell: object) -> str:
@@ -108,18 +107,20 @@ def plain_digits(digits: str, decimal_mark: str) -> str | None:
     return re.sub(group, "", digits).replace(",", ".")
 
 
-def number_of(cell: object, decimal_mark: str = ".", units: Sequence[str] = ()) -> float:
+def number_of(cell: object, decimal_mark: str = "", units: Sequence[str] = ()) -> float:
     """Return a cell's number, or NaN if it is missing. Raises ValueError for other text.
 
-    `decimal_mark` decides what has two readings, such as 1.200. `units` are those that the cell may have. A percentage
-    becomes a fraction, as in a spreadsheet.
+    `decimal_mark` decides what has two readings. Without it, 1.200 is read as in Python, and 1,200 is refused. `units`
+    are those that the cell may have. A percentage becomes a fraction, as in a spreadsheet.
     """
     if not isinstance(cell, str):
         text = category_of(cell).lower()
         return math.nan if is_missing_number(text) else float({"true": "1", "false": "0"}.get(text, text))
     digits, unit = split_number(cell) or ("", "")
-    marks = (decimal_mark, "," if decimal_mark == "." else ".") if digits and unit in ("", *units) else ()
-    for mark in marks:
+    if not decimal_mark and re.fullmatch(r"-?[1-9]\d{0,2},\d{3}", digits):
+        raise ValueError(f"the comma in {cell!r} may begin the decimals or separate thousands")
+    marks = ",." if decimal_mark == "," else ".,"
+    for mark in marks if digits and (not unit or unit in units) else "":
         if plain := plain_digits(digits, mark):
             if "%" in units and not unit and float(plain):
                 raise ValueError(f"{cell!r} lacks the percent sign that its column has")

@@ -13,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
+from msgspec import UNSET
 
 from ...common.files import move_durably
 from ...executor.data.columns import Columns, check_same_schema
@@ -26,6 +27,7 @@ from .cell_values import is_missing
 from .manifest import Column, Manifest, decode_manifest, encode_manifest
 from .problem_groups import valid_unicode
 from .statistics import RunningMoments
+from .table_columns import TableColumns, check_same_units, date_order_of, number_formats_of
 
 MANIFEST = "manifest.json"
 
@@ -63,6 +65,7 @@ def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
                 missing_classes[name] = [index for index, label in enumerate(labels) if is_missing(label)]
         notes |= dict.fromkeys(valid_unicode(shortened(note, NOTE_MAX_CHARS)) for note in piece.notes)
         check_same_schema(first, piece)
+        check_same_units(first, piece)
         if dict(piece.classes) != dict(first.classes):
             raise piece.refusal(
                 "has text labels that first appear late in the data", "convert them to class indices first"
@@ -86,6 +89,7 @@ def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
             _cid(folder / _column_filename(index)),
             moments[name].statistics(),
             first.classes.get(name, ()),
+            number_formats_of(first).get(name, UNSET),
         )
         for index, (name, array) in enumerate(first.items())
     ]
@@ -98,6 +102,7 @@ def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
         columns=tuple(columns),
         notes=tuple(notes)[:NOTES_MAX],
         picture_size=first.size,
+        date_order=date_order_of(first) or UNSET,
     )
 
 
@@ -128,8 +133,15 @@ class Dataset:
         arrays = {column.name: self._array(index, column) for index, column in enumerate(manifest.columns)}
         classes = {column.name: column.classes for column in manifest.columns if column.classes}
         validation_rows = manifest.rows - manifest.splits.get("validation", (manifest.rows,))[0]
-        columns = Columns(arrays, manifest.source, classes, held_out=validation_rows, as_tuple=manifest.as_tuple)
-        return replace(columns, notes=manifest.notes, size=manifest.picture_size)
+        formats = {column.name: column.number_format for column in manifest.columns if column.number_format}
+        columns = TableColumns(arrays, manifest.source, classes, held_out=validation_rows, as_tuple=manifest.as_tuple)
+        return replace(
+            columns,
+            notes=manifest.notes,
+            size=manifest.picture_size,
+            number_formats=formats,
+            date_order=manifest.date_order or "",
+        )
 
     def _array(self, index: int, column: Column) -> Array:
         path = self._folder / _column_filename(index)

@@ -2,54 +2,165 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import re
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
+from datetime import date, timedelta
+from itertools import islice
 
 import msgspec
 import numpy as np
+from msgspec import UNSET, UnsetType
 
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array
-from .cell_values import category_of
-from .date_values import days_of
+from .cell_values import is_gap_marker
+from .class_checks import first_date
+from .date_values import days_of, english_date
+from .locales import date_words
+from .table_columns import date_order_of
 
 _CYCLES = {1.0: "time of day", 7.0: "weekday", 365.2425: "time of year"}  # by their period in days
 _COVERED_SHARE = 0.9  # A model cannot learn a cycle of which it has seen only a part.
+_ORDER_NAMES = {"dmy": "day", "mdy": "month", "yymd": "year"}
+_LAST_YEAR = 2068  # for years of two digits, as in POSIX
+_PLANNED_YEARS = 10  # A column whose dates all lie further ahead is from the last century.
+_SAMPLED_CELLS = 200
+_NUMERIC_DATE = re.compile(r"(\d\d?)([-/.]) ?(\d\d?)\2 ?(\d\d(?:\d\d)?)\b")
+_DOTTED_TIME = re.compile(r"([01]?\d|2[0-3])\.[0-5]\d\.[0-5]\d")
+_MAY_BE_DATE = re.compile(r"\d\D+\d\d|\d\d\D+\d|\b(19|20)\d\d\b|\d ?[ap]\.?m\b", re.IGNORECASE)
+_BIRTH_NAME = re.compile(r"birth|born|\bdob\b|geb(urt|oren|oorte)|naissance|nacimiento|nasci", re.IGNORECASE)
 
 
 class DateEncoding(msgspec.Struct, frozen=True):
-    """The `order` in which `days_of` reads a column, and the periods for `date_features`."""
+    """The arguments with which `days_of` reads a column, and the periods for `date_features`."""
 
     order: str
-    periods: tuple[float, ...]
+    periods: tuple[float, ...] = ()
+    words: dict[str, str] | UnsetType = UNSET
+    last_year: int | UnsetType = UNSET
+
+    def days(self, cell: str) -> float:
+        """Return a cell's days since 1970, or NaN for a gap. Raises ValueError."""
+        return days_of(cell, self.order, None if self.words is UNSET else self.words, self.last_year or _LAST_YEAR)
 
     def summary(self) -> str:
-        """Name the features, and the order if it had to be inferred."""
+        """Name the features, and what had to be inferred."""
         features = ", ".join(["trend", *(_CYCLES[period] for period in self.periods)])
-        return features + {"dmy": " (read with the day first)", "mdy": " (read with the month first)"}.get(
-            self.order, ""
-        )
+        guesses = [f"the {_ORDER_NAMES[self.order]} first"] if self.order in _ORDER_NAMES else []
+        guesses += [f"years from {self.last_year - 99} to {self.last_year}"] if self.last_year else []
+        return f"{features} (read with {', and '.join(guesses)})" if guesses else features
 
 
-def date_order(columns: Columns, name: str) -> str:
-    """Return the only order in which all dates of a column can be read. Raises LocalError."""
+def are_dates(cells: Collection[str]) -> bool:
+    """Return whether a column has dates or times. In a form that `first_date` does not know, all must be readable."""
+    if first_date(cells):
+        return True
+    texts = list(cells)
+    sample = [text for text in texts[:: len(texts) // _SAMPLED_CELLS + 1] if not is_gap_marker(text)]
+    if not sample or not all(len(text) < 80 and _MAY_BE_DATE.search(text) for text in sample):
+        return False
+    if all(map(_DOTTED_TIME.fullmatch, sample)):
+        return True
+    words = date_words(sample)
+    if not first_date(english_date(text, words).replace(". ", "/") for text in sample):
+        return False
+    return any(_days(sample, DateEncoding(order, words=words)) is not None for order in ("time", *_ORDER_NAMES))
+
+
+def has_unclear_dates(cells: Iterable[str]) -> bool:
+    """Return whether one of a column's first cells is a date such as 03/04/2024, whose order may be unclear."""
+    return any(map(_NUMERIC_DATE.match, islice(cells, _SAMPLED_CELLS)))
+
+
+def shown_order(cells: Iterable[str]) -> str:
+    """Return "dmy" or "mdy" if a day above 12 shows that some dates have this order, and otherwise ""."""
+    matches = [match for cell in cells if (match := _NUMERIC_DATE.match(cell)) and (match[2] != "-" or match[4][2:])]
+    orders = {order for order, field in (("dmy", 1), ("mdy", 3)) if any(int(match[field]) > 12 for match in matches)}
+    return orders.pop() if len(orders) == 1 else ""
+
+
+def date_format(columns: Columns, name: str, this_year: int | None = None) -> DateEncoding:
+    """Return how a column's dates are read, still without periods. Raises LocalError if that is not clear."""
     cells = columns.classes[name]
-    readings = {}
-    for order in ("time", "ymd", "dmy", "mdy"):
-        with suppress(ValueError):
-            readings[order] = np.array([days_of(cell, order) for cell in cells])
-            if order in ("time", "ymd"):
-                return order
-    if not readings:
-        order = min(("dmy", "mdy", "time"), key=lambda order: len(_unreadable(cells, order)))
-        days_in(columns, name, order)  # This names the first cell that is unlike the others.
-    if len(readings) == 2:
-        differs = np.abs(readings["dmy"] - readings["mdy"]) > 0
-        cell = cells[int(differs.argmax())] if differs.any() else next(filter(category_of, cells))
-        if cell.count(".") < 2:  # Dates with points, like 01.02.2024, begin with the day.
-            message = f"column {name!r} is ambiguous, since {cell!r} may have the day or the month first"
-            raise columns.refusal(message, "write its dates like 2024-01-31")
-    return next(iter(readings), "ymd")
+    has_foreign_letters = re.search(r"[^\W\x00-\x7f]", "".join(cells))
+    encodings = {} if has_foreign_letters else _readable_encodings(cells, UNSET)
+    if not encodings:
+        words = date_words(cells)
+        encodings = _readable_encodings(cells, words)
+        if not encodings:
+            candidates = [DateEncoding(order, words=words) for order in ("dmy", "mdy", "time")]
+            encoding = min(candidates, key=lambda encoding: sum(_days([cell], encoding) is None for cell in cells))
+            days_in(columns, name, encoding)  # This names the first cell that is unlike the others.
+            return encoding
+    encoding = encodings[_chosen_order(columns, name, encodings)]
+    return _with_century(encoding, name, cells, this_year or date.today().year)
+
+
+def _readable_encodings(cells: Collection[str], words: dict[str, str] | UnsetType) -> dict[str, DateEncoding]:
+    """Return the encodings that read all cells, by their order. There are several only if the order matters."""
+    for orders in (("ymd",), tuple(_ORDER_NAMES), ("time",)):
+        encodings = [DateEncoding(order, words=words) for order in orders]
+        if readable := {encoding.order: encoding for encoding in encodings if _days(cells, encoding) is not None}:
+            return readable
+    return {}
+
+
+def _days(cells: Iterable[str], encoding: DateEncoding) -> Array | None:
+    with suppress(ValueError):
+        return np.array([encoding.days(cell) for cell in cells])
+    return None
+
+
+def _chosen_order(columns: Columns, name: str, encodings: Mapping[str, DateEncoding]) -> str:
+    """Choose among the orders that read all cells. Raises LocalError if nothing tells them apart."""
+    orders = list(encodings)
+    cells = columns.classes[name]
+    matches = [match for cell in cells if (match := _NUMERIC_DATE.search(cell))]
+    file_order = date_order_of(columns)
+    if len(orders) == 1 or not matches:
+        return orders[0]
+    if file_order == "yymd" and file_order in orders:
+        return file_order
+    first, second, third = ({int(match[field]) for match in matches} for field in (1, 3, 4))
+    may_begin_with_year = matches[0][2] == "-" or re.match(r"\d\d\. \d+\. \d+\.", matches[0].string)  # 24. 1. 15.
+    # Days vary more than years.
+    has_year_last = not may_begin_with_year or (len(first) > 12 > len(third) and 1 < max(third) < 28) or file_order
+    if "yymd" in orders and has_year_last:
+        orders.remove("yymd")
+    if len(orders) == 1:
+        return orders[0]
+    if file_order in orders and matches[0][2] != ".":
+        return file_order
+    if orders == ["dmy", "mdy"]:
+        if matches[0][2] == ".":  # Dates with points, like 01.02.2024, begin with the day.
+            return "dmy"
+        if len(third) > 1 and {len(first), len(second)} == {1, 12}:  # one date in each month
+            return "dmy" if len(first) == 1 else "mdy"
+    cell = next((match.string for match in matches if int(match[1]) != int(match[3])), matches[0].string)
+    rows = np.flatnonzero(columns[name] == cells.index(cell))
+    place = f" ({columns.place(int(rows[0]))})" if len(rows) else ""
+    choices = " or ".join(f"the {_ORDER_NAMES[order]}" for order in orders)
+    message = f"column {name!r} is ambiguous, since {cell!r} may have {choices} first{place}"
+    choice = "; or add ?locale=en_GB (day first) or ?locale=en_US to the file's name" if columns.in_lines else ""
+    raise columns.refusal(message, f"write its dates like 2024-01-31{choice}")
+
+
+def _with_century(encoding: DateEncoding, name: str, cells: Collection[str], this_year: int) -> DateEncoding:
+    """Place years of two digits so that they lie close together, and for births in the past."""
+    short_cells = [cell for cell in cells if not re.search(r"\d{4}", cell) and not is_gap_marker(cell)]
+    if encoding.order == "time" or not short_cells:
+        return encoding
+    years = {(date(1970, 1, 1) + timedelta(encoding.days(cell))).year for cell in short_cells}
+
+    def span(last_year: int) -> int:
+        return int(np.ptp([year - 100 * (year > last_year) for year in years]))
+
+    if _BIRTH_NAME.search(name.replace("_", " ")) or min(years) > this_year + _PLANNED_YEARS:
+        last_year = this_year
+    else:
+        last_year = min([_LAST_YEAR, *range(this_year, _LAST_YEAR)], key=span)
+    return encoding if max(years) <= last_year else msgspec.structs.replace(encoding, last_year=last_year)
 
 
 def fit_periods(days: Array) -> tuple[float, ...]:
@@ -58,7 +169,7 @@ def fit_periods(days: Array) -> tuple[float, ...]:
     return tuple(period for period in covered_periods if np.ptp(days % period) > 1e-6)
 
 
-def days_in(columns: Columns, name: str, order: str) -> Array:
+def days_in(columns: Columns, name: str, encoding: DateEncoding) -> Array:
     """Return `days_of` each row. Raises LocalError."""
     values, first_rows, positions = np.unique(columns[name], return_index=True, return_inverse=True)
     labels = columns.classes.get(name)
@@ -66,17 +177,10 @@ def days_in(columns: Columns, name: str, order: str) -> Array:
     for value, row in zip(values.tolist(), first_rows.tolist(), strict=True):
         cell = labels[value] if labels else str(value)
         try:
-            days.append(days_of(cell, order))
+            days.append(encoding.days(cell))
         except ValueError:
             message = f"column {name!r} has {cell[:40]!r} in {columns.place(row)}, which is no clear date or time"
-            raise columns.refusal(message, f"write it like {'' if order == 'time' else '2024-01-31 '}14:30") from None
+            raise columns.refusal(
+                message, f"write it like {'' if encoding.order == 'time' else '2024-01-31 '}14:30"
+            ) from None
     return np.asarray(np.array(days)[positions])
-
-
-def _unreadable(cells: Collection[str], order: str) -> set[str]:
-    unreadable_cells = set(cells)
-    for cell in cells:
-        with suppress(ValueError):
-            days_of(cell, order)
-            unreadable_cells.discard(cell)
-    return unreadable_cells

@@ -18,6 +18,7 @@ from ...executor.data.tensors import TYPES, Array, bytes_of_array, type_name
 from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX, LOADED_MAX_BYTES
 from ...protocol.errors import LocalError
 from .notes import summarize_names
+from .table_columns import check_same_units
 
 _Layout = tuple[tuple[str, tuple[int, ...]], ...]  # type and shape of one example, for each column
 
@@ -134,6 +135,7 @@ class Spool:
             raise first.refusal(
                 f"column {min(mismatched_names)!r} has both text and numbers", "give it values of one type"
             )
+        check_same_units(first, piece)
         layout = tuple((type_name(piece[name]), piece[name].shape[1:]) for name in first)
         if layout not in self._layouts:
             self._widen(first, layout)

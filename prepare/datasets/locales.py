@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import re
 import unicodedata
+from collections.abc import Iterable
 from functools import cache
+from itertools import product
 from typing import TYPE_CHECKING
 
 from ...protocol.errors import LocalError
+from .date_values import folded_date
 
 if TYPE_CHECKING:
     from babel import Locale
@@ -17,6 +21,11 @@ COMMON_LOCALES = (
     *("bg_BG", "el_GR", "tr_TR", "ru_RU", "uk_UA", "id_ID", "ms_MY", "ja_JP", "ko_KR", "zh_CN"),
 )
 _OTHER_CURRENCY_NAMES = ("rs", "fr", "sfr", "tl", "руб", "円", "元", "원")  # People write these, and Babel lacks them.
+_CLOCK_WORDS = {"de": ("um", "Uhr"), "fr": ("à", "er"), "fi": ("klo",), **dict.fromkeys(("sv", "da", "nb"), ("kl",))}
+_MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
+_ENGLISH_WORDS = frozenset({"t", "z", "h", "am", "pm", "utc", "gmt"})  # These need no vocabulary.
+_WORD = re.compile(r"[^\W\d]+(?:-feira)?")  # Portuguese weekdays have a hyphen.
+_WORDS_MAX = 100
 
 
 @cache
@@ -39,7 +48,8 @@ def is_currency(unit: str) -> bool:
     """Return whether a text is the symbol or the ISO code of a currency."""
     if any(unicodedata.category(char) == "Sc" for char in unit):
         return len(unit) <= 4
-    return unit.rstrip(".").lower() in _currency_names() or unit in _currency_codes()
+    name = unit.rstrip(".")
+    return len(name) <= 3 and (name in _currency_codes() or name.lower() in _currency_names())
 
 
 @cache
@@ -56,6 +66,46 @@ def _currency_names() -> frozenset[str]:
     symbols = [
         locale.currency_symbols.get(code, code)
         for locale in map(find_locale, COMMON_LOCALES)
-        for code in get_territory_currencies(locale.territory or "")
+        for code in (*get_territory_currencies(locale.territory or ""), "USD", "EUR")
     ]
     return frozenset({*(symbol.rstrip(".").lower() for symbol in symbols), *_OTHER_CURRENCY_NAMES})
+
+
+def date_order_in(locale: str) -> str:
+    """Return the order in which a locale writes a short date, by its name in `days_of`."""
+    pattern = find_locale(locale).date_formats["short"].pattern.lower()
+    return {"d": "dmy", "m": "mdy", "y": "yymd"}[min("dmy", key=pattern.index)]
+
+
+def date_words(texts: Iterable[str]) -> dict[str, str]:
+    """Return the vocabulary for `english_date` of the locales that know most of the words in some dates."""
+    words = {word for text in texts for word in _WORD.findall(folded_date(text))}
+    if all(word in _ENGLISH_WORDS for word in words):
+        return {}
+    vocabularies = [_vocabulary(locale) for locale in COMMON_LOCALES]
+    sample = sorted(words)[:_WORDS_MAX]
+    counts = [
+        sum(word in known or (len(word) > 2 and any(name.startswith(word) for name in known)) for word in sample)
+        for known in vocabularies
+    ]
+    best_vocabularies = [known for known, count in zip(vocabularies, counts, strict=True) if count == max(counts) > 0]
+    merged_words = {word: meaning for known in best_vocabularies for word, meaning in known.items() if not meaning}
+    for known in reversed(best_vocabularies):
+        merged_words |= {word: meaning for word, meaning in known.items() if meaning}
+    return merged_words
+
+
+@cache
+def _vocabulary(name: str) -> dict[str, str]:
+    locale = find_locale(name)
+    patterns = [*locale.date_formats.values(), *locale.datetime_formats.values()]
+    fillers = [re.sub(r"'([^']*)'|[a-zA-Z]", r" \1 ", getattr(pattern, "pattern", pattern)) for pattern in patterns]
+    meanings = dict.fromkeys([*fillers, *_CLOCK_WORDS.get(locale.language, ())], "")
+    for context, width in product(("format", "stand-alone"), ("wide", "abbreviated")):
+        meanings |= dict.fromkeys(locale.days[context][width].values(), "")
+    meanings |= {locale.day_periods["format"]["abbreviated"][half]: half for half in ("am", "pm")}
+    for context, width in product(("format", "stand-alone"), ("wide", "abbreviated")):
+        months = locale.months[context][width].items()
+        meanings |= {text: _MONTHS[number - 1] for number, text in months if not any(map(str.isdecimal, text))}
+    meanings |= {"mrz": "mar"} if locale.language == "de" else {}  # Excel's own abbreviation
+    return {word: meaning for text, meaning in meanings.items() for word in _WORD.findall(folded_date(text))}

@@ -6,7 +6,7 @@ import math
 from typing import Annotated, Literal
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from ...executor.data.tensors import TYPES
 from ...executor.limits import (
@@ -23,6 +23,7 @@ from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ...protocol.stored import refuse_newer
 from ...protocol.units import CidText
+from .number_formats import NumberFormat
 
 Name = Annotated[str, Meta(min_length=1, max_length=CLASS_NAME_MAX_CHARS)]
 Label = Annotated[str, Meta(max_length=CLASS_NAME_MAX_CHARS)]
@@ -50,6 +51,7 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     cid: CidText  # The content ID of the column's file.
     statistics: Statistics
     classes: Annotated[tuple[Label, ...], Meta(max_length=CLASSES_MAX)] = ()
+    number_format: NumberFormat | UnsetType = UNSET  # how the source wrote the numbers, unless they were plain
 
     @property
     def row_bytes(self) -> int:
@@ -70,6 +72,7 @@ class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     notes: Annotated[tuple[Annotated[str, Meta(max_length=NOTE_MAX_CHARS)], ...], Meta(max_length=NOTES_MAX)] = ()
     """Warnings about data that was changed or omitted when the dataset was added."""
     picture_size: tuple[Pixels, Pixels] | None = None  # The height and width to which images were resized.
+    date_order: Annotated[str, Meta(max_length=4)] | UnsetType = UNSET  # for dates that do not show theirs
 
     @property
     def size(self) -> int:

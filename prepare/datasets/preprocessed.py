@@ -12,9 +12,8 @@ from msgspec import UNSET
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array, as_numeric
 from .cell_values import category_of
-from .class_checks import first_date
 from .class_spellings import merged_spellings
-from .date_columns import days_in
+from .date_columns import are_dates, days_in
 from .leaks import SAMPLED_ROWS, find_leaks, leak_note
 from .notes import summarize_names
 from .preprocessing import (
@@ -27,6 +26,7 @@ from .preprocessing import (
     table_notes,
     with_targets,
 )
+from .table_columns import check_same_units
 from .targets import check_classes, input_names
 
 _LEAKS_SHOWN = 8
@@ -54,6 +54,7 @@ def fit_table(
     names = input_names(parts[0], target, inputs)
     for part in parts[1:]:
         input_names(part, target, names)
+        check_same_units(parts[0], part)
     dates = [name for name in names if holds_dates(parts[0], name, categorical)]
     check_classes(parts[0], target, [name for name in names if name not in dates], categorical)
     kept_parts, notes = with_targets(parts, target, skips)
@@ -69,7 +70,7 @@ def fit_table(
 
 def holds_dates(columns: Columns, name: str, categorical: Collection[str]) -> bool:
     """Return whether a column has dates or times that its user has not declared to be categories."""
-    return name not in categorical and first_date(columns.classes.get(name, ())) is not None
+    return name not in categorical and are_dates(columns.classes.get(name, ()))
 
 
 def _with_merged_classes(parts: list[Columns], target: str) -> tuple[list[Columns], list[str]]:
@@ -102,7 +103,7 @@ def _leaks(train: Columns, encodings: Sequence[ColumnEncoding], target: ColumnEn
 def _as_numbers(columns: Columns, column: ColumnEncoding) -> Array | None:
     """Return a column's values as numbers, or None if it has categories that are not numbered."""
     if column.date is not UNSET:
-        return days_in(columns, column.name, column.date.order)
+        return days_in(columns, column.name, column.date)
     if not column.categories:
         return as_numeric(columns[column.name]).astype(np.float64)
     with suppress(ValueError, OverflowError):

@@ -19,9 +19,11 @@ from ...executor.data.scratch import compute_in_chunks
 from ...executor.data.tensors import Array, as_numeric
 from ...protocol.errors import LocalError
 from .cell_values import category_index, category_of
-from .date_columns import DateEncoding, date_order, days_in, fit_periods
+from .date_columns import DateEncoding, date_format, days_in, fit_periods
 from .date_values import date_features
 from .notes import summarize_names
+from .number_formats import NumberFormat
+from .table_columns import number_formats_of
 
 RECORD = "cyxnode:preprocessing"
 """The name of the tensor that holds a `Preprocessing`: the bytes of its JSON, as float32 like all training state."""
@@ -37,13 +39,14 @@ class ColumnEncoding(msgspec.Struct, frozen=True):
     mean: float = 0.0
     scale: _Scale = 1.0
     date: DateEncoding | UnsetType = UNSET  # With it, `mean` and `scale` are in days.
+    number: NumberFormat | UnsetType = UNSET  # how the training file wrote the numbers, unless they were plain
 
     def encode(self, columns: Columns) -> Array:
         """Return the features of each row. A missing number and an unknown category become zeros."""
         if self.categories:
             return np.equal.outer(self.indices(columns), np.arange(len(self.categories))).astype(np.float32)
         if self.date is not UNSET:
-            days = days_in(columns, self.name, self.date.order).tolist()
+            days = days_in(columns, self.name, self.date).tolist()
             return np.array([date_features(day, self.mean, self.scale, self.date.periods) for day in days], np.float32)
         features: Array = np.nan_to_num((_numbers(columns, self.name) - self.mean) / self.scale)
         return features.astype(np.float32)[:, None]
@@ -104,15 +107,17 @@ def fit_column(train: Columns, name: str) -> ColumnEncoding:
     if name in train.classes:
         counts = Counter(categories_in(train, name))
         return ColumnEncoding(name, tuple(sorted(category for category, _ in counts.most_common(CATEGORIES_MAX))))
-    return _fit_numbers(train, name, _numbers(train, name))
+    encoding = _fit_numbers(train, name, _numbers(train, name))
+    return msgspec.structs.replace(encoding, number=number_formats_of(train).get(name, UNSET))
 
 
 def fit_dates(train: Columns, name: str) -> ColumnEncoding:
     """Return the encoding of a column of dates or times. Raises LocalError."""
-    order = date_order(train, name)
-    days = days_in(train, name, order)
+    date = date_format(train, name)
+    days = days_in(train, name, date)
     encoding = _fit_numbers(train, name, days)
-    return msgspec.structs.replace(encoding, date=DateEncoding(order, fit_periods(days[~np.isnan(days)])))
+    date = msgspec.structs.replace(date, periods=fit_periods(days[~np.isnan(days)]))
+    return msgspec.structs.replace(encoding, date=date)
 
 
 def _fit_numbers(train: Columns, name: str, numbers: Array) -> ColumnEncoding:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 
-from ..datasets.cell_values import category_of, is_missing_number
-from ..datasets.class_checks import first_date
+from ..datasets.cell_values import category_of, is_gap_marker, is_missing_number
+from ..datasets.date_columns import are_dates
+from ..datasets.notes import summarize_names
+from ..datasets.number_formats import NumberEvidence
 from ..datasets.preprocessing import CATEGORIES_MAX
-from ..readers.labels import PLAIN_NUMBER, is_quantity
+from ..readers.labels import is_quantity
 from .reports import ColumnRole
 from .table_cells import ARRAY_CELL
 
@@ -16,7 +18,10 @@ _CLASS_NAMES = ("label", "labels", "survived", "churn", "diagnosis", "species", 
 _TARGET_NAMES = ("target", *_CLASS_NAMES, "outcome", "price", "y")
 _ID_NAME = re.compile(r"(?i:(.*[ _.])?id|index|rownames|unnamed: 0)|.*[a-z]I[dD]")
 _ENDING = re.compile(r"\d([A-Z]+)$")
+_DIGITS = re.compile(r"[-+−]?[\d.,'’\s]*\d[.,]?(e[-+]?\d+)?", re.IGNORECASE)
 _NUMBERED_CLASSES_MAX = 10
+_RECURRING_SHARE = 0.8
+_WORDS_AMONG_NUMBERS_MAX = 3
 _CATEGORY_WORDS_MAX = 3  # on average
 
 
@@ -25,7 +30,7 @@ def guess_roles(cells: Mapping[str, Sequence[str]]) -> dict[str, ColumnRole]:
     values = {name: _values(column) for name, column in cells.items()}
     roles = {name: _input_role(name, column) for name, column in values.items()}
     arrays = [name for name in cells if values[name][:1] == [ARRAY_CELL]]
-    names = [name for name in cells if roles[name] and not first_date(values[name])]
+    names = [name for name in cells if roles[name] and not are_dates(values[name]) and not _ID_NAME.fullmatch(name)]
     candidates = [name for word in _TARGET_NAMES for name in cells if name.lower() == word]
     candidates += [name for name in names[-1:] if roles[name] == "category" or len(set(values[name])) == 2]
     candidates += [name for name in names[:1] if roles[name] == "category"] + names[-1:]
@@ -45,12 +50,27 @@ def unused_reason(name: str, cells: Sequence[str]) -> str:
     if distinct_count < 2:
         return "constant" if values else "empty"
     if _ID_NAME.fullmatch(name):
-        return "identifier"
-    if _are_numbers(values) or first_date(values) or _have_few_classes(values, CATEGORIES_MAX):
+        return "" if _recur(values) else "identifier"
+    if _are_numbers(values) or are_dates(values) or _have_few_classes(values, CATEGORIES_MAX):
         return ""
     if sum(len(value.split()) for value in values) > _CATEGORY_WORDS_MAX * len(values):
         return "free text"
     return "identifier" if distinct_count == len(values) else "too many categories"
+
+
+def mixed_column_notes(cells: Mapping[str, Sequence[str]]) -> list[str]:
+    """Name the few words that keep a column of many numbers from being read as numbers."""
+    notes = []
+    for name, column in cells.items():
+        values = _values(column)
+        evidence = NumberEvidence()
+        texts = [value for value in dict.fromkeys(values) if not evidence.observe(value, 0)]
+        words = [repr(text) for text in texts if not is_gap_marker(text)]
+        has_many_numbers = len(set(values)) - len(texts) > _NUMBERED_CLASSES_MAX
+        if has_many_numbers and 0 < len(words) <= _WORDS_AMONG_NUMBERS_MAX and not _are_numbers(values):
+            problem = f"column {name!r} is not read as numbers, since it also has {summarize_names(words)}"
+            notes.append(f"{problem}; if it should be, empty those cells or write a number in them")
+    return notes
 
 
 def _values(cells: Sequence[str]) -> list[str]:
@@ -59,16 +79,27 @@ def _values(cells: Sequence[str]) -> list[str]:
 
 def _are_numbers(values: Sequence[str]) -> bool:
     """Return whether nearly all values are numbers, in any format. The reader reports those that it cannot read."""
-    texts = [
-        value
-        for value in values
-        if not PLAIN_NUMBER.fullmatch(value.replace(",", ".").replace("\u2212", "-")) and not is_missing_number(value)
-    ]
-    if len(set(values)) <= _NUMBERED_CLASSES_MAX:
-        return not texts
-    if not first_date(texts):
+    evidence = NumberEvidence()
+    distinct_values = dict.fromkeys(values)
+    numbers = {value for value in distinct_values if evidence.observe(value, 0)}
+    if len(distinct_values) <= _NUMBERED_CLASSES_MAX:  # "unknown" and "36 months" are as good as any category.
+        texts = [value for value in distinct_values if value not in numbers and not is_missing_number(value)]
+        if any(not numbers or not is_gap_marker(text) or any(map(str.isalpha, text)) for text in texts):
+            return False
+        return evidence.are_amounts or all(map(_DIGITS.fullmatch, numbers))
+    texts = [value for value in values if value not in numbers and not is_gap_marker(value)]
+    if not are_dates(texts):
         texts = [text for text in texts if not is_quantity(text)]
-    return len(texts) <= 0.1 * len(values) and not _are_codes(values)
+    return len(texts) <= 0.1 * len(values) and not _are_codes(values) and not are_dates(distinct_values)
+
+
+def _recur(values: Sequence[str]) -> bool:
+    """Return whether ids name a few things, such as vendors or zones, that later rows will name again."""
+    earlier_values = set(values[: len(values) // 2])
+    later_values = values[len(values) // 2 :]
+    is_few = len(set(values)) <= min(CATEGORIES_MAX, len(values) // 20)
+    share = sum(value in earlier_values for value in later_values) / len(later_values)
+    return is_few or (share >= _RECURRING_SHARE and 5 * len(set(values)) <= len(values))
 
 
 def _are_codes(values: Sequence[str]) -> bool:
@@ -84,7 +115,8 @@ def _have_few_classes(values: Sequence[str], limit: int) -> bool:
 def _input_role(name: str, values: Sequence[str]) -> ColumnRole:
     if unused_reason(name, values):
         return ""
-    return "input" if _are_numbers(values) or first_date(values) else "category"
+    is_quantity_or_date = not _ID_NAME.fullmatch(name) and (_are_numbers(values) or are_dates(values))
+    return "input" if is_quantity_or_date else "category"
 
 
 def _are_classes(name: str, values: Sequence[str]) -> bool:

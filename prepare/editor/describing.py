@@ -13,8 +13,7 @@ from ...executor.data.columns import Columns
 from ...executor.limits import CLASSES_MAX
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
-from ..datasets.class_checks import first_date
-from ..datasets.date_columns import date_order
+from ..datasets.date_columns import are_dates, date_format
 from ..datasets.distinct_split import split_distinct
 from ..datasets.encoding import are_pixels
 from ..datasets.joining import join
@@ -29,7 +28,7 @@ from ..readers.opening import opened
 from ..readers.raw_tables import load_raw_table
 from ..readers.sources import EXCEL_SUFFIXES, SHEET_QUERY, format_suffix
 from ..spec import GraphSpec
-from .column_guesses import guess_roles, unused_reason
+from .column_guesses import guess_roles, mixed_column_notes, unused_reason
 from .reports import ColumnRole, GraphData
 from .table_cells import table_cells
 
@@ -61,7 +60,7 @@ def describe_data(spec: GraphSpec) -> GraphData:
                 name: problem
                 for name in cells
                 if name not in (spec.inputs or ())
-                and first_date(cells[name])
+                and are_dates(cells[name])
                 and (problem := _date_problem(content, name))
             }
             if cells and not (spec.target or spec.inputs):
@@ -79,6 +78,8 @@ def describe_data(spec: GraphSpec) -> GraphData:
             report.notes += _unused_notes(
                 {name: cells[name] for name in cells if not _role_of(name, spec)}, date_problems
             )
+            if "inputs" in report.guessed_settings:
+                report.notes += mixed_column_notes(cells)
             _add_shapes(report, columns, spec)
     except LocalError as error:
         is_inner_file = Path(str(spec.dataset_uri)) in Path(error.field).parents
@@ -95,7 +96,7 @@ def _date_problem(content: Any, name: str) -> str:
         fix = "write them like 2024-01-31, without the time of day"
         return f"column {name!r} has over {CLASSES_MAX:,} different dates, or dates that are not text (fix: {fix})"
     try:
-        date_order(columns, name)
+        date_format(columns, name)
     except LocalError as error:
         return f"{error.message} (fix: {error.fix})"
     return ""

@@ -15,10 +15,11 @@ from torch import Tensor
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array
 from ...protocol.errors import LocalError
-from ..datasets.cell_values import number_of, unknown_notes
+from ..datasets.cell_values import unknown_notes
 from ..datasets.export import escape_formula
 from ..datasets.notes import summarize_names
-from ..datasets.preprocessing import Preprocessing, categories_in, recorded_preprocessing
+from ..datasets.number_formats import NumberFormat
+from ..datasets.preprocessing import ColumnEncoding, Preprocessing, categories_in, recorded_preprocessing
 from ..graphs.modules import build_model
 from ..graphs.reader import parse_graph
 from ..jobs.fitting import tensors_of
@@ -36,7 +37,6 @@ EXAMPLES_MAX = 100_000
 _PREDICTIONS_SHOWN = 20
 _OUTPUTS_SHOWN = 20
 _REPEATED_CELLS_MAX = 2_000_000  # Each takes about 100 bytes while it is read.
-_THOUSANDS = re.compile(r"[+-]?[1-9]\d{0,2},\d{3}")  # 1,200 may be 1.2 or 1200.
 _NEGATIVE_NUMBER = re.compile(r"-[\d.,]+([eE][-+]?\d+)?")
 _CSV_HEADER = ("example", "prediction", "probability")
 
@@ -139,13 +139,18 @@ def _read_row(row: Mapping[str, str], preprocessing: Preprocessing) -> Columns:
     classes = {
         column.name: (row.get(column.name, ""),) for column in preprocessing.columns if column.categories or column.date
     }
-    arrays = {name: np.zeros(1, np.int64) if name in classes else _number(name, row.get(name, "")) for name in names}
+    arrays = {
+        column.name: np.zeros(1, np.int64) if column.name in classes else _number(column, row.get(column.name, ""))
+        for column in preprocessing.columns
+    }
     return Columns(arrays, "row", classes)
 
 
-def _number(name: str, cell: str) -> Array:
+def _number(column: ColumnEncoding, cell: str) -> Array:
+    number_format = column.number or NumberFormat()
     try:
-        return np.array([number_of(cell if _THOUSANDS.fullmatch(cell.strip()) else cell.replace(",", "."))])
+        return np.array([number_format.number(cell)])
     except ValueError:
-        fix = "write a number like 1234.5, or leave it empty"
-        raise LocalError(f"column {name!r} has {cell[:40]!r}", field="row", fix=fix) from None
+        example = f"1234{number_format.decimal_mark or '.'}5 {number_format.unit}".strip()
+        fix = f"write a number like {example}, or leave it empty"
+        raise LocalError(f"column {column.name!r} has {cell[:40]!r}", field="row", fix=fix) from None

@@ -60,10 +60,10 @@ class Predictor:
                 position = category_index(category_of(cell), column["categories"])
                 features += [float(index == position) for index in range(len(column["categories"]))]
             elif "date" in column:
-                days = days_of(cell, column["date"]["order"])
+                days = days_of(cell, **{key: value for key, value in column["date"].items() if key != "periods"})
                 features += date_features(days, column["mean"], column["scale"], column["date"]["periods"])
             else:
-                number = number_of(cell)
+                number = number_of(cell, **column.get("number", {}))
                 features.append(0.0 if math.isnan(number) else (number - column["mean"]) / column["scale"])
         return torch.tensor(features, dtype=torch.float32)
 

@@ -27,6 +27,7 @@ from ..capture.substitution import traceable
 from ..capture.use import capture_use
 from ..datasets.encoding import are_pixels, column_like, inputs_like, match_channels
 from ..datasets.preprocessing import ColumnEncoding, Preprocessing, recorded_preprocessing
+from ..datasets.table_columns import reading_as_trained
 from ..datasets.targets import select_columns, stack_columns
 from .data import load_job_data, load_like, load_named, text_options, training_data, training_encoding
 from .fitting import tensors_of
@@ -114,7 +115,9 @@ def load_raw(source: Any, preprocessing: Preprocessing) -> Columns:
     names = [column.name for column in preprocessing.columns] or [preprocessing.array_column]
     categorical = [column.name for column in preprocessing.columns if column.categories or column.date]
     image_shape = preprocessing.image_shape
-    columns = load_named(source, keep=names, categorical=categorical, size=image_shape and image_shape[1:])
+    formats = {column.name: column.number or None for column in preprocessing.columns if column.name not in categorical}
+    with reading_as_trained(formats):
+        columns = load_named(source, keep=names, categorical=categorical, size=image_shape and image_shape[1:])
     return columns if "x" in columns and not preprocessing.columns else select_columns(columns, None, names)
 
 

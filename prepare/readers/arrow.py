@@ -5,10 +5,9 @@ Text becomes class indices, and images are converted to a common format. Each ne
 
 from __future__ import annotations
 
-import math
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,10 +19,18 @@ from ...executor.data.tensors import Array
 from ...executor.limits import CLASS_NAME_MAX_CHARS, CLASSES_MAX, COLUMNS_MAX, TABLE_CLASSES_MAX
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
-from ..datasets.cell_values import is_missing_number
 from ..datasets.class_checks import HEADER_FIX, date_note
+from ..datasets.number_formats import (
+    Cell,
+    FileEvidence,
+    NumberEvidence,
+    NumberFormat,
+    NumberReading,
+    common_decimal_mark,
+)
+from ..datasets.table_columns import TableColumns, trained_formats
 from .arrow_records import features_of
-from .labels import PLAIN_NUMBER, are_quantities, not_a_number, spelling_note
+from .labels import are_quantities, read_as_numbers, spelling_note
 from .pictures import ImageReader
 from .reading import ReadOptions
 from .values import LEAVE_OUT, Classes, class_names, numbers
@@ -92,17 +99,20 @@ class ArrowSource:
             places = {self._row_of(name, name) for name in names}
             if len(places) == 1:
                 raise LocalError(f"{places.pop()} repeats the header", field=self.source, fix=HEADER_FIX)
+        number_readings = self._number_readings(texts_by_column, reading)
+        formats = {name: read.format for name, read in number_readings.items() if read.format != NumberFormat()}
         for name, column_texts in texts_by_column.items():
             locate = partial(self._row_of, name)
             if getattr(kinds[name], "ordered", False):
                 classes[name] = tuple(column_texts)
-            elif name in reading.categorical or not self._are_numbers(name, column_texts, reading.target_column):
+            elif name not in number_readings:
                 classes[name] = class_names(set(column_texts), name, self.source)
                 notes += spelling_note(name, column_texts, locate)
                 notes += [] if name in reading.categorical else date_note(name, column_texts)
             else:
-                values[name] = {text: math.nan if is_missing_number(text) else _number(text) for text in column_texts}
+                values[name] = dict(zip(column_texts, number_readings[name].values(column_texts), strict=True))
                 notes.append(f"column {name!r} holds numbers as text, and is read as numbers")
+                notes += number_readings[name].notes
             values.setdefault(name, {label: number for number, label in enumerate(classes.get(name, ()))})
         readers = {name: self._image_reader(name, reading) for name in names if is_image(kinds[name])}
         size = next((reader.resized for reader in readers.values()), None)
@@ -119,7 +129,7 @@ class ArrowSource:
                     else:
                         arrays[name] = self._numbers(part.column(name), name, row)
                 piece_notes = (*notes, *(note for reader in readers.values() for note in reader.notes))
-                yield Columns(arrays, self.source, classes, notes=piece_notes, size=size)
+                yield TableColumns(arrays, self.source, classes, notes=piece_notes, size=size, number_formats=formats)
                 row += len(part)
 
     def _distinct_texts(self, names: list[str]) -> dict[str, dict[str, None]]:
@@ -142,16 +152,36 @@ class ArrowSource:
                 raise LocalError(message, field=self.source, fix="choose columns with inputs=[…] (--columns)")
         return texts_by_column
 
-    def _are_numbers(self, name: str, texts: Mapping[str, None], target: str | None) -> bool:
-        """Return whether a text column holds plain numbers. Raises LocalError if only most of its values are."""
-        if not are_quantities(texts):
-            return False
-        non_numbers = [
-            text for text in texts if not is_missing_number(text) and not PLAIN_NUMBER.fullmatch(text.strip())
-        ]
-        if non_numbers:
-            raise not_a_number(self.source, name, non_numbers[0], self._row_of(name, non_numbers[0]))
-        return name != target or not all(map(str.isdecimal, texts))  # a target of "1", "2", "3" names classes
+    def _number_readings(
+        self, texts_by_column: Mapping[str, Collection[str]], reading: ReadOptions
+    ) -> dict[str, NumberReading]:
+        """Return how each text column that holds numbers is read. Raises LocalError if only most of its values are."""
+        trained = trained_formats()
+        evidence_by_column = {}
+        for name, texts in texts_by_column.items():
+            has_numbered_classes = name == reading.target_column and all(map(str.isdecimal, texts))
+            if (
+                name in reading.categorical
+                or has_numbered_classes
+                or getattr(self.schema.field(name).type, "ordered", False)
+            ):
+                continue
+            evidence = NumberEvidence.of(texts)
+            if are_quantities(texts) or evidence.are_amounts or (name in trained and evidence.first_text is None):
+                evidence_by_column[name] = evidence
+        file = FileEvidence(self.source, decimal_mark=lambda: common_decimal_mark(evidence_by_column.values()))
+        return {
+            name: read_as_numbers(
+                name,
+                evidence,
+                texts_by_column[name],
+                replace(file.for_column(name, trained, evidence_by_column), locate=partial(self._row_of_cell, name)),
+            )
+            for name, evidence in evidence_by_column.items()
+        }
+
+    def _row_of_cell(self, name: str, cell: Cell) -> str:
+        return self._row_of(name, cell.text)
 
     def _row_of(self, name: str, text: str) -> str:
         row = 1
@@ -224,10 +254,6 @@ def _map_values(column: Any, values: Mapping[str, float]) -> Array:
     with np.errstate(over="ignore"):  # infinity is refused later, by its row
         array: Array = np.array([values.get(text, 0) for text in texts], dtype)[codes]
     return array
-
-
-def _number(text: str) -> float:
-    return int(text) if text.strip().lstrip("+-").isdecimal() and len(text) <= 18 else float(text)
 
 
 def is_text(arrow_type: Any) -> bool:

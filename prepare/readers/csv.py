@@ -1,17 +1,19 @@
 """Reads CSV files, inferring each column's type from its cells.
 
 A file is read at least twice, in pieces: first for types and class names, then for values. A cell is a number, a
-missing value, or text, which becomes a class. Malformed numbers are rejected, because they would silently become
-classes. Unnamed columns are dropped if they are empty or are a pandas index.
+missing value, or text, which becomes a class. `number_formats` decides how a column writes its numbers. Malformed
+numbers are rejected, because they would silently become classes. Unnamed columns are dropped if they are empty or are
+a pandas index.
 """
 
 from __future__ import annotations
 
-import math
 import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
+from itertools import chain, islice
 from pathlib import Path
 
 import numpy as np
@@ -23,18 +25,26 @@ from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..datasets.cell_values import is_missing_number
 from ..datasets.class_checks import date_note
+from ..datasets.date_columns import has_unclear_dates, shown_order
+from ..datasets.locales import date_order_in
 from ..datasets.notes import summarize_names
+from ..datasets.number_formats import (
+    WHOLE_MAX_CHARS,
+    FileEvidence,
+    NumberEvidence,
+    NumberFormat,
+    NumberReading,
+    common_decimal_mark,
+)
+from ..datasets.table_columns import TableColumns, trained_formats
 from .csv_records import CsvFile, open_csv
-from .labels import are_quantities, not_a_number, spelling_note
+from .labels import are_quantities, read_as_numbers, spelling_note
 from .values import Classes, class_names
 
-_GROUPED = {mark: re.compile(rf"[+-]?[1-9]\d{{0,2}}\{mark}\d{{3}}") for mark in ",."}
-"""Matches numbers such as 1,200 and 1.200, whose separator could mark either decimals or thousands."""
-_TYPESET = str.maketrans("\N{MINUS SIGN}\N{FULLWIDTH HYPHEN-MINUS}\N{FULLWIDTH FULL STOP}", "--.")
-_WHOLE_MAX_CHARS = 18
-_NUMBER_SAMPLE_SIZE = (
-    100  # The number of distinct numbers sampled per column, to compare with its count of distinct texts.
-)
+_NUMBER_SAMPLE_SIZE = 100  # The distinct numbers sampled per column, to compare with its count of distinct texts.
+_DISPLAYED_SAMPLE_SIZE = 1_000
+_SAMPLED_PIECES = 2
+_BARE_NUMBER = re.compile(r"[-+−－]?(\d*[.,．]?\d*(e[-+−]?\d+)?|nan|inf|infinity)", re.IGNORECASE)
 
 
 def csv_pieces(
@@ -47,22 +57,34 @@ def csv_pieces(
         fix = f"it has {shortened(', '.join(filter(None, file.names)), 200)}"
         raise LocalError(f"has no column {missing[0]!r}", field=str(path), fix=fix)
     columns = [
-        _Column(str(path), name, place, file.delimiter != ",", is_text=name in categorical)
+        _Column(str(path), name, place, is_text=name in categorical)
         for place, name in enumerate(file.names)
         if keep is None or name in keep
     ]
     quote_notes = _scan(file, columns)
     columns = [column for column in columns if column.name]
-    decimal_commas = any(column.marks[","].is_decimal for column in columns if not column.text_count)
-    mixed_columns = [column for column in columns if column.decide_type(decimal_commas, file.delimiter)]
+    mixed_columns = [column for column in columns if column.decide_type()]
+    conventions = _Conventions(file, columns)
+    formats = conventions.decide_numbers()
     if mixed_columns:
         _scan(file, mixed_columns)  # their numbers are class names too
     classes = {column.name: column.number_classes() for column in columns if column.is_text}
     notes = (*file.notes, *quote_notes, *(note for column in columns for note in column.notes()))
     notes += tuple(note for name in classes if name not in categorical for note in date_note(name, classes[name]))
+    date_order = conventions.date_order()
     for lines, cells_by_column in file.pieces([column.place for column in columns]):
         arrays = {column.name: column.values(cells) for column, cells in zip(columns, cells_by_column, strict=True)}
-        yield Columns(arrays, str(path), classes, np.array(lines, np.int64), in_lines=True, notes=notes)
+        places = np.array(lines, np.int64)
+        yield TableColumns(
+            arrays,
+            str(path),
+            classes,
+            places,
+            in_lines=True,
+            notes=notes,
+            number_formats=formats,
+            date_order=date_order,
+        )
 
 
 def _scan(file: CsvFile, columns: Sequence[_Column]) -> list[str]:
@@ -83,13 +105,61 @@ def _scan(file: CsvFile, columns: Sequence[_Column]) -> list[str]:
     return [f"{summarize_names([f'line {line}' for line in lines])}: {note}" for note, lines in lines_by_note.items()]
 
 
-@dataclass(slots=True)
-class _SeparatorEvidence:
-    """Evidence of how a column's numbers use one separator, the comma or the point."""
+@dataclass
+class _Conventions:
+    """Finds a file's decimal mark and order of dates, for the columns that do not show theirs."""
 
-    is_decimal: bool = False  # whether it was certainly a decimal point somewhere
-    first_ambiguous: tuple[int, str] | None = None  # the first line and cell where it could also group thousands
-    has_final_zero: bool = False  # whether such a cell ends with 0, as a decimal does only in a fixed format
+    file: CsvFile
+    columns: Sequence[_Column]
+
+    def decide_numbers(self) -> dict[str, NumberFormat]:
+        """Settle how each column of numbers is read, and return the formats that a run must store."""
+        file = self.file
+        delimiter = "" if file.is_workbook else file.delimiter
+        evidence = FileEvidence(
+            str(file.path),
+            delimiter=delimiter,
+            locale=file.locale,
+            is_workbook=file.is_workbook,
+            decimal_mark=lambda: self.decimal_mark,
+        )
+        columns = [column for column in self.columns if not column.is_text]
+        evidence_by_column = {column.name: column.evidence for column in columns}
+        formats = {}
+        for column in columns:
+            column_file = evidence.for_column(column.name, trained_formats(), evidence_by_column)
+            column.reading = read_as_numbers(
+                column.name, column.evidence, [*column.number_sample, *column.texts], column_file
+            )
+            # Between semicolons, even a decimal point could be taken for a separator of thousands.
+            if column.reading.format != NumberFormat() or (delimiter == ";" and self.decimal_mark == "."):
+                formats[column.name] = column.reading.format
+        return formats
+
+    @cached_property
+    def decimal_mark(self) -> str:
+        mark = common_decimal_mark(column.evidence for column in self.columns if not column.is_text)
+        if not any(column.evidence.decimal_marks for column in self.columns if not column.is_text):
+            mark = common_decimal_mark(map(NumberEvidence.of, self._other_columns))
+        return "" if self.file.is_workbook and mark == "." else mark  # Stored numbers say nothing about typed ones.
+
+    def date_order(self) -> str:
+        """Return the order for dates such as 03/04/2024, or "" if there are none or nothing tells it."""
+        if not any(has_unclear_dates(column.texts) for column in self.columns if column.is_text):
+            return ""
+        if self.file.locale:
+            return date_order_in(self.file.locale)
+        all_columns = [*(column.texts for column in self.columns if column.is_text), *self._other_columns]
+        if orders := set(map(shown_order, all_columns)) - {""}:
+            return orders.pop() if len(orders) == 1 else ""
+        return "dmy" if self.decimal_mark == "," or (self.file.delimiter == ";" and not self.decimal_mark) else ""
+
+    @cached_property
+    def _other_columns(self) -> list[set[str]]:
+        """The first distinct cells of the columns that are not read, so that a choice of columns changes no value."""
+        places = sorted(set(range(len(self.file.names))) - {column.place for column in self.columns})
+        pieces = islice(self.file.pieces(places), _SAMPLED_PIECES if places else 0)
+        return [set(chain(*parts)) for parts in zip(*(columns for _, columns in pieces), strict=True)]
 
 
 @dataclass(slots=True)
@@ -99,106 +169,89 @@ class _Column:
     source: str
     name: str
     place: int
-    allows_decimal_comma: bool  # Whether decimal commas are possible, which they are not if commas delimit cells.
     is_text: bool
-    number_count: int = 0
-    text_count: int = 0  # cells that are neither numbers nor missing
+    number_count: int = 0  # cells that are numbers without a unit
+    text_count: int = 0  # cells that are neither such numbers nor missing
     all_integers: bool = True
-    has_integers: bool = False
-    marks: dict[str, _SeparatorEvidence] = field(
-        default_factory=lambda: {",": _SeparatorEvidence(), ".": _SeparatorEvidence()}
-    )
+    evidence: NumberEvidence = field(default_factory=NumberEvidence)
+    reading: NumberReading | None = None
+    displayed_count: int = 0  # distinct numbers with units or separators that `texts` has
+    missing_texts: set[str] = field(default_factory=set)
     number_sample: set[str] = field(default_factory=set)
     texts: dict[str, int] = field(default_factory=dict)  # Maps each text to its first line.
     labels: dict[str, int] = field(default_factory=dict)
 
     def observe(self, cells: Sequence[str], lines: Sequence[int]) -> None:
         """Update the type evidence with some cells and their line numbers."""
-        if not self.is_text and self._all_plain(cells):
+        if not self.is_text and self._all_plain(cells, lines):
             self.number_count += len(cells)
             if len(self.number_sample) < _NUMBER_SAMPLE_SIZE:
                 self.number_sample.update(cells[:_NUMBER_SAMPLE_SIZE])
             return
         first_lines = dict(zip(reversed(cells), reversed(lines), strict=True))
         for cell, count in Counter(cells).items():  # in the order in which they first appear
-            if not self.is_text and self._is_number(cell):
+            if cell in self.texts:
+                self.text_count += count * (cell not in self.missing_texts)
+            elif not self.is_text and self.evidence.observe(cell, first_lines[cell]):
                 self._observe_number(cell, count, first_lines[cell])
-                continue
-            if len(cell) > CLASS_NAME_MAX_CHARS:
-                class_names({cell}, self.name, self.source)  # Raise now, before more long texts accumulate.
-            self.all_integers = False
-            self.text_count += 0 if is_missing_number(cell) else count
-            if len(self.texts) <= CLASSES_MAX:
-                self.texts[cell] = min(first_lines[cell], self.texts.get(cell, first_lines[cell]))
+            else:
+                self._observe_text(cell, count, first_lines[cell])
 
-    def _all_plain(self, cells: Sequence[str]) -> bool:
-        """Return whether all cells are plain Python numbers, and if so record their type. This is the fast path."""
+    def _all_plain(self, cells: Sequence[str], lines: Sequence[int]) -> bool:
+        """Return whether all cells are plain Python numbers, and if so record their kinds. This is the fast path."""
         text = "".join(cells)
-        if "_" in text or "," in text or ("." in text and not self.marks["."].is_decimal):
+        if "_" in text or "," in text or ("." in text and "." not in self.evidence.decimal_marks):
             return False
         try:
             list(map(float, cells))
         except ValueError:
             return False
-        is_integer = _are_whole(text, cells)
-        self.all_integers = self.all_integers and is_integer
-        self.has_integers = self.has_integers or is_integer
+        are_whole = _are_whole(text, cells)
+        self.all_integers = self.all_integers and are_whole
+        if not are_whole and "." not in text:
+            return False
+        for cell in (max(cells, key=len), max(cells)) if are_whole else (max(cells),):  # They stand for the others.
+            self.evidence.observe(cell, lines[cells.index(cell)])
         return True
 
     def _observe_number(self, cell: str, count: int, line: int) -> None:
-        is_integer = _are_whole(cell, [cell])
-        self.number_count += count
-        self.all_integers = self.all_integers and is_integer
-        self.has_integers = self.has_integers or is_integer
-        if len(self.number_sample) < _NUMBER_SAMPLE_SIZE:
-            self.number_sample.add(cell)
-        for mark, evidence in self.marks.items():
-            if mark in cell:
-                if _GROUPED[mark].fullmatch(cell):
-                    evidence.first_ambiguous = evidence.first_ambiguous or (line, cell)
-                    evidence.has_final_zero = evidence.has_final_zero or cell.endswith("0")
-                else:
-                    evidence.is_decimal = True
+        self.all_integers = self.all_integers and _are_whole(cell, [cell])
+        if _BARE_NUMBER.fullmatch(cell):
+            self.number_count += count
+            if len(self.number_sample) < _NUMBER_SAMPLE_SIZE:
+                self.number_sample.add(cell)
+        elif self.displayed_count < _DISPLAYED_SAMPLE_SIZE:  # It may yet be a class, such as 2a beside A and B.
+            self.displayed_count += 1
+            self._observe_text(cell, count, line)
+        else:
+            self.text_count += count
 
-    def _is_number(self, cell: str) -> bool:
-        try:
-            self._number(cell)
-        except ValueError:
+    def _observe_text(self, cell: str, count: int, line: int) -> None:
+        if len(cell) > CLASS_NAME_MAX_CHARS:
+            class_names({cell}, self.name, self.source)  # Raise now, before more long texts accumulate.
+        self.all_integers = False
+        if is_missing_number(cell):
+            self.missing_texts.add(cell)
+        else:
+            self.text_count += count
+        if len(self.texts) <= CLASSES_MAX:
+            self.texts[cell] = line
+
+    def decide_type(self) -> bool:
+        """Choose between numbers and classes, and return whether the column must be scanned again as text."""
+        if self.is_text or not self.text_count:
             return False
-        return True
-
-    def _number(self, cell: str) -> float:
-        if "_" in cell:
-            raise ValueError("Python would read 1_2 as 12")
-        cell = cell.translate(_TYPESET)
-        return float(cell.replace(",", ".") if self.allows_decimal_comma else cell)
-
-    def decide_type(self, decimal_commas: bool, delimiter: str) -> bool:
-        """Choose between numbers and classes, and return whether the column must be scanned again as text.
-
-        `decimal_commas` says whether the file is known to use decimal commas. Raises LocalError if the column is
-        ambiguous.
-        """
-        if self.is_text:
+        mostly_numeric = self.number_count > 0 and self.text_count <= self.number_count // 10
+        was_numeric = self.name in trained_formats() and self.evidence.first_text is None
+        if (
+            mostly_numeric
+            or was_numeric
+            or self.evidence.are_amounts
+            or are_quantities([*self.number_sample, *self.texts])
+        ):
             return False
-        if self.text_count:
-            mostly_numeric = self.number_count > 0 and self.text_count <= self.number_count // 10
-            if mostly_numeric or are_quantities([*self.number_sample, *self.texts]):
-                cell = next(text for text in self.texts if not is_missing_number(text))
-                raise not_a_number(self.source, self.name, cell, f"line {self.texts[cell]}")
-            self.is_text = True
-            return self.number_count > 0
-        suspected = {",": True, ".": decimal_commas or (delimiter == ";" and self.has_integers)}
-        for mark, evidence in self.marks.items():
-            if evidence.first_ambiguous and not evidence.is_decimal and suspected[mark]:
-                (line, cell) = evidence.first_ambiguous
-                separator_name = "comma" if mark == "," else "point"
-                message = (
-                    f"column {self.name!r} has {cell!r} in line {line}: is its {separator_name} the decimal point?"
-                )
-                fix = f"write {cell}0 if it is, and {cell.replace(mark, '')} in all such cells if it is not"
-                raise LocalError(message, field=self.source, fix=fix)
-        return False
+        self.is_text = True
+        return self.number_count > 0 or self.displayed_count == _DISPLAYED_SAMPLE_SIZE
 
     def number_classes(self) -> Classes:
         """Assign an index to each class, and return the class names in index order."""
@@ -207,29 +260,24 @@ class _Column:
         return labels
 
     def notes(self) -> list[str]:
-        """Return a note on classes that are spelt in several ways, or on points that seem to group thousands."""
-        if self.is_text:
+        """Return a note on classes that are spelt in several ways, or those on how the numbers are read."""
+        if self.reading is None:
             return spelling_note(self.name, self.texts, lambda text: f"line {self.texts[text]}")
-        point = self.marks["."]
-        if not (point.first_ambiguous and point.has_final_zero and self.has_integers) or point.is_decimal:
-            return []
-        line, cell = point.first_ambiguous
-        return [f"column {self.name!r} has {cell!r} in line {line}: if its points group thousands, remove them"]
+        return self.reading.notes
 
     def values(self, cells: Sequence[str]) -> Array:
         """Convert cells to the column's type. Missing numbers become NaN."""
-        if self.is_text:
+        if self.reading is None:
             return np.array([self.labels[cell] for cell in cells], np.int64)
         if self.all_integers:
             return np.array(list(map(int, cells)), np.int64)
-        try:
-            numbers = list(map(float, cells))
-        except ValueError:
-            numbers = [math.nan if is_missing_number(cell) else self._number(cell) for cell in cells]
+        numbers = self.reading.values(cells)
+        if self.reading.is_whole:
+            return np.array(numbers, np.int64)
         with np.errstate(over="ignore"):  # infinity is refused later, by its line
             return np.array(numbers).astype(np.float32)
 
 
 def _are_whole(text: str, cells: Sequence[str]) -> bool:
     """Return whether all cells are integers that fit in 64 bits. `text` is their concatenation."""
-    return text.replace("-", "").replace("+", "").isdecimal() and max(map(len, cells)) <= _WHOLE_MAX_CHARS
+    return text.replace("-", "").replace("+", "").isdecimal() and max(map(len, cells)) <= WHOLE_MAX_CHARS

@@ -8,8 +8,9 @@ from unicodedata import normalize
 
 from ...protocol.errors import LocalError
 from ..datasets.cell_values import is_missing_number
-from ..datasets.class_checks import first_date
+from ..datasets.date_columns import are_dates
 from ..datasets.notes import summarize_names
+from ..datasets.number_formats import FileEvidence, NumberEvidence, NumberReading
 
 PLAIN_NUMBER = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)(e[-+]?\d+)?", re.IGNORECASE)
 _QUANTITY = re.compile(
@@ -35,14 +36,24 @@ def are_quantities(texts: Collection[str]) -> bool:
     """Return whether at least half of the distinct texts are numbers, which as classes would sort as 10, 100, 9."""
     values = [text for text in texts if not is_missing_number(text)]
     quantities = [text for text in values if is_quantity(text)]
-    are_dates = first_date(quantities) is not None and not any(map(PLAIN_NUMBER.fullmatch, quantities))
-    return 2 * len(quantities) >= len(values) > 0 and not are_dates  # 04.03.2024 also looks like a number.
+    if not 2 * len(quantities) >= len(values) > 0:
+        return False
+    return any(map(PLAIN_NUMBER.fullmatch, quantities)) or not are_dates(quantities)  # 04.03.2024 looks like a number.
 
 
-def not_a_number(source: str, name: str, cell: str, location: str) -> LocalError:
-    """Return the error for a cell that prevents its column from being read as numbers."""
+def read_as_numbers(name: str, evidence: NumberEvidence, texts: Collection[str], file: FileEvidence) -> NumberReading:
+    """Return how a column that is mostly numbers is read. Raises LocalError for a cell that prevents that.
+
+    `texts` are some of its distinct cells.
+    """
+    cell = evidence.first_text
+    if cell is None and {text.lower() for text in texts} == {"1", "x", "2"}:  # the results of matches
+        cell = next(iter(evidence.gaps.values()))
+    if cell is None:
+        return evidence.decide(name, file)
     fix = f"write it like 1234.5; or, if the column holds class names, give categorical=[{name!r}] (--categorical)"
-    return LocalError(f"column {name!r} has numbers, but {cell[:40]!r} in {location}", field=source, fix=fix)
+    message = f"column {name!r} has numbers, but {cell.text[:40]!r} in {file.locate(cell)}"
+    raise LocalError(message, field=file.source, fix=fix)
 
 
 def spelling_note(name: str, texts: Collection[str], locate: Locator) -> list[str]:

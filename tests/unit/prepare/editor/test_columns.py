@@ -244,12 +244,12 @@ def test_counts_that_do_not_repeat_are_a_number_and_not_classes(tmp_path):
     assert described(tmp_path, {"noise": NOISE[:10], "grade": [1, 2, 3, 4, 5] * 2}).roles == ["input", "class"]
 
 
-def test_codes_that_begin_with_digits_are_categories_and_numbers_with_one_unit_are_refused(tmp_path):
+def test_codes_that_begin_with_digits_are_categories_and_numbers_with_one_unit_are_numbers(tmp_path):
     codes = [f"{2000 + row % 9}{'PASS' if row % 2 else 'FAIL'}" for row in range(300)]
     assert described(tmp_path, {"noise": NOISE, "code": codes, "label": LABEL}).roles == ["input", "category", "class"]
     weights = [f"{weight} kg" for weight in ADULTS]
-    report = describe_data(GraphSpec(dataset_uri=saved(tmp_path, {"weight": weights, "label": LABEL})))
-    assert "column 'weight' has numbers" in report.problem
+    with pytest.warns(UserWarning, match="column 'weight' is read as numbers, such as '144 kg' as 144"):
+        assert described(tmp_path, {"weight": weights, "label": LABEL}).roles == ["input", "class"]
 
 
 def test_a_column_with_too_many_dates_is_left_out_with_a_fix(tmp_path):

@@ -176,16 +176,12 @@ def test_duplicates_of_a_given_validation_split_are_left_out(tmp_path):
     assert "10 training examples are left out" in notes
 
 
-@pytest.mark.parametrize(
-    ("spelling", "is_input", "is_reported"),
-    [("\u2212{}.5", True, False), ("({})", True, True), ("${}", True, True), ("{:02}.01.2024", True, False)],
-)
-def test_a_column_of_formatted_numbers_is_read_or_reported_but_not_ignored(tmp_path, spelling, is_input, is_reported):
+@pytest.mark.parametrize("spelling", ["\u2212{}.5", "({})", "${}", "{:02}.01.2024"])
+def test_a_column_of_formatted_numbers_is_an_input(tmp_path, spelling):
     rows = "".join(f"{row},{spelling.format(row)},{'ab'[row % 2]}\n" for row in range(1, 21))
     (path := tmp_path / "table.csv").write_text(f"age,cm,kind\n{rows}")
     report = describe_data(GraphSpec(dataset_uri=str(path)))
-    assert ("cm" in report.guessed_settings.get("inputs", ())) == is_input
-    assert ("column 'cm' has numbers, but" in report.problem) == is_reported
+    assert (report.roles, report.problem) == (["input", "input", "class"], "")
 
 
 def test_a_problem_in_an_archive_names_its_file(tmp_path):

@@ -185,13 +185,9 @@ def in_both_forms(cells: list[str], folder: Path):
 @pytest.mark.parametrize(
     "cells",
     [
-        "5.0 unknown 8.5 unknown unknown",
+        "5.0 broken 8.5 broken broken",
         "1.2 <0.5 10.5 <0.5",
-        "10 9kg 100kg",
         "1 3+ 2",
-        "3 12°C",
-        "2 5mg/dl 7mg/dl",
-        "1 $5",
     ],
 )
 def test_quantities_never_become_classes_unless_asked(tmp_path: Path, cells: str) -> None:
@@ -244,7 +240,7 @@ def test_headers_and_numbers_of_a_csv_file(tmp_path: Path, text: str, name: str,
     assert ["line 1 is read as" in str(one.message) for one in caught_warnings] == [True] * doubtful
 
 
-@pytest.mark.parametrize("text", ["price;area\n1.200;54,5\n12.500;81,5\n", "price;rooms\n1.200;2\n950;3\n"])
+@pytest.mark.parametrize("text", ["price;rooms\n1.200;2\n12500;3\n", "price;rooms\n1.200;2\n95000;3\n1.234;4\n"])
 def test_an_ambiguous_thousands_separator_is_refused(tmp_path: Path, text: str) -> None:
     (tmp_path / "t.csv").write_text(text)
     with pytest.raises(LocalError, match=r"'1\.200' in line 2: is its point the decimal point\? .*1\.2000 .* 1200"):

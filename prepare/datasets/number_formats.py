@@ -1,0 +1,345 @@
+"""Decides how a column writes its numbers: with which decimal mark, which unit and which markers for gaps.
+
+Most cells have one reading. `1.200` has two, so the first of these that tells them apart decides for its column:
+
+1. Another cell of the column, such as `0.5` or `1.200,50`.
+2. The file's format or its user: a workbook stores numbers with a point, and a source can name its locale.
+3. The model's training file, when the file is read for a prediction.
+4. The file's other columns.
+5. The column's habits. Decimals either have a fixed length or lose their final zeros, so `950` beside `1.200` means
+   thousands.
+6. The separator, since files with decimal commas usually have semicolons between their cells.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import lru_cache
+from typing import Literal, NamedTuple
+
+import msgspec
+
+from ...protocol.errors import LocalError
+from .cell_numbers import is_flag
+from .cell_values import is_gap_marker, is_missing_number, number_of, plain_digits, split_number
+from .locales import decimal_mark_of, is_currency
+from .notes import summarize_names
+
+WHOLE_MAX_CHARS = 18  # Longer integers may not fit in 64 bits.
+_DIGIT_PATTERN = str.maketrans("12345678", "99999999")  # Of a digit, only being zero matters for the format.
+_MEASURE = re.compile(r"(?!(st|nd|rd|th|[A-Z])$)[°µμ]?[^\W\d_]{0,12}\^?(/[^\W\d_]{1,6}\^?)?\.?|‰")
+_KINDS_MAX = 256
+_OTHER_MARK = {".": ",", ",": "."}
+_MARK_NAMES = {".": "point", ",": "comma"}
+_MANY_CELLS = 50  # Among so many decimals without final zeros, some would have fewer than three places.
+
+
+class NumberFormat(msgspec.Struct, frozen=True):
+    """The arguments with which `number_of` reads a column. A run stores them for its predictions."""
+
+    decimal_mark: Literal["", ".", ","] = ""
+    units: tuple[str, ...] = ()  # one currency, percent sign or measure, and any statistical flags
+
+    def number(self, cell: str) -> float:
+        """Return a cell's number, or NaN for a gap. Raises ValueError."""
+        return number_of(cell, self.decimal_mark, self.units)
+
+    @property
+    def unit(self) -> str:
+        """The unit that is no flag, or ""."""
+        return next((unit for unit in self.units if not is_flag(unit)), "")
+
+
+TrainedFormats = Mapping[str, NumberFormat | None]  # None for a column of numbers whose run has stored no format
+
+
+class Cell(NamedTuple):
+    """A cell that a message may quote."""
+
+    text: str
+    line: int
+
+
+class _Kind(NamedTuple):
+    """What a number tells about its column's format."""
+
+    unit: str = ""
+    decimal_mark: str = ""  # the only one that it can have
+    unclear_mark: str = ""  # a separator that may precede decimals or thousands
+    is_grouped: bool = False
+    is_whole: bool = False
+    digit_count: int = 0  # of an integer without separators, up to 5, and 0 for zero
+    ends_with_zero: bool = False
+    is_zero: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class FileEvidence:
+    """What is known about a column's numbers apart from its cells."""
+
+    source: str
+    locate: Callable[[Cell], str] = lambda cell: f"line {cell.line}"
+    delimiter: str = ""  # "" for a source that is no text file
+    locale: str = ""
+    is_workbook: bool = False
+    decimal_mark: Callable[[], str] = str  # Returns the mark of the other columns, which may take another reading.
+    trained_format: NumberFormat | None = None  # for a prediction, if the run has stored one
+    is_for_prediction: bool = False
+
+    def for_column(self, name: str, trained: TrainedFormats, columns: Mapping[str, NumberEvidence]) -> FileEvidence:
+        """Add what a run has stored about a column. Its decimal mark does not count if the file shows another."""
+        trained_format = trained.get(name)
+        marks = {other: stored.decimal_mark or "." for other, stored in trained.items() if stored}
+        is_unlike = any(columns[other].decimal_marks - {marks[other]} for other in marks.keys() & columns.keys())
+        if trained_format and is_unlike and self.decimal_mark():
+            trained_format = msgspec.structs.replace(trained_format, decimal_mark=self.decimal_mark())
+        return replace(self, trained_format=trained_format, is_for_prediction=name in trained)
+
+
+@dataclass(frozen=True, slots=True)
+class NumberReading:
+    """How a column is read, and what its user should know about that."""
+
+    format: NumberFormat
+    is_whole: bool
+    gaps: tuple[str, ...]
+    notes: list[str]
+
+    def values(self, cells: Collection[str]) -> list[float]:
+        """Return the cells' numbers, which are exact as `int` in a column of integers."""
+        convert: Callable[[str], float] = int if self.is_whole else float
+        has_comma = self.format.decimal_mark == ","
+        gaps = dict.fromkeys(self.gaps, "nan")
+        if not self.format.units and self.format.decimal_mark != ".":
+            with suppress(ValueError):  # This is the fast path, for numbers that are plain but for their decimal mark.
+                texts = [gaps.get(cell, cell) for cell in cells] if gaps else cells
+                if not has_comma:
+                    return list(map(convert, texts))
+                if "." not in "".join(texts):
+                    return [convert(text.replace(",", ".")) for text in texts]
+        numbers = {cell: self._integer(cell) if self.is_whole else self.format.number(cell) for cell in set(cells)}
+        return [numbers[cell] for cell in cells]
+
+    @staticmethod
+    def _integer(cell: str) -> int:
+        digits, _ = split_number(cell) or (cell, "")
+        return int(re.sub("[.,' ]", "", digits))
+
+
+@dataclass(slots=True)
+class NumberEvidence:
+    """Collects, in bounded memory, the first cell of each kind in a column."""
+
+    numbers: dict[_Kind, Cell] = field(default_factory=dict)
+    gaps: dict[str, Cell] = field(default_factory=dict)
+    first_text: Cell | None = None  # the first cell that is neither a number nor a gap
+    unclear_count: int = 0
+
+    @classmethod
+    def of(cls, cells: Iterable[str]) -> NumberEvidence:
+        """Return the evidence of some cells whose lines are not known."""
+        evidence = cls()
+        for cell in cells:
+            evidence.observe(cell, 0)
+        return evidence
+
+    def observe(self, cell: str, line: int) -> bool:
+        """Record a cell, and return whether it is a number."""
+        kind = _kind_of(cell.translate(_DIGIT_PATTERN))
+        if kind is not None and (kind in self.numbers or len(self.numbers) < _KINDS_MAX):
+            if kind not in self.numbers:
+                self.numbers[kind] = Cell(cell, line)
+            self.unclear_count += bool(kind.unclear_mark)
+            return True
+        if self.first_text is None and cell not in self.gaps:
+            if is_gap_marker(cell) and len(self.gaps) < _KINDS_MAX:
+                self.gaps[cell] = Cell(cell, line)
+            else:
+                self.first_text = Cell(cell, line)
+        return False
+
+    @property
+    def decimal_marks(self) -> set[str]:
+        """The decimal marks that some cell certainly has."""
+        return {kind.decimal_mark for kind in self.numbers} - {""}
+
+    @property
+    def are_amounts(self) -> bool:
+        """Whether the column has money or percentages, and no text."""
+        units = {kind.unit for kind in self.numbers if kind.unit and not is_flag(kind.unit)}
+        return self.first_text is None and bool(units) and all(unit == "%" or is_currency(unit) for unit in units)
+
+    def decide(self, name: str, file: FileEvidence) -> NumberReading:
+        """Return how a column without text is read. Raises LocalError if it has two readings or mixes units."""
+        units = self._units(name, file)
+        mark, notes = self._decimal_mark(name, file)
+        is_whole = all(kind.is_whole or kind.unclear_mark == _OTHER_MARK[mark or "."] for kind in self.numbers)
+        is_displayed = any(kind.unit or kind.is_grouped or kind.unclear_mark == "," for kind in self.numbers)
+        number_format = NumberFormat("," if mark == "," else "." if mark and is_displayed else "", units)
+        return NumberReading(
+            number_format,
+            is_whole and not self.gaps and "%" not in units,
+            tuple(self.gaps),
+            notes + self._notes(name, number_format),
+        )
+
+    def _first(self, test: Callable[[_Kind], object]) -> Cell | None:
+        return next((cell for kind, cell in self.numbers.items() if test(kind)), None)
+
+    def _units(self, name: str, file: FileEvidence) -> tuple[str, ...]:
+        units = tuple(dict.fromkeys(kind.unit for kind in self.numbers if kind.unit))
+        unit = NumberFormat(units=units).unit
+        bare_cell = self._first(lambda kind: not kind.unit and not kind.is_zero)
+        may_be_bare = not unit or (unit == "%" and file.is_workbook) or (unit != "%" and is_currency(unit))
+        if unit or (bare_cell is None and not file.is_for_prediction):  # Without bare numbers, "s" is a unit too.
+            unit = unit or next(iter(units), "")
+            other_cell = self._first(lambda kind: kind.unit not in ("", unit)) or (None if may_be_bare else bare_cell)
+            if other_cell is not None and (unit_cell := self._first(lambda kind: kind.unit == unit)):
+                places = " and ".join(f"{cell.text!r} in {file.locate(cell)}" for cell in (unit_cell, other_cell))
+                fix = "convert them to one unit, or put the unit in a column of its own"
+                if not self.are_amounts:
+                    fix += f"; or, if the column holds class names, give categorical=[{name!r}] (--categorical)"
+                raise LocalError(f"column {name!r} has different units: {places}", field=file.source, fix=fix)
+        if file.is_for_prediction:
+            self._check_trained_unit(name, file, NumberFormat(units=units).unit)
+        return units
+
+    def _check_trained_unit(self, name: str, file: FileEvidence, unit: str) -> None:
+        trained_unit = file.trained_format.unit if file.trained_format else ""
+        if unit:
+            is_alike = unit == trained_unit or (not trained_unit and is_currency(unit))
+        else:
+            is_alike = trained_unit != "%" or file.is_workbook
+        cell = None if is_alike else self._first(lambda kind: kind.unit == unit and not kind.is_zero)
+        if cell is not None:
+            form = f"with {trained_unit!r}" if trained_unit else "without a unit"
+            message = f"column {name!r} has {cell.text!r} in {file.locate(cell)}, but the model learnt numbers {form}"
+            raise LocalError(message, field=file.source, fix=f"write them {form}")
+
+    def _decimal_mark(self, name: str, file: FileEvidence) -> tuple[str, list[str]]:
+        """Return the column's decimal mark, and a note if that is a guess which may well be wrong."""
+        marks = self.decimal_marks
+        cell = self._first(lambda kind: kind.unclear_mark)
+        if cell is None:
+            if marks:
+                return max(marks), []
+            return (decimal_mark_of(file.locale) if file.locale else file.decimal_mark()), []
+        unclear_marks = {kind.unclear_mark for kind in self.numbers} - {""}
+        separator = next(mark for mark in ".," if mark in cell.text and mark in unclear_marks)
+        is_grouped = any(kind.is_grouped for kind in self.numbers)
+        if file.is_workbook and not is_grouped and self._first(lambda kind: kind.unclear_mark == "." and not kind.unit):
+            return ".", []
+        if len(marks) == 1:
+            return marks.pop(), []
+        quote = f"column {name!r} has {cell.text!r} in {file.locate(cell)}"
+        if marks and len(unclear_marks) == 1 and not is_grouped:
+            return separator, []  # People have typed decimals in both ways.
+        if file.is_workbook and marks:
+            return ".", []
+        if file.locale:
+            return decimal_mark_of(file.locale), []
+        if file.trained_format is not None and (file.trained_format.decimal_mark or unclear_marks == {"."}):
+            return file.trained_format.decimal_mark or ".", []
+        if not marks and len(unclear_marks) == 1:
+            if mark := file.decimal_mark():
+                return mark, []
+            groups, is_doubtful = self._groups_thousands(separator, file)
+            if groups is not None:
+                mark = _OTHER_MARK[separator] if groups else separator
+                number = number_of(cell.text, mark, [kind.unit for kind in self.numbers])
+                meaning = f"its {_MARK_NAMES[separator]} {'separates thousands' if groups else 'begins the decimals'}"
+                return mark, [f"{quote}, which is read as {number:g}: {meaning}"] if is_doubtful else []
+        plain, _ = split_number(cell.text) or (cell.text, "")
+        fix = f"write {plain}0 if it is, and {plain.replace(separator, '')} in all such cells if it is not"
+        if file.delimiter:
+            fix += "; or add ?locale=de (decimal comma) or ?locale=en (decimal point) to the file's name"
+        raise LocalError(f"{quote}: is its {_MARK_NAMES[separator]} the decimal point?", field=file.source, fix=fix)
+
+    def _groups_thousands(self, separator: str, file: FileEvidence) -> tuple[bool | None, bool]:
+        """Return whether a separator marks thousands, or None if nothing tells, and whether that remains doubtful."""
+        endings = {kind.ends_with_zero for kind in self.numbers if kind.unclear_mark}
+        digit_counts = {kind.digit_count for kind in self.numbers} - {0}
+        has_currency = any(kind.unit and is_currency(kind.unit) for kind in self.numbers)
+        has_fixed_places = True in endings or self.unclear_count >= _MANY_CELLS
+        has_short_integers = bool(digit_counts) and max(digit_counts) < 5
+        if separator == ",":
+            if file.delimiter == "," or has_currency or (has_short_integers and has_fixed_places):
+                return True, False
+            return (True, True) if file.is_workbook or not file.delimiter else (None, True)
+        is_european = file.delimiter == ";" or has_currency
+        if has_short_integers and has_fixed_places and is_european:
+            return True, False
+        if is_european and digit_counts:
+            return None, True
+        if not file.is_for_prediction:  # A run without a stored format has read its points as decimal points.
+            if is_european and endings == {True}:
+                return True, True
+            if file.delimiter and has_short_integers and has_fixed_places and 3 in digit_counts:
+                return True, True
+        return False, is_european or (bool(file.delimiter and digit_counts) and True in endings)
+
+    def _notes(self, name: str, number_format: NumberFormat) -> list[str]:
+        """Name what is dropped from cells and might have had a meaning."""
+        notes = []
+        if words := [repr(gap) for gap in self.gaps if not is_missing_number(gap) and any(map(str.isalpha, gap))]:
+            notes.append(f"column {name!r} has numbers, so {summarize_names(words)} counts as an empty cell")
+        cell = self._first(lambda kind: kind.unit and kind.unit != "%" and not is_currency(kind.unit))
+        if cell is not None:
+            notes.append(
+                f"column {name!r} is read as numbers, such as {cell.text!r} as {number_format.number(cell.text):g}"
+            )
+        return notes
+
+
+def common_decimal_mark(columns: Iterable[NumberEvidence]) -> str:
+    """Return the decimal mark on which all columns of numbers that show one agree, or ""."""
+    marks = {mark for column in columns if column.first_text is None for mark in column.decimal_marks}
+    return marks.pop() if len(marks) == 1 else ""
+
+
+@lru_cache(maxsize=4_096)
+def _kind_of(cell: str) -> _Kind | None:
+    """Return what a number tells about its column, or None for any other cell."""
+    parts = split_number(cell)
+    if parts is None:
+        return _Kind(decimal_mark="." if "." in cell else "") if _is_python_number(cell) else None
+    digits, unit = parts
+    readings = {mark: plain for mark in ".," if (plain := plain_digits(digits, mark))}
+    if not readings or (unit and not _is_unit(unit, cell, digits)):
+        return None
+    plain = next(iter(readings.values()))
+    if len(set(readings.values())) == 2:
+        return _Kind(unit, unclear_mark="." if "." in digits else ",", ends_with_zero=digits.endswith("0"))
+    bare_digits = digits.lstrip("-")
+    is_zero = float(plain) == 0
+    is_whole = plain.lstrip("-").isdecimal() and len(plain) <= WHOLE_MAX_CHARS
+    return _Kind(
+        unit,
+        decimal_mark=next(iter(readings)) if len(readings) == 1 else "",
+        is_grouped=len(plain) < len(digits),
+        is_whole=is_whole and not re.search("[−－]|[.,]$", cell),  # These have always given floats.
+        digit_count=min(len(bare_digits), 5) if bare_digits.isdecimal() and not is_zero else 0,
+        is_zero=is_zero,
+    )
+
+
+def _is_python_number(cell: str) -> bool:
+    try:
+        float(cell)
+    except ValueError:
+        return False
+    return "_" not in cell  # Python would read 1_2 as 12.
+
+
+def _is_unit(unit: str, cell: str, digits: str) -> bool:
+    """Return whether the text beside a number is its unit or flag. In codes such as R2 and L1.5 it is not."""
+    if unit == "%":
+        return True
+    is_prefix = re.match(r"\W*[^\W\d]", cell) is not None and unit.rstrip(".").isalpha()
+    if is_prefix:
+        has_cents_or_groups = re.search(r"[.,' ]\d{2,3}$", digits) is not None
+        return (has_cents_or_groups or (len(unit) > 1 and not cell.strip().isalnum())) and is_currency(unit)
+    return is_flag(unit) or _MEASURE.fullmatch(unit) is not None or is_currency(unit)

@@ -1,0 +1,55 @@
+"""Carries the formats of a table's cells from its reader to a run, and from a run back to the reader."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+
+from ...executor.data.columns import Columns
+from .number_formats import NumberFormat, TrainedFormats
+
+_TRAINED_FORMATS = ContextVar[TrainedFormats]("trained_formats")
+
+
+@dataclass(frozen=True, slots=True, eq=False, repr=False)
+class TableColumns(Columns):
+    """Columns that were read from cells of text, with the way in which those were written."""
+
+    number_formats: Mapping[str, NumberFormat] = field(default_factory=dict)  # Plain numbers need none.
+    date_order: str = ""  # The order of day, month and year for dates that do not show theirs, if the file tells it.
+
+
+def number_formats_of(columns: Columns) -> Mapping[str, NumberFormat]:
+    """Return the formats of the columns that do not have plain numbers."""
+    return columns.number_formats if isinstance(columns, TableColumns) else {}
+
+
+def date_order_of(columns: Columns) -> str:
+    """Return the order of day, month and year that a table's file suggests, or ""."""
+    return columns.date_order if isinstance(columns, TableColumns) else ""
+
+
+def check_same_units(first: Columns, other: Columns) -> None:
+    """Raise LocalError if two files of one dataset give a column different units."""
+    for name, number_format in number_formats_of(other).items():
+        units = number_formats_of(first).get(name, number_format).unit, number_format.unit
+        if all(units) and units[0] != units[1]:
+            message = f"column {name!r} has numbers with {units[1]!r}, and in {first.source} with {units[0]!r}"
+            raise other.refusal(message, "convert them to one unit")
+
+
+@contextmanager
+def reading_as_trained(formats: TrainedFormats) -> Iterator[None]:
+    """Make the readers of tables take these columns for numbers, and settle what has two readings by their formats."""
+    token = _TRAINED_FORMATS.set(formats)
+    try:
+        yield
+    finally:
+        _TRAINED_FORMATS.reset(token)
+
+
+def trained_formats() -> TrainedFormats:
+    """Return the formats of `reading_as_trained`, or nothing if the table is not read for a prediction."""
+    return _TRAINED_FORMATS.get({})
