@@ -15,6 +15,7 @@ from threading import Lock
 from ...common.files import link_or_copy
 from ...prepare.graphs.reader import parse_graph
 from ...prepare.ipfs.uri import is_ipfs, parse_uri
+from ...prepare.readers.layout_options import options_of
 from ...prepare.readers.sources import EXCEL_SUFFIXES, JSON_SUFFIXES, data_suffix, split_sheet
 from ...prepare.spec import FinetuneSpec, GraphSpec, JobSpec
 from ...protocol.errors import LocalError
@@ -87,11 +88,11 @@ def _check_source(name: str, value: str, runs: KeyRuns) -> File | None:
 
 
 def _check_data(name: str, value: str, runs: KeyRuns) -> File | None:
-    file_id, sheet_suffix = split_sheet(value)
+    file_id = split_sheet(value)[0]
     try:
         if _FILE_ID.fullmatch(file_id):
             file = runs.files.records.get(file_id)
-            if sheet_suffix and data_suffix(file.filename) not in EXCEL_SUFFIXES:
+            if data_suffix(file.filename) not in EXCEL_SUFFIXES and options_of(value).sheet is not None:
                 raise LocalError("is not an Excel file, so it has no sheets", fix="give the file's id alone")
             return file
         if is_ipfs(value):

@@ -12,7 +12,6 @@ from ...protocol.errors import LocalError, LocatedError
 from ..datasets.notes import summarize_names
 from .arrow_records import arrow_records, ipc_records, parquet_records, with_class_names
 from .chat_exports import exported_conversation
-from .excel import excel_records
 from .json_records import json_records
 from .parts import SPLIT_FIX, part_of, splits_of
 from .record import ChatRecord as ChatRecord
@@ -27,15 +26,15 @@ from .sources import (
     is_instance,
 )
 from .split_files import SplitFiles, split_files
+from .suffixes import file_of, name_suffix
 from .text import encoding_notes
-from .text_records import csv_rows, text_sections
+from .text_records import table_records, text_sections
 
 _DATASET_BATCH_ROWS = 256
 _FILE_READERS: dict[str, Callable[[Path, OnBadLine], Iterator[ChatRecord]]] = {
     **dict.fromkeys(JSON_SUFFIXES, json_records),
-    **dict.fromkeys(CSV_SUFFIXES, csv_rows),
+    **dict.fromkeys((*CSV_SUFFIXES, *EXCEL_SUFFIXES), table_records),
     **dict.fromkeys(ARROW_SUFFIXES, lambda path, _: ipc_records(path)),
-    **dict.fromkeys(EXCEL_SUFFIXES, lambda path, _: excel_records(path)),
     ".parquet": lambda path, _: parquet_records(path),
     **dict.fromkeys(DOCUMENT_SUFFIXES, lambda path, _: text_sections(path)),
 }
@@ -50,7 +49,7 @@ def _stored_records(source: Any, on_bad_line: OnBadLine) -> Iterator[ChatRecord]
     if isinstance(source, str | Path):
         if files := split_files(source, for_text=True):
             return _folder_records(Path(source), files, on_bad_line)
-        return _file_records(Path(source), on_bad_line)
+        return _file_records(Path(source), format_suffix(source), on_bad_line)
     if has_splits(source):
         return _split_records(source)
     if is_instance(source, "datasets", "Dataset"):
@@ -132,17 +131,20 @@ def _folder_records(folder: Path, files: SplitFiles, on_bad_line: OnBadLine) -> 
 
     for number, path in enumerate((*files.train, *files.validation)):
         name = path.relative_to(folder).as_posix()
-        for record in _file_records(path, partial(report, name)):
+        suffix = name_suffix(path) if name_suffix(path) in DOCUMENT_SUFFIXES else format_suffix(path)
+        for record in _file_records(path, suffix, partial(report, name)):
             notes = (files.note, *(f"{name}: {note}" for note in record.source_notes))
             yield replace(record, file=name, validation=number >= len(files.train), source_notes=notes)
 
 
-def _file_records(path: Path, on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
-    if read := _FILE_READERS.get(format_suffix(path)):
+def _file_records(path: Path, suffix: str, on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
+    if read := _FILE_READERS.get(suffix):
         records = read(path, on_bad_line)
         notes = encoding_notes(path)
         return (
             (replace(record, source_notes=(*record.source_notes, *notes)) for record in records) if notes else records
         )
     fix = f"give a file that ends with {', '.join(_FILE_READERS)}"
-    raise LocalError("is not a file of conversations" if path.exists() else "does not exist", field=str(path), fix=fix)
+    raise LocalError(
+        "is not a file of conversations" if file_of(path).exists() else "does not exist", field=str(path), fix=fix
+    )

@@ -7,6 +7,7 @@ import re
 from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
+from string import ascii_lowercase
 
 from ...common.hints import extra_command
 from ...protocol.errors import LocalError
@@ -32,6 +33,24 @@ _CHUNK_BYTES = 1 << 20
 _SAMPLE_BYTES = 1 << 18
 _NON_ASCII_WORD = re.compile(r"\w{0,12}[^\x00-\x7f]\w{0,12}")
 _CONFIDENCE_MIN = 0.1  # Below this, as for English with a few accents, the most common code page is more likely.
+_ALPHABETS = {  # The letters beyond ASCII of each language that a Latin code page serves.
+    _WESTERN: (
+        "àâæçéèêëîïôœùûüÿ",
+        "äöüßé",
+        "áéíñóúüªº",
+        "áâãàçéêíóôõúüªº",
+        "àçéèíïóòúü",
+        "æøåé",
+        "åäöéšž",
+        "áðéíóúýþæö",
+    ),
+    "cp1250": ("áčďéěíňóřšťúůýž", "áäčďéíĺľňóôŕšťúýž", "ąćęłńóśźż", "áéíóöőúüű", "čćđšž", "ăâîşţ", "äöüßé"),
+    "cp1254": ("âçğîöşûü\N{LATIN SMALL LETTER DOTLESS I}\N{COMBINING DOT ABOVE}",),
+    "cp1257": ("ąčęėįšųūž", "āčēģīķļņšūž", "äöõüšž"),
+}
+_SIGN_IN_WORD = r"(?<=[a-z])[¡-©«-¬®-³µ-¶¸-¹»-¿](?=[a-z])|[£¥](?=[a-z]{2})|(?<=[a-z]{3})[¹³¿¾]"
+_WORD = re.compile(rf"(?:{_SIGN_IN_WORD}|[^\W\d_¹²³¼½¾µ]|\N{{COMBINING DOT ABOVE}}|\ufffd)+")
+_ITALIAN_WORD = re.compile("[a-z]+[ìòù]")
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,4 +117,17 @@ def _likeliest_encoding(sample: bytes, path: Path) -> str | None:
     has_latin_script = not re.search(rb"[\x80-\xff]{4}", sample)
     is_western = guess["confidence"] < _CONFIDENCE_MIN and has_latin_script
     encoding = _WESTERN if is_western else codecs.lookup(guess["encoding"]).name
+    if encoding in _ALPHABETS:  # chardet knows prose, but not the names and numbers of a table.
+        counts = {page: _count_unlikely_words(sample, page) for page in _ALPHABETS}
+        likeliest = min(counts, key=counts.__getitem__)
+        encoding = likeliest if 2 * counts[likeliest] < counts[encoding] else encoding
     return encoding if encoding in _CODE_PAGES else None
+
+
+def _count_unlikely_words(sample: bytes, encoding: str) -> int:
+    """Count the distinct words whose letters belong to no single language, as when "Příbram" is read as "Pøíbram"."""
+    words = set(_WORD.findall(sample[:_SAMPLE_BYTES].decode(encoding, "replace").lower()))
+    if encoding == _WESTERN:
+        words = {word for word in words if not _ITALIAN_WORD.fullmatch(word)}
+    alphabets = [{*letters, *ascii_lowercase} for letters in _ALPHABETS[encoding]]
+    return sum(not any(alphabet.issuperset(word) for alphabet in alphabets) for word in words)

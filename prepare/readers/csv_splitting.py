@@ -15,22 +15,22 @@ from __future__ import annotations
 import csv
 import re
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import TextIO
 
 from ...executor.limits import CHAT_RECORD_MAX_CHARS, CSV_RECORD_MAX_CHARS
 from ...protocol.errors import LocatedError
-from .sources import format_suffix
+from .layout_cells import Row
+from .layout_options import SPACES, WIDE_SPACES, options_of
+from .layout_separator import find_separator, sample_rows, split_at_spaces
+from .suffixes import name_suffix
 from .text import open_text
 
-Row = tuple[int, list[str], str]
-"""The line in which a row begins, its cells, and a note if its quotes are doubtful."""
-_DELIMITERS = ",;\t|"
 _UNQUOTED_DELIMITERS = "\t|"
-_SAMPLED_LINES = 100
+_SAMPLED_LINES = 200
 _ONE_COLUMN_LINES_MIN = 12  # Fewer lines do not show that a column has one text per line.
 _DELIMITER_LINE = re.compile(r'"?sep=(?:([^"\r\n])["\s,;]*\Z)?', re.IGNORECASE)  # Excel's hint
 _STRAY_QUOTE = "a quote does not enclose its cell, and is read as part of the text"
@@ -39,10 +39,13 @@ _QUOTE_FIX = 'remove the quote, or enclose the cell in quotes and write each quo
 
 
 @contextmanager
-def split_csv(path: Path, *, is_text: bool = False) -> Iterator[tuple[str, Iterator[Row]]]:
+def split_csv(
+    path: Path, *, is_text: bool = False, find_first_line: Callable[[list[Row]], int] = lambda sample: 0
+) -> Iterator[tuple[str, Iterator[Row]]]:
     """Yield a file's delimiter, and its rows that are not blank. Raises LocalError.
 
     With `is_text`, cells may be long, and spaces after a delimiter are kept unless the header has such spaces too.
+    `find_first_line` gets the first rows, and returns the line in which the table begins, which gives its width.
     """
     previous_limit = csv.field_size_limit()
     try:
@@ -55,34 +58,35 @@ def split_csv(path: Path, *, is_text: bool = False) -> Iterator[tuple[str, Itera
             if hint:
                 next(lines)
                 del head[0]
-            default = "\t" if format_suffix(path) == ".tsv" else ","
-            delimiter = hint[1] if hint and hint[1] else _find_delimiter(head, is_text) or default
+            default = "\t" if name_suffix(path) == ".tsv" else ","
+            delimiter = options_of(path).separator or (hint and hint[1]) or find_separator(head, is_text) or default
+            if delimiter in (SPACES, WIDE_SPACES):
+                yield delimiter, _spaced_rows(lines, delimiter)
+                return
+            lines.begin_record()
+            first_number = lines.first_number
+            sample = sample_rows(head, delimiter, first_number)
+            first_line = min(find_first_line(sample), sample[-1][0] if sample else 0)
+            rows_above = [row for row in sample if row[0] < first_line]
+            while lines.first_number < first_line:
+                next(lines)
+                lines.begin_record()
+            head = head[lines.first_number - first_number :]
             header = next((line for line in head if line.strip(f"{delimiter} \t\r\n")), "")
             has_spaced_header = f"{delimiter} " in "".join(header.split('"')[::2])  # outside its quotes
-            yield delimiter, _Splitter(lines, delimiter, has_spaced_header, is_text).rows()
+            yield delimiter, chain(rows_above, _Splitter(lines, delimiter, has_spaced_header, is_text).rows())
     finally:
         if is_text:
             csv.field_size_limit(previous_limit)
 
 
-def _find_delimiter(lines: Sequence[str], is_text: bool) -> str | None:
-    """Return the delimiter that splits the first records into equally many cells, or None if there is one column.
-
-    In a table of numbers, a first line of one cell may be a title. A column of texts may contain any delimiter.
-    """
-    widths = {delimiter: list[int]() for delimiter in _DELIMITERS}
-    for delimiter, counts in widths.items():
-        with suppress(csv.Error):  # The error is reported when the line is read as a row.
-            for cells in csv.reader(filter(str.strip, lines), delimiter=delimiter, skipinitialspace=True):
-                counts.append(len(cells))
-    for index in range(1 if is_text else len(lines)):
-        row_widths = {mark: counts[index] for mark, counts in widths.items() if index < len(counts)}
-        if candidates := {mark: count for mark, count in row_widths.items() if count > 1}:
-            fitting = [mark for mark, count in candidates.items() if widths[mark][index + 1 : index + 2] == [count]]
-            # Where semicolons or tabs fit, commas are decimal commas or part of a name.
-            preferred = [mark for mark in fitting if mark in ";\t"] or fitting or list(candidates)
-            return max(preferred, key=candidates.__getitem__)
-    return None
+def _spaced_rows(lines: _Lines, separator: str) -> Iterator[Row]:
+    """Yield the rows of a file whose cells are separated by spaces. Each line is one row."""
+    lines.begin_record()
+    for line in lines:
+        if any(map(str.strip, cells := split_at_spaces(line, separator))):
+            yield lines.first_number, cells, ""
+        lines.begin_record()
 
 
 def _filled_width(cells: Sequence[str]) -> int:

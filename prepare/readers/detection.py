@@ -11,6 +11,7 @@ from .chat_forms import ANSWER_COLUMNS, MESSAGE_COLUMNS, RECORD_COLUMNS, has_mes
 from .chat_records import has_splits, is_column_lists, is_map_style, read_records
 from .sources import JSON_SUFFIXES, RECORD_SUFFIXES, format_suffix, is_instance
 from .split_files import split_files
+from .suffixes import file_of
 
 _CONTAINERS = (
     ("datasets", "Dataset"),
@@ -52,7 +53,7 @@ def is_chats(source: Any, tokenizer: object) -> bool:
         suffixes = JSON_SUFFIXES if tokenizer is None else RECORD_SUFFIXES
         if format_suffix(source) not in suffixes or Path(source).is_dir():
             return False
-        if not Path(source).is_file():  # A pipe can be read only once.
+        if not file_of(source).is_file():  # A pipe can be read only once.
             return True
     elif tokenizer is None:
         dataset: Any = next(iter(source.values()), None) if has_splits(source) else source

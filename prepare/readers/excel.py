@@ -18,15 +18,14 @@ from ...common.hints import extra_command
 from ...executor.limits import COLUMNS_MAX
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError, LocatedError
-from ..datasets.class_checks import check_names
 from ..datasets.notes import summarize_names
 from .archives import open_archive
-from .record import ChatRecord
-from .sources import SHEET_QUERY, split_sheet
+from .layout_cells import Row
+from .layout_options import LayoutOptions, options_of
+from .layout_sheets import SHEET_SAMPLE_ROWS, choose_sheet
+from .suffixes import SHEET_QUERY, split_sheet
 
-Row = tuple[int, list[str]]  # the row's number in the sheet, and its cells
 _ROWS_MAX = 1_048_576  # Excel's own limit
-_TITLE_ROWS_MAX = 10
 _OLD_FORMAT = b"\xd0\xcf\x11\xe0"
 _PLAIN_FORMAT = re.compile(r"(0+)(?:\.(0+))?(%?)")
 
@@ -42,7 +41,7 @@ class Sheets:
 def list_sheets(path: Path) -> Sheets:
     """Return a workbook's visible sheets that have content, and the sheet that `path` stands for. Raises LocalError."""
     with _open_workbook(path) as workbook:
-        chosen = _choose_sheet(workbook, path)
+        chosen = _choose_sheet(workbook, path, _options(workbook, path), is_text=False)
         names = tuple(
             sheet.title
             for sheet in workbook.worksheets
@@ -52,67 +51,45 @@ def list_sheets(path: Path) -> Sheets:
 
 
 @contextmanager
-def open_sheet(path: Path, *, as_shown: bool = False) -> Iterator[tuple[Iterator[Row], tuple[str, ...]]]:
-    """Yield the filled rows from the header on, each at least as wide as the header, and notes. Raises LocalError.
+def open_sheet(path: Path, *, is_text: bool) -> Iterator[tuple[Iterator[Row], LayoutOptions, tuple[str, ...]]]:
+    """Yield the filled rows of the sheet with the table, the path's options, and notes. Raises LocalError.
 
-    With `as_shown`, numbers keep their leading zeros, decimal places and percent signs.
+    With `is_text`, numbers keep their leading zeros, decimal places and percent signs.
     """
     with _open_workbook(path) as workbook:
-        sheet = _choose_sheet(workbook, path)
-        rows = _filled_rows(sheet, path, as_shown)
-        head = list(islice(rows, 2 * _TITLE_ROWS_MAX))
-        if not head:
+        options = _options(workbook, path)
+        sheet = _choose_sheet(workbook, path, options, is_text)
+        rows = _filled_rows(sheet, path, is_text)
+        if (first_row := next(rows, None)) is None:
             raise LocalError(f"the sheet {sheet.title!r} is empty", field=str(path), fix="choose another sheet")
         notes = []
         others = [repr(other.title) for other in workbook.worksheets if other is not sheet]
-        if others and not split_sheet(path)[1]:
+        if others and options.sheet is None:
             choice = f"to read another, add {SHEET_QUERY}NAME to the file's name"
             notes.append(f"the sheet {sheet.title!r} is read; left out: {summarize_names(others, 12)}; {choice}")
-        if title_rows := _count_title_rows(head):
-            notes.append(f"row {head[title_rows][0]} is read as the header, and the title above it is left out")
-        width = len(head[title_rows][1])
-        table = chain(head[title_rows:], rows)
-        yield ((number, cells + [""] * (width - len(cells))) for number, cells in table), tuple(notes)
+        yield chain([first_row], rows), options, tuple(notes)
 
 
-def excel_records(path: Path) -> Iterator[ChatRecord]:
-    """Yield each row below the header as a record."""
-    with open_sheet(path, as_shown=True) as (rows, notes):
-        names = [name.strip() for name in next(rows)[1]]
-        check_names(names, str(path))
-        for number, cells in rows:
-            labels = [name or f"Unnamed: {index}" for index, name in enumerate(names + [""] * len(cells[len(names) :]))]
-            row = {label: cell for label, cell in zip(labels, cells, strict=True) if cell or label in names}
-            yield ChatRecord(row, number, storage="csv", source_notes=notes)
+def _options(workbook: Any, path: Path) -> LayoutOptions:
+    """Return a path's options. The name of a sheet is taken whole, even if it looks like several options."""
+    name = split_sheet(path)[1].removeprefix(SHEET_QUERY)
+    is_title = any(sheet.title.casefold() == name.casefold() for sheet in workbook.worksheets)
+    return LayoutOptions(sheet=name) if is_title else options_of(path)
 
 
-def _choose_sheet(workbook: Any, path: Path) -> Any:
-    """Return the sheet that `path` names, or the first visible one with several columns, or else with any content."""
-    if sheet_suffix := split_sheet(path)[1]:
-        name = sheet_suffix.removeprefix(SHEET_QUERY)
-        for sheet in workbook.worksheets:
-            if sheet.title.casefold() == name.casefold():  # Excel also ignores case in these names.
-                return sheet
-        names = summarize_names([repr(sheet.title) for sheet in workbook.worksheets], 12)
-        raise LocalError(f"has no sheet {name[:60]!r}", field=str(path), fix=f"it has {names}")
-    narrow_sheets = []
-    for sheet in (sheet for sheet in workbook.worksheets if sheet.sheet_state == "visible"):
-        head = list(islice(_filled_rows(sheet, path, False), 2 * _TITLE_ROWS_MAX))
-        if sum(sum(map(bool, cells)) > 1 for _, cells in head) > 1:
+def _choose_sheet(workbook: Any, path: Path, options: LayoutOptions, is_text: bool) -> Any:
+    """Return the sheet that the options name, or else the visible one with the table."""
+    name = options.sheet
+    if name is None:
+        sheets = [sheet for sheet in workbook.worksheets if sheet.sheet_state == "visible"]
+        samples = ((sheet.title, list(islice(_filled_rows(sheet, path, False), SHEET_SAMPLE_ROWS))) for sheet in sheets)
+        if (name := choose_sheet(samples, is_text)) is None:
+            raise LocalError("is empty", field=str(path), fix="give a table with a header")
+    for sheet in workbook.worksheets:
+        if sheet.title.casefold() == name.casefold():  # Excel also ignores case in these names.
             return sheet
-        if head:
-            narrow_sheets.append(sheet)
-    if not narrow_sheets:
-        raise LocalError("is empty", field=str(path), fix="give a table with a header")
-    return narrow_sheets[0]
-
-
-def _count_title_rows(head: list[Row]) -> int:
-    """Count the rows of one cell above a wider table."""
-    is_wide = [sum(map(bool, cells)) > 1 for _, cells in head]
-    first = is_wide.index(True) if True in is_wide[:_TITLE_ROWS_MAX] else 0
-    has_index = first == 1 and head[0][1][0] == "" and head[1][1][0] == "0"  # pandas leaves its index unnamed.
-    return first if 2 * sum(is_wide) > len(head) - first + 1 and not has_index else 0
+    names = summarize_names([repr(sheet.title) for sheet in workbook.worksheets], 12)
+    raise LocalError(f"has no sheet {name[:60]!r}", field=str(path), fix=f"it has {names}")
 
 
 @contextmanager
@@ -169,7 +146,7 @@ def _filled_rows(sheet: Any, path: Path, as_shown: bool) -> Iterator[Row]:
         if width > COLUMNS_MAX:
             raise LocatedError(f"row {number}", f" has over {COLUMNS_MAX} columns", field=str(path), fix="remove some")
         if width:
-            yield number, [texts.get(column, "") for column in range(1, width + 1)]
+            yield number, [texts.get(column, "") for column in range(1, width + 1)], ""
 
 
 def _cell_text(cell: Any, as_shown: bool) -> str:

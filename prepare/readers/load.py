@@ -44,6 +44,7 @@ from .sources import (
     source_label,
 )
 from .split_files import SplitFiles, split_files
+from .suffixes import DATA_SUFFIXES
 from .table_files import ipc_pieces, json_pieces
 from .tables import arrow_pieces, has_transform, hugging_face_pieces, pandas_pieces
 from .text import encoding_notes, text_pieces
@@ -196,7 +197,7 @@ def _path_pieces(source: str | Path, reading: ReadOptions) -> Iterator[Columns]:
         return folder_pieces(path, reading.size)
     read = _FILE_READERS.get(format_suffix(path))
     if read is None:
-        suffixes = ", ".join(_FILE_READERS)
+        suffixes = ", ".join((*_FILE_READERS, *DATA_SUFFIXES))
         fix = (
             "digits, a name from `cyxnode data ls`, ipfs://CID, OWNER/NAME on Hugging Face, a folder or its ZIP, "
             f"or a file that ends with {suffixes}"

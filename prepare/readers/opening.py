@@ -13,6 +13,7 @@ from .archives import is_archive, unpack
 from .hub_datasets import HubDataset, load_saved_dataset
 from .ipfs import download
 from .sources import is_hub_dataset, is_saved_dataset
+from .suffixes import file_of, split_sheet
 
 
 def is_indirect(source: Any) -> bool:
@@ -26,7 +27,11 @@ def opened(source: Any) -> Iterator[Any]:
     if not is_indirect(source):
         yield source
     elif is_ipfs(source) or (is_archive(source) and not is_hub_dataset(source)):
-        path = download(str(source)) if is_ipfs(source) else unpack(Path(source))
+        path = download(str(source)) if is_ipfs(source) else unpack(file_of(source))
+        options = "" if is_ipfs(source) else split_sheet(source)[1]
+        if options and path.is_dir():
+            raise LocalError("has several files, so it takes no options", field=str(source), fix="unpack it")
+        path = Path(f"{path}{options}")
         with _naming(str(source), path), opened(path) as content:
             yield content
     else:

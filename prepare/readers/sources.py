@@ -13,18 +13,16 @@ from typing import Any
 from ...protocol.errors import LocalError
 from ..ipfs.uri import is_ipfs
 from .hub_datasets import HUB_PREFIX, HUB_SOURCE, HubDataset
+from .suffixes import ARROW_SUFFIXES as ARROW_SUFFIXES
+from .suffixes import CSV_SUFFIXES as CSV_SUFFIXES
+from .suffixes import DATA_SUFFIXES, VAGUE_SUFFIXES, file_of, name_suffix
+from .suffixes import DOCUMENT_SUFFIXES as DOCUMENT_SUFFIXES
+from .suffixes import EXCEL_SUFFIXES as EXCEL_SUFFIXES
+from .suffixes import JSON_SUFFIXES as JSON_SUFFIXES
+from .suffixes import RECORD_SUFFIXES as RECORD_SUFFIXES
+from .suffixes import SHEET_QUERY as SHEET_QUERY
+from .suffixes import split_sheet as split_sheet
 
-JSON_SUFFIXES = (".jsonl", ".json", ".ndjson")
-CSV_SUFFIXES = (".csv", ".tsv")
-EXCEL_SUFFIXES = (".xlsx", ".xlsm", ".xls")  # The last one is only recognized, to say how to convert it.
-ARROW_SUFFIXES = (".arrow", ".feather")
-MARKDOWN_SUFFIXES = (".md", ".markdown")
-DOCUMENT_SUFFIXES = (".txt", *MARKDOWN_SUFFIXES)
-TEXT_SUFFIXES = (*JSON_SUFFIXES, *CSV_SUFFIXES, *DOCUMENT_SUFFIXES)
-RECORD_SUFFIXES = (*TEXT_SUFFIXES, *EXCEL_SUFFIXES, ".parquet", *ARROW_SUFFIXES)
-_COMPRESSED_SUFFIXES = (".gz", ".bz2", ".xz", ".zst", ".zip")
-SHEET_QUERY = "?sheet="
-_SHEET_CHOICE = re.compile(r"(.*\.(?i:xls[xm]?)|file-[0-9a-f]+)(\?sheet=[^/\\]*)", re.DOTALL)
 _FILE_ENDING = re.compile(r"\.([a-z]{2,8}|bz2|h5)\Z", re.IGNORECASE)
 
 
@@ -34,23 +32,23 @@ def is_instance(value: Any, module: str, name: str) -> bool:
     return isinstance(kind, type) and isinstance(value, kind)
 
 
-def split_sheet(source: str | Path) -> tuple[str, str]:
-    """Split `book.xlsx?sheet=NAME`, or an upload's id with that ending, before the `?`. Other sources end with ""."""
-    match = _SHEET_CHOICE.fullmatch(str(source))
-    return (match[1], match[2]) if match else (str(source), "")
-
-
 def format_suffix(path: str | Path) -> str:
-    """Return the suffix that names a file's format, such as ".jsonl" for `chats.JSONL.gz`."""
-    stem, suffix = os.path.splitext(split_sheet(path)[0].lower())
-    inner_suffix = os.path.splitext(stem)[1]
-    return inner_suffix if suffix in _COMPRESSED_SUFFIXES and inner_suffix in TEXT_SUFFIXES else suffix
+    """Return the suffix that names a file's format, such as ".jsonl" for `chats.JSONL.gz`. Raises LocalError.
+
+    Where the name says little, the content decides: a table in `sales.txt` gives ".csv".
+    """
+    suffix = name_suffix(path)
+    if suffix not in VAGUE_SUFFIXES or not os.path.isfile(file_of(path)):
+        return suffix
+    from .text_formats import content_suffix  # It imports NumPy, which reading settings does not need.
+
+    return content_suffix(Path(path)) or suffix
 
 
 def data_suffix(filename: str) -> str:
     """Return the whole suffix of a data file, such as ".jsonl.gz", or "" if no reader knows it."""
-    suffix = format_suffix(filename)
-    if suffix not in (*RECORD_SUFFIXES, ".npz", ".npy", ".zip") or split_sheet(filename)[1]:
+    suffix = name_suffix(filename)
+    if suffix not in (*RECORD_SUFFIXES, *DATA_SUFFIXES, ".npz", ".npy", ".zip") or split_sheet(filename)[1]:
         return ""
     return suffix + filename.lower().rpartition(suffix)[2]
 

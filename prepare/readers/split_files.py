@@ -12,7 +12,8 @@ from ..datasets.dataset import MANIFEST
 from ..datasets.notes import summarize_names
 from .parts import Part, part_of
 from .pictures import SUFFIXES as PICTURE_SUFFIXES
-from .sources import DOCUMENT_SUFFIXES, MARKDOWN_SUFFIXES, RECORD_SUFFIXES, format_suffix, walk_once
+from .sources import walk_once
+from .suffixes import DATA_SUFFIXES, DOCUMENT_SUFFIXES, MARKDOWN_SUFFIXES, RECORD_SUFFIXES, name_suffix
 
 _DESCRIPTIONS = ("readme", "license", "licence", "dataset_info")
 _EXPORTED_CHATS = re.compile(r"conversations(-\d+)?\.json")
@@ -43,14 +44,14 @@ def split_files(folder: str | Path, *, for_text: bool = False) -> SplitFiles | N
         return None
     parts = {name: part_of(os.path.basename(name))[0] or part_of(name)[0] for name in names}
     # Among other pages, testing.md is a page and not a split.
-    has_splits = all(part or format_suffix(name) not in MARKDOWN_SUFFIXES for name, part in parts.items())
+    has_splits = all(part or name_suffix(name) not in MARKDOWN_SUFFIXES for name, part in parts.items())
     by_part = dict[Part | None, list[str]]()
     for name, part in parts.items():
         by_part.setdefault(part if has_splits else None, []).append(name)
     train = by_part.get("train") or by_part.get(None)
     if train is None:
         raise LocalError(f"has no training split, only {summarize_names(names)}", field=str(folder), fix="give a file")
-    if len({format_suffix(name) for name in train}) > 1 and not all(map(_is_document, train)):
+    if len({name_suffix(name) for name in train}) > 1 and not all(map(_is_document, train)):
         message = f"has training files of several formats: {summarize_names(train)}"
         raise LocalError(message, field=str(folder), fix="give one of them")
     validation = by_part.get("validation") or by_part.get("test", [])
@@ -61,10 +62,10 @@ def split_files(folder: str | Path, *, for_text: bool = False) -> SplitFiles | N
 
 def _table_names(names: list[str]) -> list[str]:
     """Select the tables. Beside pictures they only describe those, so then the list is empty."""
-    names = _data_names(names, (*RECORD_SUFFIXES, *PICTURE_SUFFIXES))
-    if any(format_suffix(name) in PICTURE_SUFFIXES for name in names):
+    names = _data_names(names, (*RECORD_SUFFIXES, *PICTURE_SUFFIXES)) or _data_names(names, DATA_SUFFIXES)
+    if any(name_suffix(name) in PICTURE_SUFFIXES for name in names):
         return []
-    return [name for name in names if format_suffix(name) not in MARKDOWN_SUFFIXES]
+    return [name for name in names if name_suffix(name) not in MARKDOWN_SUFFIXES]
 
 
 def _text_names(names: list[str]) -> list[str]:
@@ -77,17 +78,17 @@ def _text_names(names: list[str]) -> list[str]:
     table_count = len(_data_names(names, RECORD_SUFFIXES)) - len(documents)
     if table_count and (_table_names(names) or table_count >= len(documents)):
         return []
-    plain_texts = [name for name in documents if format_suffix(name) not in MARKDOWN_SUFFIXES]
+    plain_texts = [name for name in documents if name_suffix(name) not in MARKDOWN_SUFFIXES]
     return plain_texts if any(part_of(name)[0] == "train" for name in plain_texts) else documents
 
 
 def _data_names(names: list[str], suffixes: tuple[str, ...]) -> list[str]:
     names = [name for name in names if not os.path.basename(name).lower().startswith(_DESCRIPTIONS)]
-    return [name for name in names if format_suffix(name) in suffixes]
+    return [name for name in names if name_suffix(name) in suffixes]
 
 
 def _is_document(name: str) -> bool:
-    return format_suffix(name) in DOCUMENT_SUFFIXES
+    return name_suffix(name) in DOCUMENT_SUFFIXES
 
 
 def _file_names(folder: Path) -> list[str]:

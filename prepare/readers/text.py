@@ -24,7 +24,8 @@ from ...executor.limits import PIECE_MAX_BYTES, TEXT_MAX_BYTES
 from ...protocol.errors import LocalError, LocatedError
 from .code_pages import code_page_of
 from .compression import open_decompressed
-from .sources import TEXT_SUFFIXES, format_suffix
+from .layout_options import options_of
+from .suffixes import TEXT_SUFFIXES, VAGUE_SUFFIXES, file_of, name_suffix
 
 WINDOW = 64  # tokens of one example
 _OVERLAP = 8  # windows begin every window / _OVERLAP tokens
@@ -35,7 +36,7 @@ def text_pieces(path: Path, window: int = WINDOW) -> Iterator[Columns]:
     """Yield `x` and `y` as int64 arrays of shape (count, window)."""
     too_large = LocalError("is too large", field=str(path), fix=f"at most {TEXT_MAX_BYTES >> 10} KiB of text")
     # Guessing the encoding reads the whole file. UTF-16 takes up to twice the bytes of UTF-8, and a byte order mark.
-    if path.is_file() and path.stat().st_size > 2 * (TEXT_MAX_BYTES + 1):
+    if file_of(path).is_file() and file_of(path).stat().st_size > 2 * (TEXT_MAX_BYTES + 1):
         raise too_large
     with open_text(path) as file:
         text = file.read(TEXT_MAX_BYTES + 1)
@@ -57,17 +58,21 @@ def text_pieces(path: Path, window: int = WINDOW) -> Iterator[Columns]:
 @contextmanager
 def open_text(path: Path) -> Iterator[TextIO]:
     """Open a text file without translating line endings. Read errors become a LocalError that names the file."""
+    chosen_encoding = options_of(path).encoding
     try:
-        with open_decompressed(path) as binary:
+        with open_decompressed(file_of(path)) as binary:
             head = binary.peek(3)
-            encoding = next((name for mark, name in _BOM_ENCODINGS.items() if head.startswith(mark)), "utf-8")
-            if code_page := code_page_of(path):
-                encoding = code_page.encoding
+            encoding = next((name for mark, name in _BOM_ENCODINGS.items() if head.startswith(mark)), chosen_encoding)
+            if not encoding:
+                encoding = code_page.encoding if (code_page := code_page_of(file_of(path))) else "utf-8"
             with io.TextIOWrapper(binary, encoding=encoding, newline="") as file:
                 yield file
     except FileNotFoundError:
         raise LocalError("does not exist", field=str(path), fix="check the path") from None
-    except UnicodeDecodeError as error:
+    except UnicodeError as error:
+        if chosen_encoding or not isinstance(error, UnicodeDecodeError):
+            fix = "give its encoding, or leave that option out"
+            raise LocalError(f"is not in {chosen_encoding}", field=str(path), fix=fix) from None
         raise _undecodable(path, error) from None
     except OSError as error:
         raise LocalError(f"cannot be read: {error.strerror}", field=str(path), fix="check the path") from None
@@ -75,7 +80,8 @@ def open_text(path: Path) -> Iterator[TextIO]:
 
 def encoding_notes(path: Path) -> tuple[str, ...]:
     """Return a note if `open_text` has to guess the file's encoding."""
-    code_page = code_page_of(path) if format_suffix(path) in TEXT_SUFFIXES else None
+    is_guessed = name_suffix(path) in (*TEXT_SUFFIXES, *VAGUE_SUFFIXES) and not options_of(path).encoding
+    code_page = code_page_of(file_of(path)) if is_guessed else None
     return (code_page.note,) if code_page else ()
 
 
@@ -83,7 +89,7 @@ def _undecodable(path: Path, error: UnicodeDecodeError) -> LocalError:
     """Return the error for a file that cannot be decoded, with the first bad line if it is UTF-8."""
     if error.encoding != "utf-8":
         return LocalError(f"is damaged: {error.reason}", field=str(path), fix="save it as UTF-8")
-    with open_decompressed(path) as file:
+    with open_decompressed(file_of(path)) as file:
         for number, line in enumerate(file, 1):
             try:
                 line.decode()

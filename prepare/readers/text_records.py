@@ -1,18 +1,19 @@
-"""Reads records whose values are all text: the rows of a CSV file, and the sections of a text file."""
+"""Reads records whose values are all text: the rows of a CSV or Excel table, and the sections of a text file."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import zip_longest
+from dataclasses import replace
 from pathlib import Path
 
-from ...protocol.errors import LocalError, LocatedError
-from ..datasets.class_checks import HEADER_FIX, check_names, header_key, repeats_header
-from .csv_splitting import split_csv
+from ...protocol.errors import LocalError
+from .chat_forms import RECORD_COLUMNS
 from .record import ChatRecord, OnBadLine, refuse_line
+from .table_rows import misfit_errors, open_table
 from .text import open_text
 
 SECTION_CHARS = 1 << 18  # A tokenizer needs several hundred bytes of memory for each character of one text.
+_HELD_ERRORS_MAX = 100
 
 
 def text_sections(path: Path) -> Iterator[ChatRecord]:
@@ -27,26 +28,45 @@ def text_sections(path: Path) -> Iterator[ChatRecord]:
             line += text.count("\n")
 
 
-def csv_rows(path: Path, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatRecord]:
-    """Read CSV records. Spaces after a delimiter are kept, unless the header has such spaces too."""
-    with split_csv(path, is_text=True) as (delimiter, rows):
-        header_line, header, header_note = next(rows, (0, [""], ""))
-        names = [name.strip() for name in header]
-        check_names(names, str(path))
-        labels = [names[0] or "Unnamed: 0", *names[1:]]  # pandas writes its index without a name.
-        header_keys = set(map(header_key, names))
-        source_notes = (f"line {header_line}: {header_note}",) if header_note else ()
-        fix = f"begin with the names of the columns, and quote cells that contain {delimiter!r}"
-        for line, cells, note in rows:
-            has_unnamed_value = any(cell for cell, label in zip_longest(cells, labels) if not label)
-            if has_unnamed_value or any(names[len(cells) :]):
-                is_unnamed = has_unnamed_value and len(cells) <= len(names)
-                problem = "a value without a name in" if is_unnamed else f"{len(cells)} cells, which do not match"
-                message = f" has {problem} the header in line {header_line}"
-                on_bad_line(LocatedError(f"line {line}", message, field=str(path), fix=fix))
-            elif header_key(cells[0]) in header_keys and repeats_header(names, cells):
-                on_bad_line(LocatedError(f"line {line}", " repeats the header", field=str(path), fix=HEADER_FIX))
-            else:
-                row = {label: cell for label, cell in zip(labels, cells, strict=False) if label}
-                notes = (note,) if note else ()
-                yield ChatRecord(row, line, in_lines=True, storage="csv", notes=notes, source_notes=source_notes)
+def table_records(path: Path, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatRecord]:
+    """Yield the examples of a table. The last one carries the note on what was left out, which is only known then."""
+    with open_table(path, RECORD_COLUMNS, is_text=True) as table:
+        layout = table.layout
+        names = [name or "Unnamed: 0" for name in layout.names]  # pandas writes its index without a name.
+        held_record = list[ChatRecord]()
+        held_errors = list[LocalError]()  # Those of the lines below the held record.
+
+        def release(*notes: str) -> Iterator[ChatRecord]:
+            if held_record:
+                record = held_record.pop()
+                yield replace(record, source_notes=(*record.source_notes, *notes)) if notes else record
+            while held_errors:
+                on_bad_line(held_errors.pop(0))
+
+        batches = table.batches
+        while True:
+            try:
+                rows = next(batches, None)
+            except LocalError:
+                yield from release()
+                raise
+            if rows is None:
+                break
+            errors = misfit_errors(rows, layout, path)
+            for line, cells, note in rows:
+                if line not in errors or len(held_errors) == _HELD_ERRORS_MAX:
+                    yield from release()
+                if line in errors:
+                    held_errors.append(errors[line])
+                    continue
+                held_record.append(
+                    ChatRecord(
+                        dict(zip(names, map(cells.__getitem__, layout.places), strict=True)),
+                        line,
+                        in_lines=not layout.is_workbook,
+                        storage="csv",
+                        notes=(note,) if note else (),
+                        source_notes=table.notes,
+                    )
+                )
+        yield from release(*table.findings.notes(layout.header_lines))

@@ -70,7 +70,7 @@ BOMBS = {
         lambda path: path.write_text("," * 1_000_000 + "a\n" + "1," * 1_000_000 + "1\n"),
         "1000001 columns",
     ),
-    "trailing.csv": (lambda path: path.write_text("a" + "," * 1_000_000 + "\n" + "1," * 1_000_000), "has no name"),
+    "trailing.csv": (lambda path: path.write_text("a" + "," * 1_000_000 + "\n" + "1," * 1_000_000), "1000000 columns"),
     "endless line.csv": (lambda path: path.write_text("a,b\n" + "," * (40 * MIB)), "line 2 cannot be read"),
     "endless record.csv": (lambda path: path.write_text("a,b\n" + '"\n",' * (2 * MIB)), "line 2 cannot be read"),
     "rows.parquet": (lambda path: repeated_groups(pyarrow.table({"a": np.zeros(MIB)}), 11)(path), "11534336 rows"),

@@ -116,11 +116,11 @@ def test_the_delimiter_of_records_is_found_outside_quotes(tmp_path, text, row):
     assert [record.value for record in read_records(path)] == [row]
 
 
-def test_a_repeated_header_is_a_bad_line(tmp_path):
-    (path := tmp_path / "table.csv").write_text("q,a\n1,2\nq,a\n3,4\n")
+def test_a_header_that_recurs_in_another_order_is_a_bad_line(tmp_path):
+    (path := tmp_path / "table.csv").write_text("q,a\n1,2\na,q\n3,4\n")
     errors = []
     assert [record.number for record in read_records(path, errors.append)] == [2, 4]
-    assert [error.message for error in errors] == ["line 3 repeats the header"]
+    assert [error.message for error in errors] == ["line 3 repeats the header in another order"]
 
 
 def test_records_can_come_from_a_pipe(tmp_path):

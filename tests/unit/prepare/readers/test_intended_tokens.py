@@ -119,5 +119,5 @@ def test_a_missing_cell_is_reported_with_its_line(tmp_path, row, note):
 
 def test_a_repeated_header_is_no_conversation(tmp_path):
     (path := tmp_path / "chats.csv").write_bytes("prompt,completion\nTide?,Low.\n".encode("utf-8-sig") * 2)
-    with pytest.raises(LocalError, match="line 3 repeats the header"):
-        next(chat_pieces(path, tokenizer_of("smollm2")))
+    piece = next(chat_pieces(path, tokenizer_of("smollm2")))
+    assert piece.rows == 2 and any("the repeated header in line 3" in note for note in piece.notes)

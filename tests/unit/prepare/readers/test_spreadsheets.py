@@ -65,7 +65,7 @@ def test_an_excel_sheet_gives_shown_texts_to_records_and_values_to_tables(tmp_pa
         {"zip": "00501", "share": "12.5%", "day": "2020-01-02", "note": "a\nb"},
     )
     assert second.value == {"zip": "7", "share": "1.234", "day": "", "note": ""}
-    assert "'Orders' is read" in first.source_notes[0] and "row 3 is read as the header" in first.source_notes[1]
+    assert "'Orders' is read" in first.source_notes[0] and "row 3 is read as the header" in second.source_notes[1]
     columns = load(path, target="share", inputs=["zip"])
     assert columns["x"].ravel().tolist() == [501, 7] and columns["y"].tolist() == pytest.approx([0.125, 1.234])
 

@@ -1,0 +1,115 @@
+"""Sorts cells into values, words and gaps. A table's rows are told from what surrounds them by that pattern."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from itertools import accumulate, pairwise
+from typing import Literal
+
+from ..datasets.cell_numbers import possible_numbers
+from ..datasets.cell_values import is_missing_number
+
+Row = tuple[int, list[str], str]
+"""The line in which a row begins, its cells, and a note if its quotes are doubtful."""
+Kind = Literal["gap", "number", "date", "word"]
+_VALUE_MAX_CHARS = 40
+_PLAIN_NUMBER = re.compile(r"[-+]?(\d+[.,]?\d*|[.,]\d+)(e[-+]?\d+)?", re.IGNORECASE)
+_DATE_OR_TIME = re.compile(r"\d{1,4}[-/.:] ?\d[-+\d/.:, TZ]*( ?[AP]M)?")
+_COMMENT = re.compile(r"(#+|%|//)(\s|$)|```|@(relation|attribute|data|inputs?|outputs?)\b", re.IGNORECASE)
+
+
+def kind_of(cell: str) -> Kind:
+    """Return what a cell holds. A gap is empty, a marker such as "n/a", or a few signs such as ".."."""
+    cell = cell.strip()
+    return "word" if len(cell) > _VALUE_MAX_CHARS else _short_kind(cell)
+
+
+@lru_cache(maxsize=1 << 14)
+def _short_kind(cell: str) -> Kind:
+    if is_plain_number(cell):
+        return "number"
+    if is_missing_number(cell) or (len(cell) <= 3 and not any(map(str.isalnum, cell))):
+        return "gap"
+    if not any(map(str.isdigit, cell)):
+        return "word"
+    return "number" if possible_numbers(cell) else "date" if _DATE_OR_TIME.fullmatch(cell) else "word"
+
+
+def is_value(cell: str) -> bool:
+    """Return whether a cell is a number, a date or a time."""
+    return kind_of(cell) in ("number", "date")
+
+
+def is_plain_number(cell: str) -> bool:
+    """Return whether a cell is a number without thousands separators or a unit."""
+    return _PLAIN_NUMBER.fullmatch(cell) is not None
+
+
+def is_comment(text: str) -> bool:
+    """Return whether a line or a first cell begins as a comment or a code fence does."""
+    return _COMMENT.match(text.lstrip()) is not None
+
+
+def filled_places(cells: Sequence[str]) -> list[int]:
+    """Return the indices of the cells that are not blank."""
+    return [place for place, cell in enumerate(cells) if cell and not cell.isspace()]
+
+
+def cell_at(cells: Sequence[str], place: int) -> str:
+    """Return a stripped cell, or "" beyond the row's end."""
+    return cells[place].strip() if place < len(cells) else ""
+
+
+def follows_blank(previous: Row, row: Row) -> bool:
+    """Return whether a blank line lies between two rows."""
+    line_breaks = sum(len(re.findall(r"\r\n?|\n", cell)) for cell in previous[1])
+    return row[0] > previous[0] + line_breaks + 1
+
+
+def is_double_spaced(rows: Sequence[Row]) -> bool:
+    """Return whether blank lines are so frequent among some rows that they mean nothing."""
+    return len(rows) > 2 and 3 * sum(follows_blank(*pair) for pair in pairwise(rows)) > 2 * (len(rows) - 1)
+
+
+@dataclass(frozen=True, slots=True)
+class Pattern:
+    """What the ordinary rows of a table look like. Columns are given by their indices."""
+
+    fill: int  # The usual number of cells that are not blank.
+    values: frozenset[int]  # The columns of numbers or dates.
+    numbers: frozenset[int]
+    labels: frozenset[int]  # The columns that are mostly filled, and not with numbers.
+
+    def is_wide(self, cells: Sequence[str]) -> bool:
+        """Return whether a row fills more than half as many cells as usual."""
+        return 2 * len(filled_places(cells)) > self.fill
+
+    def count(self, cells: Sequence[str]) -> tuple[int, int]:
+        """Return how many values and how many words a row has in the columns of values."""
+        kinds = Counter(kind_of(cell_at(cells, place)) for place in self.values)
+        return kinds["number"] + kinds["date"], kinds["word"]
+
+
+def pattern_of(rows: Sequence[Row]) -> Pattern:
+    """Find the pattern in a sample of rows, which may begin with titles and a header."""
+    fills = sorted(len(filled_places(cells)) for _, cells, _ in rows)
+    half = sum(fills) / 2  # Weighing rows by their cells keeps many short titles from outvoting a few rows.
+    fill = next((count for count, total in zip(fills, accumulate(fills), strict=True) if total > half), 0)
+    wide_rows = [cells for _, cells, _ in rows if 2 * len(filled_places(cells)) > fill]
+    body = wide_rows[min(len(wide_rows) - 1, max(1, len(wide_rows) // 4)) :]
+    columns = dict[int, Counter[Kind]]()
+    for cells in body:
+        for place in filled_places(cells):
+            columns.setdefault(place, Counter())[kind_of(cells[place])] += 1
+    values = frozenset(
+        place
+        for place, kinds in columns.items()
+        if (count := kinds["number"] + kinds["date"]) > kinds["word"] <= 2 + count // 10
+    )
+    numbers = frozenset(place for place in values if columns[place]["number"] > columns[place]["date"])
+    labels = frozenset(place for place in columns.keys() - numbers if columns[place].total() >= 0.6 * len(body))
+    return Pattern(fill, values, numbers, labels)

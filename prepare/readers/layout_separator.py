@@ -1,0 +1,114 @@
+"""Finds what separates the cells of a text file, from its first lines."""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+
+from .layout_cells import Row, filled_places, is_comment, is_plain_number, is_value
+from .layout_options import SPACES, WIDE_SPACES
+
+_DELIMITERS = ",;\t|"
+_SPACED_CELLS = {
+    SPACES: re.compile(r'"([^"]*)"(?!\S)|((?:^\s*#\s+)?\S+)'),
+    WIDE_SPACES: re.compile(r'"([^"]*)"(?!\S)|(\S+(?: \S+)*)'),
+}
+_ALIGNED_NUMBERS = re.compile(r"\d\.? {2,}[-.]?\d")
+_COLUMN_NAME = re.compile(r"[a-z_]+|Text|TEXT")
+
+
+def split_at_spaces(line: str, separator: str) -> list[str]:
+    """Split a line whose cells are separated by `SPACES` or `WIDE_SPACES`. Quotes keep a cell together."""
+    if separator == SPACES and '"' not in line and "#" not in line:
+        return line.split()
+    return [quoted or plain for quoted, plain in _SPACED_CELLS[separator].findall(line)]
+
+
+def sample_rows(lines: Sequence[str], separator: str, first_line: int = 1) -> list[Row]:
+    """Split some lines without checking their quotes, and return the rows that are not blank."""
+    rows = list[Row]()
+    if separator in _SPACED_CELLS:
+        rows += ((number, split_at_spaces(line, separator), "") for number, line in enumerate(lines, first_line))
+    else:
+        reader = csv.reader(lines, delimiter=separator, skipinitialspace=True)
+        number = first_line
+        with suppress(csv.Error):  # The error is reported when the line is read as a row.
+            for cells in reader:
+                rows.append((number, cells, ""))
+                number = first_line + reader.line_num
+    return [row for row in rows if any(map(str.strip, row[1]))]
+
+
+def find_separator(lines: Sequence[str], is_text: bool) -> str | None:
+    """Return the separator that splits most lines into equally many cells, or None if there is one column.
+
+    With `is_text`, cells are texts, which may contain any delimiter.
+    """
+    lines = [line for line in lines if not is_comment(line)] if is_comment("".join(lines[:1])) else lines
+    records = {mark: [cells for _, cells, _ in sample_rows(lines, mark)] for mark in _DELIMITERS}
+    widths = {mark: list(map(len, rows)) for mark, rows in records.items()}
+    first_mark = _first_row_delimiter(widths)
+    if first_mark is None and lines and _names_one_column(lines, is_text):
+        return ";" if _has_decimal_commas(records[","]) else None
+    counts = {mark: _usual_width(widths[mark])[1] for mark in _DELIMITERS}
+    best_count = max(counts.values())
+    if first_mark and widths[first_mark][0] == _usual_width(widths[first_mark])[0]:
+        mark = first_mark if 2 * counts[first_mark] > best_count else None
+    else:
+        mark = None
+    if mark is None and best_count > is_text:
+        marks = [mark for mark in _DELIMITERS if counts[mark] >= 0.8 * best_count]
+        # Where semicolons or tabs fit, commas are decimal commas or part of a name.
+        mark = max([mark for mark in marks if mark in ";\t"] or marks, key=lambda mark: _usual_width(widths[mark]))
+    is_usual = mark is not None and 2 * counts[mark] >= len(widths[mark])
+    if (not is_usual or _has_aligned_numbers(records[str(mark)])) and (spaces := _aligning_spaces(lines)):
+        return spaces
+    return mark if is_usual or (mark and not is_text) else first_mark
+
+
+def _usual_width(widths: Sequence[int]) -> tuple[int, int]:
+    """Return the number of cells above 1 that accounts for the most separators, and how many rows have it."""
+    counts = Counter(width for width in widths if width > 1)
+    return max(counts.items(), key=lambda item: item[1] * (item[0] - 1 if item[1] > 1 else 1), default=(1, 0))
+
+
+def _first_row_delimiter(widths: dict[str, list[int]]) -> str | None:
+    """Return the delimiter of the first row, preferring one that gives the second row as many cells."""
+    candidates = {mark: counts[0] for mark, counts in widths.items() if counts and counts[0] > 1}
+    fitting = [mark for mark, count in candidates.items() if widths[mark][1:2] == [count]]
+    preferred = [mark for mark in fitting if mark in ";\t"] or fitting or list(candidates)
+    return max(preferred, key=candidates.__getitem__, default=None)
+
+
+def _names_one_column(lines: Sequence[str], is_text: bool) -> bool:
+    """Return whether a first line of one cell is the header of one column, and not a title."""
+    if is_text and _COLUMN_NAME.fullmatch(lines[0].strip().strip('"')):
+        return True
+    return len(lines) > 1 and all(is_value(line) for line in lines[1:] if line.strip()) and bool(lines[1].strip())
+
+
+def _has_decimal_commas(records: Sequence[Sequence[str]]) -> bool:
+    return any(len(cells) > 1 for cells in records) and all(is_plain_number(",".join(row)) for row in records[1:])
+
+
+def _has_aligned_numbers(records: Sequence[Sequence[str]]) -> bool:
+    """Return whether most rows have a cell with several numbers, which shows that the delimiter is not the only one."""
+    return 2 * sum(any(map(_ALIGNED_NUMBERS.search, cells)) for cells in records) > len(records)
+
+
+def _aligning_spaces(lines: Sequence[str]) -> str | None:
+    """Return the kind of spaces that splits the lines into equally many cells, of which many are numbers."""
+    counts = dict[str, int]()
+    for separator in _SPACED_CELLS:
+        records = [cells for _, cells, _ in sample_rows(lines, separator)]
+        width, count = _usual_width(list(map(len, records)))
+        cells = [cell for cells in records if len(cells) == width for cell in cells]
+        has_gaps = 2 * sum("  " in line.strip() for line in lines) > len(records)
+        is_one_column = len(filled_places(records[0] if records else ())) == 1 and width < 4 and not has_gaps
+        share = 0.2 if has_gaps else 0.4
+        if count >= max(2, 0.7 * len(records)) and sum(map(is_value, cells)) > share * len(cells) and not is_one_column:
+            counts[separator] = count
+    return max(counts, key=counts.__getitem__, default=None)

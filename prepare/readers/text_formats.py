@@ -1,0 +1,69 @@
+"""Tells a table from prose by its content, for files whose names say little, such as `sales.txt` and `adult.data`."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+
+from ...protocol.errors import LocalError
+from .layout_cells import cell_at, filled_places, pattern_of
+from .layout_header import find_head
+from .layout_options import SPACES, WIDE_SPACES, LayoutOptions, options_of
+from .layout_separator import find_separator, sample_rows
+from .suffixes import DATA_SUFFIXES, file_of, name_suffix
+from .text import open_text
+
+_SAMPLE_CHARS = 1 << 18
+_SAMPLED_LINES = 200
+_NAME = re.compile(r"\S{1,30}( \S{1,20}){0,3}(?<![.!?:])")
+_JSON_START = re.compile(r'\s*(\[\s*)?\{\s*"')
+
+
+def content_suffix(path: Path) -> str | None:
+    """Return ".csv", ".jsonl" or ".txt" if a file's content or options show that format. Raises LocalError."""
+    options = options_of(path)
+    if options.format or options != LayoutOptions(encoding=options.encoding):
+        return ".txt" if options.format == "text" else ".csv"
+    with suppress(OSError, LocalError):  # The file's reader reports it.
+        status = file_of(path).stat()
+        return _detect(path.absolute(), (status.st_size, status.st_mtime_ns))
+    return None
+
+
+@lru_cache(maxsize=64)
+def _detect(path: Path, version: tuple[int, int]) -> str | None:
+    with open_text(path) as file:
+        text = file.read(_SAMPLE_CHARS)
+    suffix = name_suffix(path)
+    if _JSON_START.match(text):
+        return None if suffix == ".txt" else ".jsonl"
+    lines = re.findall(r"[^\r\n]*(?:\r\n?|\n|\Z)", text)[: -2 if len(text) == _SAMPLE_CHARS else -1]
+    is_table = "\0" not in text and (suffix in DATA_SUFFIXES or holds_table(lines[:_SAMPLED_LINES]))
+    return ".csv" if is_table else None
+
+
+def holds_table(lines: Sequence[str]) -> bool:
+    """Return whether lines are a table. Verses, dialogues and lists can have equally many commas or tabs too."""
+    if (separator := find_separator(lines, is_text=False)) is None or not (rows := sample_rows(lines, separator)):
+        return False
+    head = find_head(rows)
+    records = [cells for _, cells, _ in rows[head.first_example :]]
+    width, count = max(Counter(map(len, records)).items(), key=lambda item: item[1], default=(0, 0))
+    pattern = pattern_of(rows)
+    if pattern.fill < 2 or count < max(2, 0.8 * len(records)) or head.header.start > max(count, 20):
+        return False
+    if separator in (SPACES, WIDE_SPACES):  # A word that never changes, as in "2 plus 3 is 5", belongs to a sentence.
+        word_columns = ({cell_at(cells, place) for cells in records} for place in pattern.labels - pattern.values)
+        return all(len(texts) > 1 for texts in word_columns) or "  " in lines[-1].strip()
+    is_punctuation = separator in ",;" and all(line.count(f"{separator} ") == line.count(separator) for line in lines)
+    texts = [cells[place] for cells in records for place in filled_places(cells)]
+    has_short_cells = sum(len(text.split()) for text in texts) <= 3 * len(texts)
+    if pattern.values and (has_short_cells or len(pattern.values) > 1):
+        return True
+    names = [cell.strip() for index in head.header for cell in rows[index][1] if cell.strip()]
+    has_names = len(names) >= width - 1 and len(names) > 1 and all(map(_NAME.fullmatch, names))
+    return not is_punctuation and (has_names or (has_short_cells and width > 2))
