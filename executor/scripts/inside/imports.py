@@ -41,6 +41,15 @@ WELL_KNOWN_PACKAGES = {name: name for name in _SAME_NAMES.split()} | {
 
 _INSTALLS_PACKAGES = re.compile(r"""pip3?["', ]+install\b|uv +(?:run|sync)\b""")
 _TENSORBOARD_VALUE = re.compile(r"(\S+=)?tensorboard")
+_TENSORBOARD_USE = re.compile(
+    r"""Tensor[Bb]oardLogger\(|tensorboard_log=(?!None)|(report_to|log_with)=\[?["']tensorboard["']"""
+)
+_REMOVED_FROM_NUMPY_2 = re.compile(
+    r"\b(?:np|numpy)\.(?:Inf|Infinity|infty|NINF|PINF|NaN|NAN|float_|complex_|string_|unicode_|asfarray|alltrue|sometrue"
+    r"|bool8|int0|product|cumproduct|round_|mat|in1d|trapz)\b(?! *=[^=])"
+)
+_CHECKS_NUMPY = re.compile(r"(?:np|numpy)\.(?:__version__|lib\.NumpyVersion|\w+ = )|(?:has|get)attr\((?:np|numpy),")
+_STRING = re.compile(r"""(["']).*?\1""")
 _COMMENT_OR_DOCSTRING = re.compile("|".join((r"#.*", r'"""[\s\S]*?"""', r"'''[\s\S]*?'''")))
 _TOP_LEVEL_IMPORT = re.compile(r"(?m)^(?:from +(\.*)([\w.]*) +)?import +(\([^)]*\)|[^;\n]*)")
 
@@ -70,30 +79,35 @@ def missing_modules(
 ) -> set[str]:
     """Return the top-level modules that the scripts are certain to import, and that no layer and no file provides.
 
-    TensorBoard counts too if the command asks for it, as with `--report_to tensorboard`.
+    TensorBoard counts too if the command or the code asks a library for it, as `--report_to tensorboard` does.
     """
-    folders = list(dict.fromkeys([*(script.parent for script in scripts), start_folder, Path(), Path("src")]))
-    find_files = cache(lambda folder, name: list(_module_files(folder, name)))
-    modules = {"tensorboard"} if scripts and any(map(_TENSORBOARD_VALUE.fullmatch, command)) else set[str]()
-    pending_files = list(scripts)
-    seen_files = set(scripts)
-    while pending_files:
-        file = pending_files.pop()
-        for level, name in _imports(_read(file)):
-            roots = list(file.parents)[level - 1 : level] if level else folders
-            own_files = {path for root in roots for path in find_files(root, name)}
-            pending_files += own_files - seen_files
-            seen_files |= own_files
-            if not level and not own_files:
-                modules.add(name.removeprefix("torch.utils.tensorboard").partition(".")[0] or "tensorboard")
+    texts, modules = _follow_imports(scripts, start_folder)
+    is_named = any(map(_TENSORBOARD_VALUE.fullmatch, command))
+    is_used = any(_TENSORBOARD_USE.search(_code(text)) for text in texts.values() if "oard" in text)
+    if scripts and (is_named or (is_used and "tensorboardX" not in {*modules, *provided_modules(layers)})):
+        modules.add("tensorboard")
     modules -= sys.stdlib_module_names
     modules -= provided_modules(layers)
-    if modules and any("sys.path" in _read(file) for file in seen_files):
+    if modules and any("sys.path" in text for text in texts.values()):
         for path in source_files(Path()):
             if path.suffix in (".py", ".so"):
                 importable = (part for part in (path, *path.parents) if not (part.parent / "__init__.py").exists())
                 modules -= {part.name.partition(".")[0] for part in importable}
     return modules
+
+
+def old_numpy_use(scripts: Sequence[Path], start_folder: Path = Path()) -> str:
+    """Return where the scripts or their modules use a name that NumPy 2 has removed, as "a.py uses np.Inf", or ""."""
+    texts = _follow_imports(scripts, start_folder)[0]
+    return next((f"{file} uses {name}" for file, text in texts.items() if (name := removed_numpy_name(text))), "")
+
+
+def removed_numpy_name(text: str) -> str:
+    """Return a name in a file's code that NumPy 2 has removed, or "" if it has none or is written for both versions."""
+    if not _REMOVED_FROM_NUMPY_2.search(text) or _CHECKS_NUMPY.search(text):
+        return ""
+    match = _REMOVED_FROM_NUMPY_2.search(_STRING.sub("", _code(text)))
+    return match[0] if match else ""
 
 
 def provided_modules(layers: Sequence[str]) -> set[str]:
@@ -111,12 +125,37 @@ def needs_pkg_resources(layers: Sequence[str], node_folders: Sequence[str]) -> b
     return bool(own_layers) and "pkg_resources" not in provided_modules(layers) and any(map(imports_it, own_layers))
 
 
+def _follow_imports(scripts: Sequence[Path], start_folder: Path) -> tuple[dict[Path, str], set[str]]:
+    """Return the text of the scripts and of the project's files that they import, and the other top-level modules."""
+    folders = list(dict.fromkeys([*(script.parent for script in scripts), start_folder, Path(), Path("src")]))
+    find_files = cache(lambda folder, name: list(_module_files(folder, name)))
+    modules = set[str]()
+    texts = dict[Path, str]()
+    pending_files = list(scripts)
+    while pending_files:
+        file = pending_files.pop()
+        if file in texts:
+            continue
+        texts[file] = _read(file)
+        for level, name in _imports(texts[file]):
+            roots = list(file.parents)[level - 1 : level] if level else folders
+            own_files = [path for root in roots for path in find_files(root, name)]
+            pending_files += own_files
+            if not level and not own_files:
+                modules.add(name.removeprefix("torch.utils.tensorboard").partition(".")[0] or "tensorboard")
+    return texts, modules
+
+
+def _code(text: str) -> str:
+    return _COMMENT_OR_DOCSTRING.sub("", text)
+
+
 def _imports(text: str) -> Iterator[tuple[int, str]]:
     """Yield the number of leading dots and the dotted name of each import at a file's top level, until it runs pip.
 
     Parsing the files of a large project properly would delay every start by seconds.
     """
-    code = _INSTALLS_PACKAGES.split(_COMMENT_OR_DOCSTRING.sub("", text), maxsplit=1)[0]
+    code = _INSTALLS_PACKAGES.split(_code(text), maxsplit=1)[0]
     for dots, module, names in _TOP_LEVEL_IMPORT.findall(code):
         for name in re.findall(r"(?:^|[,(])\s*([\w.*]+)", names):
             yield len(dots), f"{module}.{name}".lstrip(".")

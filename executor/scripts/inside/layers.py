@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
+import itertools
 import json
 import os
 import shutil
@@ -13,9 +14,12 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from . import CACHE, HOME
+from .environment import say
 
 T = TypeVar("T")
 _COMPLETE = "complete.json"
+_PROVISIONAL = "provisional"  # the file that marks a layer which no later job may use
+_passing_failures = list[str]()
 
 
 def cached_layer(inputs: object, build: Callable[[Path], T], *, is_reusable: bool = True) -> T:
@@ -28,12 +32,24 @@ def cached_layer(inputs: object, build: Callable[[Path], T], *, is_reusable: boo
     folder.parent.mkdir(exist_ok=True)
     with folder.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
+        # A running job may still use a provisional layer, so the next one gets a new folder.
+        folders = (folder.with_name(f"{key}-{number}" if number else key) for number in itertools.count())
+        folder = next(each for each in folders if not all((each / name).exists() for name in (_PROVISIONAL, _COMPLETE)))
         if not (folder / _COMPLETE).exists():
             shutil.rmtree(folder, ignore_errors=True)
             folder.mkdir()
+            failures_before = len(_passing_failures)
             (folder / "complete.new").write_text(json.dumps(build(folder)))
+            if len(_passing_failures) > failures_before:
+                say("The package index has failed meanwhile, so the next job installs these packages again.")
+                (folder / _PROVISIONAL).write_text("\n".join(_passing_failures[failures_before:]))
             (folder / "complete.new").replace(folder / _COMPLETE)
         return cast(T, json.loads((folder / _COMPLETE).read_text()))
+
+
+def note_passing_failure(message: str) -> None:
+    """Keep later jobs from reusing the layer that is being built, whose versions may be the result of this failure."""
+    _passing_failures.append(message)
 
 
 def installer_inputs(layers: Sequence[str]) -> list[Any]:

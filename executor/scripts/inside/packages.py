@@ -43,6 +43,10 @@ def accepts(requirement: Requirement, version: str) -> bool:
     return requirement.specifier.contains(version, prereleases=True)
 
 
+def is_pin(requirement: Requirement) -> bool:
+    return any(clause.operator == "==" and "*" not in clause.version for clause in requirement.specifier)
+
+
 def name_of(requirement: Requirement) -> str:
     return canonicalize_name(requirement.name)
 

@@ -4,21 +4,17 @@ from __future__ import annotations
 
 import re
 import subprocess
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 
-from packaging.specifiers import SpecifierSet
-
 from .environment import say, site_packages
-from .packages import applies, installed_packages, name_of, parse_requirements
+from .packages import installed_packages
 
 TORCH_COMPANIONS = ("torchvision", "torchaudio")  # Each release works with one release and one build of PyTorch.
 TORCH_FAMILY = ("torch", *TORCH_COMPANIONS)
 _INDEX = "https://download.pytorch.org/whl"
 _INDEX_TIMEOUT_S = 20
-_TORCH_WITH_NUMPY_2 = [f"2.{minor}.{patch}" for minor in range(3, 100) for patch in range(5)]
-_LAST_NUMPY_1 = "1.26.4"
 
 
 def match_torch_build(python: Path, torch_version: str, install: Callable[[str, str], bool]) -> bool:
@@ -32,17 +28,12 @@ def match_torch_build(python: Path, torch_version: str, install: Callable[[str, 
         if name in packages and subprocess.call([python, "-I", "-c", f"import {name}"], stderr=subprocess.DEVNULL):
             version = packages[name].version.partition("+")[0]
             if not _reaches_index() or not install(f"{_INDEX}/{build}", f"{name}=={version}+{build}"):
+                say(
+                    f"PyPI's {name} {version} does not load with the node's PyTorch {torch_version}, and PyTorch's "
+                    f"index has not given its {build} build. PyPI's build of PyTorch is installed, which is several GB."
+                )
                 return False
     return True
-
-
-def predates_numpy_2(lines: Sequence[str]) -> bool:
-    """Return whether requirements hold PyTorch below 2.3 and leave NumPy open. Their author has had NumPy 1."""
-    specifiers = {name_of(each): each.specifier for each in parse_requirements(lines) if applies(each)}
-    if "torch" not in specifiers or not specifiers.get("numpy", SpecifierSet()).contains(_LAST_NUMPY_1):
-        return False
-    torch_versions = SpecifierSet(without_build(f"torch{specifiers['torch']}").removeprefix("torch"))
-    return not any(torch_versions.filter(_TORCH_WITH_NUMPY_2)) and not re.search(r"=[3-9]\b", str(torch_versions))
 
 
 def names_unreachable_index(setting: object) -> bool:

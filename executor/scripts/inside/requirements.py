@@ -1,4 +1,8 @@
-"""Installs a script's requirements with pip, as a layer on top of the node's packages (see `environment.py`)."""
+"""Installs a script's requirements as a layer on top of the node's packages (see `environment.py`).
+
+uv installs them, because it stores each package once and chooses versions without downloading them. pip gets what is
+written for pip alone: its options and variables, local files and further indexes. It also gets what uv has refused.
+"""
 
 from __future__ import annotations
 
@@ -6,13 +10,10 @@ import json
 import os
 import platform
 import re
-import shutil
 import subprocess
-import sys
 import tempfile
 import tomllib
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -23,12 +24,24 @@ from packaging.utils import canonicalize_name
 from . import JOB_FOLDER
 from .environment import NOTEBOOK_PACKAGES, SetupFailed, create_environment, say, site_packages
 from .layers import cached_layer, installer_inputs
-from .packages import accepts, applies, installed_packages, metadata_folders, name_of, parse_requirements
-from .pytorch import TORCH_COMPANIONS, match_torch_build, names_unreachable_index, predates_numpy_2, without_build
-from .upload_dates import PinnedProject, is_pin, pinned_project
+from .old_projects import Unlocked, install_unlocked
+from .packages import accepts, applies, installed_packages, is_pin, name_of, parse_requirements
+from .pytorch import TORCH_COMPANIONS, match_torch_build, names_unreachable_index, without_build
+from .resolver import Resolver
+from .upload_dates import PinnedProject, pinned_project
+from .uv import UvFailed
 
 _INDEX_OPTIONS = ("-i ", "--index-url", "--extra-index-url", "--pre", "--hash", "--trusted-host")
-WHEEL_CHECK = ("--no-deps", "--only-binary=:all:")  # options of both pip and uv
+_PUBLIC_INDEX = re.compile(r"(-i|-f|--(extra-)?index-url|--find-links)[ =]+https://(download\.pytorch|pypi)\.org/\S*")
+_REMOTE_PACKAGE = re.compile(r"(git\+)?https://\S+")
+_VARIABLES_FOR_BOTH = {
+    "PIP_CERT",
+    "PIP_DEFAULT_TIMEOUT",
+    "PIP_DISABLE_PIP_VERSION_CHECK",
+    "PIP_INDEX_URL",
+    "PIP_NO_INPUT",
+}
+_AS_PIP = {"UV_INDEX_STRATEGY": "unsafe-best-match"}  # It takes the best version of all indexes.
 _RELATIVE_CONSTRAINTS = re.compile(r"(?m)^(-c\s*|--constraint[\s=]+)(?![\s/]|\w+:)")
 _INCLUDE = re.compile(r"(?:-r\s*|--requirement[\s=]+)(\S+)")
 _LOCAL_PROJECT = re.compile(r"""(?:-e\s*|--editable[\s=]+)?["']?(?:file:)?([^\s"'\[;]+)(?:\[([\w\s,.-]*)\])?["']?""")
@@ -36,15 +49,16 @@ _LOCAL_PROJECT = re.compile(r"""(?:-e\s*|--editable[\s=]+)?["']?(?:file:)?([^\s"
 
 @dataclass(frozen=True, slots=True)
 class Requirements:
-    """What pip installs: single requirements, and the lines of a requirements file with those that it includes."""
+    """Single requirements, and the lines of a requirements file with those that it includes."""
 
     packages: list[str]
     file_lines: list[str]
     file: Path | None  # None if there is none, or if pip must get only `file_lines`
     origins: list[str]  # for the log
-    held_versions: Sequence[str] = ()  # of lower packages, which pip must not replace
+    held_versions: Sequence[str] = ()  # of lower packages, which must not be replaced
     added_packages: Sequence[str] = ()  # those of `packages` that come from `--with`
     may_be_dated: bool = False  # whether pins may limit the other packages to their time (`upload_dates.py`)
+    old_numpy_use: str = ""  # where the code uses a name that NumPy 2 lacks
 
     @property
     def lines(self) -> list[str]:
@@ -64,7 +78,9 @@ class Requirements:
         return replace(self, packages=packages, file_lines=file_lines, file=file)
 
 
-def read_requirements(metadata: str | None, file: Path | None, packages: Sequence[str]) -> Requirements:
+def read_requirements(
+    metadata: str | None, file: Path | None, packages: Sequence[str], old_numpy_use: str = ""
+) -> Requirements:
     """Join a script's inline metadata, its requirements file and the packages of `--with`."""
     origins = [
         *(["the script's metadata"] if metadata is not None else []),
@@ -75,76 +91,104 @@ def read_requirements(metadata: str | None, file: Path | None, packages: Sequenc
     added_packages = packages[: -len(NOTEBOOK_PACKAGES)] if has_runner else packages
     packages = [*([] if metadata is None else _dependencies(metadata)), *packages]
     file_lines = list(_read_lines(file, ())) if file else []
-    return Requirements(packages, file_lines, file, origins, added_packages=added_packages, may_be_dated=True)
+    return Requirements(
+        packages,
+        file_lines,
+        file,
+        origins,
+        added_packages=added_packages,
+        may_be_dated=True,
+        old_numpy_use=old_numpy_use,
+    )
 
 
 def install_requirements(requirements: Requirements, node_folders: list[str]) -> list[str]:
     """Install the requirements, unless an earlier job has. Return their layer, or none if they name no package."""
-    if all(line.startswith((*_INDEX_OPTIONS, "-f", "--find-links", "--no-index")) for line in requirements.lines):
+    options = (*_INDEX_OPTIONS, "-f", "--find-links", "--no-index")
+    adds_numpy = requirements.old_numpy_use and not _needs_pip(requirements.lines)
+    if all(line.startswith(options) for line in requirements.lines) and not adds_numpy:
         return []
-    has_numpy = "numpy" in metadata_folders(node_folders) and sys.version_info < (3, 13)  # as NumPy 1's wheels
-    numpy_lines = ["numpy<2"] if has_numpy and predates_numpy_2(requirements.lines) else []
-    project = _pinned_project(requirements, numpy_lines)
+    project = _pinned_project(requirements)
 
     def build(environment: Path) -> str:
         say("Installing the script's requirements.")
-        python = create_environment(environment, node_folders)
-
-        def install(lines: list[str]) -> None:
-            with suppress(SetupFailed):
-                if numpy_lines:
-                    say("The requirements name a PyTorch from before NumPy 2, so NumPy 1 is tried first.")
-                    return install_exactly([*lines, *numpy_lines])
-            install_exactly(lines)
-
-        def install_dated(lines: list[str]) -> bool:
-            added_requirements = list(parse_requirements(requirements.added_packages))
-            bounds = project.upper_bounds(python, added_requirements, node_folders) if project else []
-            try:
-                if bounds:
-                    install_exactly([*lines, *numpy_lines], bounds)
-            except SetupFailed:
-                say("That did not work, so the packages without a pin are today's.")
-                shutil.rmtree(environment)
-                create_environment(environment, node_folders)
-                return False
-            return bool(bounds)
-
-        def install_exactly(lines: list[str], bounds: Sequence[str] = ()) -> None:
-            file = requirements.file
-            if file is None or lines != requirements.file_lines:
-                file = environment / "requirements.txt"  # pip would look for a file of constraints beside this one.
-                file.write_text(_RELATIVE_CONSTRAINTS.sub(f"-c {JOB_FOLDER}/", "\n".join(lines)))
-            (held_file := environment / "held.txt").write_text("\n".join([*requirements.held_versions, *bounds]))
-            arguments = ["-c", str(held_file), "-r", str(file), "--", *requirements.packages]
-            keeps_torch = bool(bounds) and not _chooses_torch(requirements.lines, node_folders)
-            _install(python, arguments, node_folders, keeps_torch=keeps_torch)
-
-        def has_wheel(text: str) -> bool:
-            options = [word for line in index_options(lines) for word in line.split()]
-            return _pip(python, "--dry-run", *WHEEL_CHECK, *options, text, is_quiet=True)
-
         lines = _reachable_lines(requirements.file_lines)
-        try:
-            if not install_dated(lines):
-                install(lines)
-        except SetupFailed:
-            newer_lines = [allow_newer(line, has_wheel) for line in lines]
-            if newer_lines == lines:
-                raise
-            install(newer_lines)
+        if _needs_pip([*requirements.packages, *lines]):
+            _install_with_pip(environment, requirements, lines, node_folders, keeps_torch=False)
+        elif not _install_with_uv(environment, requirements, lines, project, node_folders):
+            say("uv could not install the requirements, so pip tries them as they are written.")
+            keeps_torch = not _chooses_torch(requirements.lines, node_folders)
+            _install_with_pip(environment, requirements, lines, node_folders, keeps_torch=keeps_torch)
         create_environment(environment, [])
         return str(site_packages(environment))
 
     inputs: list[object] = ["requirements", requirements.lines, installer_inputs(node_folders)]
-    inputs += [[project.commit_day, requirements.added_packages]] if project else []
+    inputs += [project and [project.commit_day], requirements.added_packages, bool(requirements.old_numpy_use)]
     return [cached_layer(inputs, build, is_reusable=not any(map(depends_on_job, requirements.lines)))]
 
 
-def _pinned_project(requirements: Requirements, more_lines: list[str]) -> PinnedProject | None:
+def _needs_pip(lines: Sequence[str]) -> bool:
+    """Return whether a line or a variable may mean something else to uv than to pip."""
+    if any(name.startswith("PIP_") and name not in _VARIABLES_FOR_BOTH for name in os.environ):
+        return True
+    return not all(
+        _is_named(line) or _PUBLIC_INDEX.fullmatch(line) or _REMOTE_PACKAGE.fullmatch(line) for line in lines
+    ) or any("${" in line for line in lines)
+
+
+def _is_named(line: str) -> bool:
+    """Return whether a line is a requirement without options, from an index or from the web."""
+    try:
+        requirement = Requirement(line)
+    except InvalidRequirement:
+        return False
+    return bool(_REMOTE_PACKAGE.fullmatch(requirement.url)) if requirement.url else not os.path.isfile(requirement.name)
+
+
+def _install_with_uv(
+    environment: Path,
+    requirements: Requirements,
+    file_lines: list[str],
+    pinned: PinnedProject | None,
+    layers: list[str],
+) -> bool:
+    """Return whether uv has installed the requirements. If not, the environment is empty."""
+    lines = [*requirements.packages, *file_lines]
+    resolver = Resolver(environment, layers, [line for line in lines if not _is_named(line)], variables=_AS_PIP)
+    own_lines = [line for line in lines if line not in requirements.added_packages]
+    project = Unlocked(
+        requirements=[Requirement(line) for line in own_lines if _is_named(line)],
+        sources={},
+        pinned=pinned,
+        old_numpy_use=requirements.old_numpy_use,
+        added=[Requirement(line) for line in requirements.added_packages if _is_named(line)],
+        held_versions=requirements.held_versions,
+    )
+    try:
+        install_unlocked(resolver, project)
+    except (UvFailed, SetupFailed):
+        resolver.clear()
+        return False
+    return True
+
+
+def _install_with_pip(
+    environment: Path, requirements: Requirements, file_lines: list[str], layers: list[str], *, keeps_torch: bool
+) -> None:
+    python = create_environment(environment, layers)
+    file = requirements.file
+    if file is None or file_lines != requirements.file_lines:
+        file = environment / "requirements.txt"  # pip would look for a file of constraints beside this one.
+        file.write_text(_RELATIVE_CONSTRAINTS.sub(f"-c {JOB_FOLDER}/", "\n".join(file_lines)))
+    (held_file := environment / "held.txt").write_text("\n".join(requirements.held_versions))
+    arguments = ["-c", str(held_file), "-r", str(file), "--", *requirements.packages]
+    _install(python, arguments, layers, keeps_torch=keeps_torch)
+
+
+def _pinned_project(requirements: Requirements) -> PinnedProject | None:
     lines = [line for line in requirements.packages if line not in requirements.added_packages]
-    lines += [*requirements.file_lines, *more_lines]
-    if not requirements.may_be_dated or any("--hash" in line for line in lines):  # With hashes, all is pinned.
+    lines += requirements.file_lines
+    if not requirements.may_be_dated:
         return None
     return pinned_project(list(parse_requirements(map(without_build, lines))), source_options(lines))
 
@@ -158,31 +202,6 @@ def _chooses_torch(lines: Sequence[str], node_folders: list[str]) -> bool:
         else name_of(each) in TORCH_COMPANIONS and is_pin(each)
         for each in filter(applies, parse_requirements(lines))
     )
-
-
-def allow_newer(line: str, has_wheel: Callable[[str], bool]) -> str:
-    """Return a requirement without its upper bound, if only newer versions have a wheel for the node's Python.
-
-    This is the last resort for a project that is older than that Python. Any other line is returned as it is.
-    """
-    try:
-        requirement = Requirement(line)
-    except InvalidRequirement:
-        return line
-    old_specifier = requirement.specifier
-    requirement.specifier = SpecifierSet(
-        ",".join(
-            f">={clause.version.removesuffix('.*').partition('+')[0]}"
-            if clause.operator in ("==", "~=")
-            else str(clause)
-            for clause in old_specifier
-            if not clause.operator.startswith("<")
-        )
-    )
-    if requirement.specifier == old_specifier or has_wheel(line) or not has_wheel(str(requirement)):
-        return line
-    say(f"{line} has no wheel for the node's Python {platform.python_version()}, so a newer version is allowed.")
-    return str(requirement)
 
 
 def index_options(lines: Sequence[str]) -> list[str]:
@@ -230,7 +249,7 @@ def _dependencies(metadata: str) -> list[str]:
     if not isinstance(dependencies, list) or not all(isinstance(text, str) for text in dependencies):
         raise SetupFailed("`dependencies` in the script's `# /// script` block must be a list of strings")
     if "uv" in table.get("tool", ()):
-        say("The script's [tool.uv] settings are ignored, because pip installs its dependencies.")
+        say("The script's [tool.uv] settings are ignored.")
     return dependencies
 
 
@@ -277,8 +296,10 @@ def _install(python: Path, arguments: list[str], node_folders: list[str], *, kee
                 return
             keeps_torch = False  # Only its build changes.
             arguments = [*arguments, f"torch==={torch.version.partition('+')[0]}"]
-        if not keeps_torch:
-            say(f"That did not work with the node's PyTorch {torch.version}, so pip may now install another.")
+        elif not keeps_torch:
+            say(
+                f"pip has failed with the node's PyTorch {torch.version}, as it says above, and may now choose another."
+            )
     if keeps_torch or not _pip(python, *arguments):
         raise SetupFailed("pip could not install the script's requirements; its messages are in the job's log")
 

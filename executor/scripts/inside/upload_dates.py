@@ -20,23 +20,26 @@ import tempfile
 from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import date, timedelta
+from functools import cache
 from pathlib import Path
 
 from packaging.requirements import Requirement
-from packaging.tags import sys_tags
+from packaging.tags import Tag, sys_tags
 from packaging.utils import parse_sdist_filename, parse_wheel_filename
 
 from . import JOB_FOLDER
 from .environment import SetupFailed, say
-from .packages import accepts, applies, installed_packages, name_of, needs
-from .pytorch import TORCH_FAMILY
-from .uv import UvFailed, run_uv
+from .layers import note_passing_failure
+from .packages import accepts, applies, installed_packages, is_pin, name_of, needs
+from .pytorch import TORCH_FAMILY, without_build
+from .uv import UvFailed, planned_versions, run_uv
 
 _RECENT = timedelta(days=30)  # A younger project gets today's packages.
 _WHEELS_EXIST = date(2012 + sys.version_info.minor, 4, 1)  # half a year after the release of this Python
 _INDEX_TIMEOUT_S = 20
+_REFUSAL = re.compile(r"\b4(?!08|29)\d\d\b")  # an HTTP status of the index or the proxy that a retry would get too
 _REQUESTS_MAX = 8  # at a time
 _OVERRIDING_VARIABLES = (  # They name further sources of packages, or a date.
     *("PIP_EXTRA_INDEX_URL", "PIP_FIND_LINKS", "PIP_NO_INDEX", "PIP_UPLOADED_PRIOR_TO"),
@@ -49,7 +52,7 @@ class _Release:
     """What the index says of a pinned version."""
 
     day: date
-    is_for_other_pythons: bool  # Whether it has wheels, but none for this Python.
+    is_for_other_pythons: bool  # Whether it has wheels for Linux, but none for this Python.
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,11 +62,23 @@ class PinnedProject:
     requirements: list[Requirement]
     commit_day: date | None
 
+    def with_requirements(self, requirements: Sequence[Requirement]) -> PinnedProject:
+        indexed = (each for each in requirements if applies(each) and not each.url)
+        return replace(self, requirements=[Requirement(without_build(str(each))) for each in indexed])
+
+    def names_for_other_pythons(self) -> set[str]:
+        """Return the pinned packages whose version has wheels for Linux, but none for this Python."""
+        return {name for name, release in self._releases().items() if release.is_for_other_pythons}
+
+    def _releases(self) -> dict[str, _Release]:
+        pins = list(filter(is_pin, self.requirements))
+        with ThreadPoolExecutor(_REQUESTS_MAX) as pool:
+            return {name_of(pin): each for pin, each in zip(pins, pool.map(_release, pins), strict=True) if each}
+
     def upper_bounds(self, python: Path, free_requirements: Sequence[Requirement], layers: Sequence[str]) -> list[str]:
         """Return constraints for the open packages, or none if the project is recent or its day cannot be resolved."""
         pins = list(filter(is_pin, self.requirements))
-        with ThreadPoolExecutor(_REQUESTS_MAX) as pool:
-            releases = {name_of(pin): each for pin, each in zip(pins, pool.map(_release, pins), strict=True) if each}
+        releases = self._releases()
         day = max(_WHEELS_EXIST, self.commit_day or date.min, *(release.day for release in releases.values()))
         if not releases or _is_recent(day):
             return []
@@ -71,7 +86,7 @@ class PinnedProject:
         if self.commit_day is None:
             free += [each for each in self.requirements if not is_pin(each)]
         # uv would have to compile such a version to learn what it needs.
-        unbuilt_names = {name for name, release in releases.items() if release.is_for_other_pythons}
+        unbuilt_names = self.names_for_other_pythons()
         requirements = [each for each in self.requirements if name_of(each) not in unbuilt_names]
         try:
             versions = _versions_of(day, python, requirements, free)
@@ -104,8 +119,9 @@ def pinned_project(requirements: Sequence[Requirement], index_settings: Collecti
     return None if commit_day and _is_recent(commit_day) else PinnedProject(requirements, commit_day)
 
 
-def is_pin(requirement: Requirement) -> bool:
-    return any(clause.operator == "==" and "*" not in clause.version for clause in requirement.specifier)
+def upload_day(name: str, version: str) -> date | None:
+    release = _release(Requirement(f"{name}=={version}"))
+    return release.day if release else None
 
 
 def _is_recent(day: date) -> bool:
@@ -121,29 +137,43 @@ def _commit_day() -> date | None:
 
 
 def _release(pin: Requirement) -> _Release | None:
-    """Ask the index for a pinned version. Return None if it lacks that, or states no upload times (PEP 700)."""
-    from http.client import HTTPException  # A job that installs nothing should not wait for these imports.
-    from urllib.request import Request, urlopen
-
-    indexes = map(os.environ.get, ("UV_DEFAULT_INDEX", "UV_INDEX_URL", "PIP_INDEX_URL"))
-    url = f"{next(filter(None, indexes), 'https://pypi.org/simple').rstrip('/')}/{name_of(pin)}/"
-    headers = {"Accept": "application/vnd.pypi.simple.v1+json", "User-Agent": "cyxnode"}
+    """Return a pinned version, or None if the index lacks it or states no upload times (PEP 700)."""
     days = []
-    wheel_tags = set[object]()
-    with suppress(OSError, HTTPException, ValueError, LookupError, TypeError):
-        with urlopen(Request(url, headers=headers), timeout=_INDEX_TIMEOUT_S) as response:
-            files = json.load(response)["files"]
-        for file in files:
+    wheel_tags = set[Tag]()
+    with suppress(ValueError, LookupError, TypeError):
+        for file in _listed_files(name_of(pin)):
             with suppress(ValueError):  # Old files have names of other forms.
                 if file["filename"].endswith(".whl"):
                     _, version, _, tags = parse_wheel_filename(file["filename"])
                 else:
-                    version, tags = parse_sdist_filename(file["filename"])[1], frozenset()
+                    version = parse_sdist_filename(file["filename"])[1]
+                    tags = frozenset()
                 if accepts(pin, str(version)):
                     days.append(date.fromisoformat(file["upload-time"][:10]))
                     wheel_tags |= tags
-        return _Release(min(days), bool(wheel_tags) and wheel_tags.isdisjoint(sys_tags()))
+        is_for_linux = any(tag.platform.startswith("manylinux") for tag in wheel_tags)
+        return _Release(min(days), is_for_linux and wheel_tags.isdisjoint(sys_tags()))
     return None
+
+
+@cache
+def _listed_files(name: str) -> list[dict[str, str]]:
+    """Return the name and the upload time of a package's files, or nothing if the index does not answer in JSON."""
+    from http.client import HTTPException  # A job that installs nothing should not wait for these imports.
+    from urllib.request import Request, urlopen
+
+    indexes = map(os.environ.get, ("UV_DEFAULT_INDEX", "UV_INDEX_URL", "PIP_INDEX_URL"))
+    url = f"{next(filter(None, indexes), 'https://pypi.org/simple').rstrip('/')}/{name}/"
+    headers = {"Accept": "application/vnd.pypi.simple.v1+json", "User-Agent": "cyxnode"}
+    try:
+        with urlopen(Request(url, headers=headers), timeout=_INDEX_TIMEOUT_S) as response:
+            return [{key: file[key] for key in ("filename", "upload-time")} for file in json.load(response)["files"]]
+    except (ValueError, LookupError, TypeError):
+        return []
+    except (OSError, HTTPException) as error:
+        if url.startswith("http") and "@" not in url and not _REFUSAL.search(str(error)):
+            note_passing_failure(f"{name}: {error}")
+        return []
 
 
 def _versions_of(day: date, python: Path, requirements: list[Requirement], free: list[Requirement]) -> dict[str, str]:
@@ -156,7 +186,7 @@ def _versions_of(day: date, python: Path, requirements: list[Requirement], free:
             (folder / "requirements.in").write_text("\n".join(map(str, requirements)))
             files = ("requirements.in", "--excludes=excludes.txt", "--output-file=versions.txt")
             run_uv(python, "pip", "compile", "--no-config", *files, *options, folder=folder, is_quiet=True)
-            return dict(re.findall(r"(?m)^([\w.-]+)==(\S+)", (folder / "versions.txt").read_text()))
+            return planned_versions((folder / "versions.txt").read_text())
 
         dated_requirements = [each for each in requirements if each not in free]
         versions = resolve(dated_requirements, f"--exclude-newer={day + timedelta(days=1)}")

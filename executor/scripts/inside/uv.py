@@ -10,15 +10,20 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+import re
 import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
 from . import JOB_ENVIRONMENT
 from .environment import SetupFailed, site_packages
-from .packages import metadata_folders
+from .layers import note_passing_failure
+from .packages import accepts, is_pin, metadata_folders, name_of
 from .project import read_project
 from .pytorch import names_unreachable_index
 
@@ -26,6 +31,9 @@ _STAND_IN = "STAND_IN"  # the name of the file that marks one
 _PROJECT_KEYS = (  # of [tool.uv], which a uv.toml may not have
     *("build-backend", "conflicts", "default-groups", "dependency-groups", "dev-dependencies", "environments"),
     *("managed", "package", "required-environments", "sources", "workspace"),
+)
+_PASSING_FAILURE = re.compile(
+    r"Request failed after|HTTP status server error|429 Too Many|error decoding response body|network timeout"
 )
 _INDEX_VARIABLES = {"PIP_INDEX_URL": "UV_INDEX_URL", "PIP_EXTRA_INDEX_URL": "UV_EXTRA_INDEX_URL"}
 
@@ -63,8 +71,16 @@ def run_uv(python: Path, *arguments: str | Path, folder: Path, is_quiet: bool = 
             if not is_quiet and not line.startswith(("Using Python", "Checked ", "Audited ", "Uninstalled ", " - ")):
                 print(line, end="", flush=True)
     if uv.returncode:
-        raise UvFailed(output)
+        error = UvFailed(output)
+        if error.is_passing:
+            note_passing_failure(output)
+        raise error
     return output
+
+
+def planned_versions(output: str) -> dict[str, str]:
+    """Return the version or the URL of each package in the output of a dry run or of `uv pip compile`."""
+    return dict(re.findall(r"(?m)^(?: \+ )?([\w.-]+)(?:==| @ )(\S+)", output))
 
 
 def _reachable_settings(settings: dict[str, object]) -> dict[str, object]:
@@ -79,6 +95,22 @@ def _reachable_settings(settings: dict[str, object]) -> dict[str, object]:
 
 class UvFailed(Exception):
     """uv has exited with an error. The message is its output."""
+
+    @property
+    def is_passing(self) -> bool:
+        """Whether the network or the index has failed, so that the same command may work later."""
+        return bool(_PASSING_FAILURE.search(" ".join(str(self).split())))
+
+    @property
+    def unbuilt(self) -> tuple[str, str] | None:
+        """The name and the version of the package whose build has failed, if that is the error."""
+        match = re.search(r"Failed to (?:download and )?build\s+`([\w.-]+)==([^`]+)`", str(self))
+        return (canonicalize_name(match[1]), match[2]) if match and not self.is_passing else None
+
+    def is_unbuilt_pin(self, requirements: Sequence[Requirement]) -> bool:
+        """Return whether the error is the failed build of a version that one of the requirements pins."""
+        name, version = self.unbuilt or ("", "")
+        return any(name_of(each) == name and is_pin(each) and accepts(each, version) for each in requirements)
 
 
 @contextmanager

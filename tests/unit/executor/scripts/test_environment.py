@@ -10,7 +10,6 @@ from pathlib import Path
 import nbformat
 import pytest
 
-from cyxnode.executor.scripts.inside.pytorch import predates_numpy_2
 from support.processes.script_packages import VERSIONS, indexed_node, use_tiny_packages, write_wheel
 from support.processes.script_sandbox import needs_bubblewrap
 
@@ -88,28 +87,6 @@ async def test_a_package_beside_hidden_ones_still_lies_in_site_packages(node, ti
     """dill, and so `datasets`, pickles any other module by value, which fails for extension types."""
     log = await node.output("import tables; print(tables.__file__)", packages=("picky",))
     assert "are hidden" in log and log.endswith("/site-packages/tables.py\n")
-
-
-@pytest.mark.parametrize(
-    ("lines", "is_old"),
-    [
-        ("numpy torch==1.9.0", True),
-        ("torch==2.1.2+cu118 numpy>=1.20", True),
-        ("torch>=1.8,<2.3", True),
-        ("torch==1.*", True),
-        ("torch~=2.1.0", True),
-        ("torch>=2.6 torch==2.2.2;sys_platform=='darwin'", False),
-        ("torch==2.6.0+cu124", False),
-        ("torch==3.0", False),
-        ("torch==2.*", False),
-        ("torch==2.3.0", False),
-        ("torch>=1.8", False),
-        ("torch==1.9.0 numpy==1.19.5", False),
-        ("torch==2.0.1 numpy>=2", False),
-    ],
-)
-def test_an_old_pytorch_implies_numpy_1_unless_the_requirements_decide(lines, is_old) -> None:
-    assert predates_numpy_2(lines.split()) == is_old
 
 
 async def test_the_variables_of_a_shell_are_set(node) -> None:

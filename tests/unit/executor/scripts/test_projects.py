@@ -349,7 +349,7 @@ async def test_what_a_script_imports_and_nothing_declares_is_installed(node) -> 
 )
 async def test_only_a_bound_that_is_too_old_for_the_nodes_python_is_lifted(node, files) -> None:
     log = await node.output(VERSIONS, files, command=("main.py", "torch", "tool"))
-    assert log.count("so a newer version is allowed") == 1 and log.endswith("\n2.0 1.0\n"), log
+    assert log.count(" -> ") == 1 and log.endswith("\n2.0 1.0\n"), log
 
 
 async def test_a_version_that_does_not_exist_yet_fails_the_job(node) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from datetime import UTC, datetime, timedelta
+from http.server import SimpleHTTPRequestHandler
 
 import pytest
 
@@ -88,6 +89,20 @@ class TestAProjectWithPins:
     async def test_todays_versions_stand_in_if_its_day_has_no_solution(self, node, commit, file):
         files = declaring(file, "frames==1.0", "newcomer") | commit(60)
         assert await node.versions(NAMES, files=files) == "2.0 3.0 None 2.0"
+
+    async def test_what_is_installed_while_the_index_fails_is_not_reused(self, node, commit, file, monkeypatch):
+        files = declaring(file, "frames==1.0") | commit(60)
+        answer = SimpleHTTPRequestHandler.do_GET
+
+        def fail_for_dates(handler) -> None:
+            return handler.send_error(503) if handler.headers["User-Agent"] == "cyxnode" else answer(handler)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(SimpleHTTPRequestHandler, "do_GET", fail_for_dates)
+            assert await node.versions("helper", files=files) == "3.0"
+        assert await node.versions("helper", files=files) == "2.0"
+        node.requests.clear()
+        assert (await node.versions("helper", files=files), node.requests) == ("2.0", [])
 
     async def test_its_day_does_not_cost_the_nodes_pytorch(self, node, commit, file):
         files = declaring(file, "frames==1.0", "trainer") | commit(60)
