@@ -12,7 +12,7 @@ import threading
 import time
 import warnings
 from collections.abc import Mapping
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -39,6 +39,7 @@ from .progress import IMPORTING, LOADING_TOKENIZER, ProgressWriter
 
 if TYPE_CHECKING:
     from ...prepare.finetuning.inspection import Inspector
+    from ...prepare.readers.table_kinds import TableKind
 
 GRAPH_JOB_MEMORY_BYTES = 8 * 1024**3
 GRAPH_JOB_FILE_MAX_BYTES = 2 * 1024**3  # per written file, since an upload may unpack to far more than its size
@@ -77,7 +78,18 @@ class ModelService:
         from ...prepare.editor.describing import describe_data
 
         _download_from_ipfs(spec)
-        return describe_data(spec)
+        report = describe_data(spec)
+        report.holds_texts = bool(report.columns) and self.read_kind(spec) == "texts"
+        return report
+
+    def read_kind(self, spec: GraphSpec) -> TableKind:
+        """Return whether an upload holds texts, or numbers and categories."""
+        from ...prepare.readers.opening import opened
+        from ...prepare.readers.table_kinds import source_kind
+
+        with suppress(LocalError), opened(spec.dataset_uri) as content:  # The screen that gets it reports the error.
+            return source_kind(content)
+        return "unclear"
 
     def try_model(self, spec: GraphSpec, weights: Path, row: Mapping[str, str]) -> ModelTrial:
         """Run a trained graph on the spec's data, or else on `row`."""
@@ -219,7 +231,7 @@ def _main(folder: Path) -> None:
     while sys.stdin.buffer.readline():
         method, *arguments = read_message(folder)
         is_graph = method == "capture" and isinstance(arguments[0].spec, GraphSpec)
-        is_graph = is_graph or method in ("describe_data", "try_model")
+        is_graph = is_graph or method in ("describe_data", "read_kind", "try_model")
         if is_graph or method == "read_cases":
             _limit_resources()
         with collecting_rarely() if is_first_call and not is_graph else nullcontext():

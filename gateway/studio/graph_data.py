@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 import trio
@@ -22,6 +22,7 @@ from ...prepare.limits import JOB_DOCUMENT_MAX_BYTES
 from ...prepare.spec import GraphSpec
 from ...protocol.errors import LocalError
 from ..capture.process import CaptureProcess
+from ..files.files import Files
 from ..limits import PREVIEW_PROCESSES_MAX
 from ..routes.body import Body
 from ..routes.declaration import route
@@ -29,12 +30,19 @@ from ..runs.sources import with_local_paths
 from ..runs.stored import KeyRuns
 from .runs.catalogue import Training
 from .runs.outputs import find_output
+from .wording import without_flags
 
 
 class GraphDataFields(Struct, kw_only=True):
     """The settings of a graph job, of which only `dataset_uri` is required."""
 
     settings: dict[str, Any]
+
+
+class FileKind(Struct, kw_only=True):
+    """Texts suit a fine-tuning, and values, which are numbers and categories, suit a graph."""
+
+    kind: Literal["texts", "values", "unclear"]
 
 
 class TrialFields(Struct, kw_only=True):
@@ -103,9 +111,17 @@ async def describe_graph_data(runs: KeyRuns, processes: GraphProcesses, request:
     spec = GraphSpec.parse((await _DATA.read(request)).settings)
     spec.check_complete(["model_definition"])
     report: GraphData = await processes.call(request, runs, "describe_data", spec)
-    report.problem = runs.without_paths(report.problem)
-    report.notes = list(map(runs.without_paths, report.notes))
+    report.problem = without_flags(runs.without_paths(report.problem))
+    for notes in (report.notes, report.preparation_notes, report.warnings):
+        notes[:] = _for_page(notes, runs)
     return report
+
+
+@route("GET", "/v1/studio/files/{name}/kind")
+async def show_file_kind(runs: KeyRuns, files: Files, processes: GraphProcesses, request: Request) -> FileKind:
+    """Get whether an upload's first rows hold texts for a fine-tuning, or numbers and categories for a graph."""
+    spec = GraphSpec.parse({"dataset_uri": files.records.get(request.path_params["name"]).id})
+    return FileKind(kind=await processes.call(request, runs, "read_kind", spec))
 
 
 @route("GET", "/v1/studio/graphs/trained/{name}")
@@ -134,9 +150,14 @@ async def try_trained_graph(processes: GraphProcesses, request: Request, trainin
     except LocalError as error:
         if error.field != "dataset_uri":
             raise
-        raise LocalError(error.message, field="file", fix=error.fix) from None
-    trial.notes = list(map(training.runs.without_paths, trial.notes))
+        raise LocalError(error.message, field="file", fix=without_flags(error.fix)) from None
+    for notes in (trial.notes, trial.category_notes):
+        notes[:] = _for_page(notes, training.runs)
     return trial
+
+
+def _for_page(notes: list[str], runs: KeyRuns) -> list[str]:
+    return [without_flags(runs.without_paths(note)) for note in notes]
 
 
 async def _trained_graph(training: Training) -> tuple[str, Path, TrainedPreprocessing]:

@@ -69,6 +69,7 @@ class DataReport:
     problem_groups: list[ProblemGroup] = field(default_factory=list)
     skipped_count: int = 0  # The rows that `skip_invalid` leaves out, which `notes` lists.
     table: TableHead | None = None
+    holds_values: bool = False  # Whether the table has numbers and categories, and so rather suits a graph.
     is_aborted: bool = False  # Whether an error made the rest of the source unreadable.
     notes: list[str] = field(default_factory=list)
 

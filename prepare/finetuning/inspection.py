@@ -19,6 +19,7 @@ from ..readers.chat_template import Example
 from ..readers.chats import RecordEncoder
 from ..readers.load import has_records
 from ..readers.opening import opened
+from ..readers.table_kinds import VALUES_ADVICE, source_kind
 from ..spec import FinetuneSpec
 from .base_model import BaseModel
 from .data_report import DataReport, Lengths, Sample
@@ -95,12 +96,15 @@ class _Scan:
         self._report.objective = self._choice.objective.title
         self._report.lengths = _lengths(self._length_counts) if self._length_counts else None
         self._report.notes = list(map(valid_unicode, self._encoder.notes()))
+        if self._report.holds_values:
+            self._report.notes.insert(0, f"a language model learns little from this table; {VALUES_ADVICE}")
         self._report.skipped_count = sum(group.count for group in self._encoder.skipped)
         return self._report
 
     def _records(self, content: Any) -> Iterator[None]:
         rules = self._choice.rules
         self._report.table = table_head(content, rules)
+        self._report.holds_values = source_kind(content) == "values"
         on_bad_line = self._encoder.reject if rules.skips_invalid else self._report.add_problem
         for record in rules.checked(read_records(content, on_bad_line), self._source, asks=True):
             try:

@@ -107,7 +107,7 @@ class BatchPlanner:
             raise LocalError(f"{message}, and a step needs {self._batches_per_step}", field="batch_size", fix=fix)
         if remainder := count % self._batches_per_step:
             self.notes.append(
-                f"each epoch drops {remainder} random batches of {count:,}, which do not fill the last step"
+                f"each epoch skips {remainder} of {count:,} batches at random, so that every step is full"
             )
         if len(self._outliers):
             self._insert_outliers(epochs, remainder)
@@ -177,8 +177,8 @@ class BatchPlanner:
             fix = f"at most {BATCH_SEQUENCES_MAX // self._examples.sequences} for each GPU; use accumulation for more"
             raise LocalError(f"{batch_size} is too large", field="batch_size", fix=fix)
         if remainder := len(self._regular_rows) % min(size * self._gpus, len(self._regular_rows)):
-            examples = f"{remainder} random {self._batching.noun} of {self._examples.rows:,}"
-            self.notes.append(f"each epoch drops {examples}, which do not fill a batch")
+            examples = f"{remainder} of {self._examples.rows:,} {self._batching.noun}"
+            self.notes.append(f"each epoch skips {examples} at random, so that every batch is full")
         return size, [order[remainder:] for order in self._orders(len(self._regular_rows) // size)]
 
     def _unpacked_groups(self) -> list[list[Group]]:

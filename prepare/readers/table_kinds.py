@@ -4,17 +4,32 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from itertools import islice
 from typing import Any, Literal
 
-from .record import is_blank
+from ...protocol.errors import LocalError
+from .chat_records import read_records
+from .record import is_blank, plain_value
 from .role_guesses import layout_roles
 
 TableKind = Literal["texts", "values", "unclear"]
 VALUES_ADVICE = "to predict a column from numbers and categories, open the file in the studio's model editor"
 _WORD = re.compile(r"[\u0e00-\u0eff]{1,4}|[\u3040-\u9fff]{1,2}|[^\s\u0e00-\u0eff\u3040-\u9fff]+")  # also without spaces
 _VALUE = re.compile(r"[^\d\s]{0,4}\s?[-+]?\d[\d\s.,:/'T-]*[^\d\s]{0,4}")  # such as $9.50, 4 %, 12 kg or a date
+_PROMPT_ROLES = ("prompt", "messages", "rejected")
+_SAMPLED_ROWS = 200
 _CATEGORY_WORDS_MAX = 3  # on average
 _NUMBERS_MIN_SHARE = 0.8  # The other cells may be markers for gaps.
+
+
+def source_kind(content: Any) -> TableKind:
+    """Return what an opened source mostly holds. It is unclear for one that cannot be read as rows."""
+    rows = list[Any]()
+    with suppress(LocalError, RecursionError):  # The screen that reads the whole source reports them.
+        for record in islice(read_records(content, lambda error: None), _SAMPLED_ROWS):
+            rows.append(plain_value(record.value))
+    return table_kind([row if isinstance(row, Mapping) else {"messages": row} for row in rows])
 
 
 def table_kind(rows: Sequence[Mapping[str, Any]]) -> TableKind:
@@ -29,10 +44,8 @@ def table_kind(rows: Sequence[Mapping[str, Any]]) -> TableKind:
             if not is_blank(cell):
                 columns.setdefault(str(name), []).append(cell)
     texts = {name: [str(cell).strip() for cell in cells] for name, cells in columns.items()}
-    roles = layout_roles(dict.fromkeys(columns, "filled"))
-    if any(
-        role in ("prompt", "messages", "rejected") and not _are_numbers(texts[name]) for name, role in roles.items()
-    ):
+    prompts = {name for row in rows for name, role in layout_roles(row).items() if role in _PROMPT_ROLES}
+    if not all(_are_numbers(texts.get(name, ())) for name in prompts):
         return "texts"
     if any(isinstance(cells[0], list | Mapping | bytes) for cells in columns.values()):
         return "unclear"

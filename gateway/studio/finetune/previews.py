@@ -16,6 +16,7 @@ from ...capture.process import CaptureProcess
 from ...limits import FORM_IDLE_S, PREVIEW_PROCESSES_MAX
 from ...runs.sources import check_sources, with_local_paths
 from ...runs.stored import KeyRuns
+from ..wording import without_flags
 from .objects import (
     FailedTask,
     PreviewState,
@@ -60,6 +61,9 @@ class Previews:
         report = state.get("report", {})
         for problem in (*report.get("problems", ()), *report.get("problem_groups", ())):
             problem.update(runs.public_settings(problem))
+            problem["fix"] = without_flags(problem["fix"])
+        if "notes" in report:
+            report["notes"] = list(map(without_flags, report["notes"]))
         return msgspec.convert(state, WorkingTask) if task.result is None else msgspec.convert(state, ReadyPreview)
 
     async def _preview(self, runs: KeyRuns, spec: FinetuneSpec, task: Task[Report]) -> Report:

@@ -32,6 +32,7 @@ from ...runs.planning import Planner
 from ...runs.runner import Runner
 from ...runs.sources import check_spec
 from ...runs.stored import KeyRuns, StoredRun
+from ..wording import without_flags
 from .objects import (
     FailedTask,
     QuoteState,
@@ -119,7 +120,7 @@ class Quotes:
             steps=request.units * (capture.run.rounds or 1),
             memory_mb=request.memory_mb,
             precision=request.order.precision,
-            notes=[_with_file_names(runs.without_paths(note), files.values()) for note in capture.notes],
+            notes=[without_flags(_with_file_names(runs.without_paths(note), files.values())) for note in capture.notes],
             estimate=estimate,
             providers=await provider_fits(self._session.service, request),
         )

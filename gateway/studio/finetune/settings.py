@@ -13,6 +13,7 @@ from ....protocol.errors import LocalError
 from ...runs.serving import spec_of_run
 from ...runs.sources import MODEL_SETTINGS, check_sources, check_spec, upload_suffix
 from ...runs.stored import KeyRuns
+from ..wording import without_flags
 from .objects import (
     CommandDownload,
     RunCommand,
@@ -23,7 +24,7 @@ _ERRORS_MAX = 64
 
 
 def setting_error(error: LocalError) -> SettingError:
-    return SettingError(field=error.field, message=error.message, fix=error.fix)
+    return SettingError(field=error.field, message=error.message, fix=without_flags(error.fix))
 
 
 def setting_errors(body: Mapping[str, Any], runs: KeyRuns) -> list[LocalError]:

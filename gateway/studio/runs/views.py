@@ -29,6 +29,7 @@ from ....scheduler.contract.start_comparison import StartComparison
 from ...refusals import Refused
 from ...runs.serving import KINDS
 from ...runs.verdicts import with_verdict
+from ..wording import without_flags
 from .catalogue import Training, link_of
 from .claims import NodeNames, claim_rows, claim_warnings
 from .objects import (
@@ -119,7 +120,7 @@ def run_detail(training: Training, summaries: list[JobSummary], events: list[Run
         error=run.error["message"] if run is not None and run.error else "",
         warnings=list(warnings),
         fixes={text: fix for text, fix in (errors | warnings).items() if fix} or UNSET,
-        notes=[note for note in notes if note not in warnings],
+        notes=[without_flags(note) for note in notes if note not in warnings],
         actions=list(_actions(training, summaries, outputs)),
         decisions=list(_decisions(summaries)),
         result=_run_output(training, None, outputs[None]) if None in outputs else None,

@@ -15,6 +15,7 @@ import { toggleTheme } from "../ui/theme";
 import { toastText } from "../ui/toast";
 import { Brand } from "./Brand";
 import { Banners, ConnectionBadge } from "./Connection";
+import { DropAnywhere } from "./DropAnywhere";
 import { navigate, useRoute } from "./router";
 import { findScreen, SCREENS } from "./screens";
 import { ScreenView } from "./ScreenView";
@@ -74,6 +75,7 @@ export function Frame() {
         <Session isNew={stage === "new"} canQuit={setupProps !== null} />
         <div className="app-content">
           <Banners setup={setupProps?.setup} showsFirstScreen={showsFirstScreen} />
+          {canChange && <DropAnywhere />}
           {setupProps && <SetupProgress {...setupProps} />}
           <main ref={mainRef} tabIndex={-1}>
             {setupProps && showsFirstScreen ? (

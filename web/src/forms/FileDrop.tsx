@@ -3,7 +3,7 @@
 import { FileText, Trash2, Upload, X } from "lucide-react";
 import { type DragEvent, type ReactNode, useEffect, useRef, useState } from "react";
 
-import { api, type Schemas, upload, useAction, useResource } from "../api";
+import { api, type Schemas, useResource } from "../api";
 import {
   Button,
   ConfirmDialog,
@@ -17,7 +17,7 @@ import {
   Row,
   Stack,
 } from "../ui";
-import { useFormDescription } from "./schema";
+import { isFolder, useUpload } from "./useUpload";
 import "./forms.css";
 
 export type StoredFile = Schemas["File"];
@@ -27,14 +27,16 @@ interface Props {
   hint?: ReactNode;
   purpose: "fine-tune" | "training";
   value: string | undefined;
-  onChange: (fileId: string | undefined) => void;
+  /** The zone stays busy until a returned promise is settled. */
+  onChange: (fileId: string | undefined) => unknown;
   error?: string;
   /** Further buttons for the empty state. */
   actions?: ReactNode;
 }
 
-function useUploads(purpose: Props["purpose"], value: string | undefined) {
-  const files = useResource("/v1/files", { query: { purpose } });
+/** Lists the uploads of all purposes, since a file may have come from another screen. */
+function useUploads(value: string | undefined) {
+  const files = useResource("/v1/files");
   const { reload } = files;
   useEffect(() => {
     if (value) reload();
@@ -43,62 +45,19 @@ function useUploads(purpose: Props["purpose"], value: string | undefined) {
 }
 
 export function FileDrop({ label, hint, purpose, value, onChange, error, actions }: Props) {
-  const maxBytes = useFormDescription().data?.file_max_bytes ?? Infinity;
-  const { uploads, reload } = useUploads(purpose, value);
+  const { uploads, reload } = useUploads(value);
   const input = useRef<HTMLInputElement>(null);
   const [isDragging, setDragging] = useState(false);
-  const [refusal, setRefusal] = useState("");
-  const [progress, setProgress] = useState({ name: "", fraction: 0 });
-  // The rest of the form may change during an upload.
-  const latestOnChange = useRef(onChange);
-  useEffect(() => {
-    latestOnChange.current = onChange;
-  });
-
-  useEffect(() => {
-    // The browser would leave the studio to open a file that is dropped beside the zone.
-    const ignoreFile = (event: globalThis.DragEvent) => {
-      if (event.dataTransfer?.types.includes("Files")) event.preventDefault();
-    };
-    const controller = new AbortController();
-    for (const type of ["dragover", "drop"] as const)
-      window.addEventListener(type, ignoreFile, { signal: controller.signal });
-    return () => controller.abort();
-  }, []);
-
-  const sending = useAction(async (file: File) => {
-    const form = new FormData();
-    form.set("purpose", purpose);
-    form.set("file", file);
-    const onProgress = (fraction: number) => setProgress({ name: file.name, fraction });
-    onProgress(0);
-    const { id } = await upload("/v1/files", form, { onProgress });
-    latestOnChange.current(id);
-  });
-
-  function accept(files: FileList | null, isFolder = false) {
-    const file = files?.[0];
-    if (!file) return;
-    if (files.length > 1 || isFolder) {
-      setRefusal("Drop a single file. The command line also takes a dataset's folder.");
-    } else if (file.size > maxBytes) {
-      setRefusal(
-        `${file.name} is larger than ${formatBytes(maxBytes)}. Compress it with gzip, or use the command line.`,
-      );
-    } else {
-      setRefusal("");
-      sending.run(file);
-    }
-  }
+  const sending = useUpload(purpose, onChange);
 
   function onDrag(event: DragEvent) {
     event.preventDefault();
     setDragging(event.type === "dragover");
-    if (event.type === "drop")
-      accept(event.dataTransfer.files, event.dataTransfer.items[0]?.webkitGetAsEntry()?.isDirectory);
+    if (event.type === "drop") sending.send([...event.dataTransfer.files], isFolder(event.dataTransfer));
   }
 
   const file = uploads.find(({ id }) => id === value);
+  const earlierUploads = uploads.filter((upload) => upload.purpose === purpose);
   const Icon = value ? FileText : Upload;
   return (
     <Stack gap={3}>
@@ -116,7 +75,7 @@ export function FileDrop({ label, hint, purpose, value, onChange, error, actions
           hidden
           aria-label={label}
           onChange={(event) => {
-            accept(event.target.files);
+            sending.send([...(event.target.files ?? [])]);
             event.target.value = ""; // The same file can be chosen again once it has been corrected.
           }}
         />
@@ -124,8 +83,8 @@ export function FileDrop({ label, hint, purpose, value, onChange, error, actions
         <div className="forms-drop-text" role="status">
           {sending.busy ? (
             <>
-              <strong>Uploading {progress.name}</strong>
-              <Progress label="Upload" value={progress.fraction} />
+              <strong>{sending.status}</strong>
+              <Progress label="Upload" value={sending.fraction} />
             </>
           ) : (
             <>
@@ -142,8 +101,10 @@ export function FileDrop({ label, hint, purpose, value, onChange, error, actions
         </div>
       </div>
       <ErrorNotice error={sending.error} />
-      {(refusal || error) && <Notice tone="bad">{refusal || error}</Notice>}
-      {!value && uploads.length > 0 && <EarlierUploads uploads={uploads} onChoose={onChange} onDeleted={reload} />}
+      {error && <Notice tone="bad">{error}</Notice>}
+      {!value && earlierUploads.length > 0 && (
+        <EarlierUploads uploads={earlierUploads} onChoose={sending.choose} onDeleted={reload} />
+      )}
     </Stack>
   );
 }

@@ -5,7 +5,7 @@ import { useRef } from "react";
 
 import { api, ApiError, useAction, useOnline, useShowsPrices, useStatus } from "../api";
 import { navigate } from "../app/router";
-import { Button, Card, ErrorNotice, formatCyx, Notice, Progress, Prose } from "../ui";
+import { Button, Card, ErrorNotice, formatCyx, Notice, Progress, Prose, settingLabel } from "../ui";
 import { CommandButton } from "./CommandButton";
 import { QuoteDetails } from "./QuoteDetails";
 import { capitalized, problemText } from "./schema";
@@ -91,9 +91,7 @@ function QuoteStatus({ quote: { task, check, isReady }, missing }: Props) {
     return (
       <Notice
         tone="bad"
-        title={
-          problem.field ? `Check ${problem.field.replace("dataset_uri", "data").replaceAll("_", " ")}` : "No quote"
-        }
+        title={problem.field ? `Check ${settingLabel(problem.field).replaceAll("_", " ")}` : "No quote"}
       >
         <p>
           <Prose text={problemText(problem)} />

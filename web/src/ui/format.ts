@@ -79,3 +79,12 @@ export const formatAgo = orUnknown((ms) => {
 export function shortId(id: string | null | undefined): string {
   return id ? id.slice(0, 8) : UNKNOWN;
 }
+
+const SETTING_LABELS = new Map([
+  ["dataset_uri", "data"],
+  ["dataset_uri (hash)", "data (hash)"],
+  ["model_definition", "model"],
+]);
+
+/** Returns what the screens call a setting whose name in the API would mean nothing to their user. */
+export const settingLabel = (name: string): string => SETTING_LABELS.get(name) ?? name;

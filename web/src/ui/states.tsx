@@ -15,7 +15,7 @@ import type { ReactNode } from "react";
 import { type DraftState, type Resource, toApiError } from "../api";
 import { Button } from "./buttons";
 import { Prose, type Tone } from "./data";
-import { formatTime } from "./format";
+import { formatTime, settingLabel } from "./format";
 import { Row } from "./layout";
 
 interface MessageProps {
@@ -61,7 +61,7 @@ export function ErrorNotice({ error, title, onRetry }: { error: unknown; title?:
         )
       }
     >
-      <Prose text={field ? `\`${field}\`: ${message}` : message} />
+      <Prose text={field ? `\`${settingLabel(field)}\`: ${message}` : message} />
       {fix && (
         <p className="muted">
           Fix: <Prose text={fix} />

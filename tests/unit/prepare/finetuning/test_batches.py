@@ -96,7 +96,7 @@ def test_batch_size_counts_conversations_and_other_ones_are_dropped_each_epoch(c
     epochs = [steps_of(job, epoch) for epoch in range(3)]
     assert [list(map(len, steps)) for steps in epochs] == [[4] * 10] * 3
     assert len({number for steps in epochs for step in steps for number in step}) == 43
-    assert any("drops 3 random conversations" in note for note in job.data.notes)
+    assert any("skips 3 of 43 conversations at random" in note for note in job.data.notes)
 
 
 MODES = pytest.mark.parametrize(

@@ -61,6 +61,16 @@ def test_every_format_has_the_tokens_that_training_reads(model, tmp_path, suffix
     assert "apple" in text and "Say" not in text
 
 
+def test_a_table_of_numbers_and_categories_is_read_with_a_note_that_names_the_model_editor(model, tmp_path):
+    path = tmp_path / "houses.csv"
+    pd.DataFrame({"street": ["paved", "gravel"] * 10, "rooms": range(20), "price": range(20)}).to_csv(path, index=False)
+    spec = FinetuneSpec(model=model, data=path, columns=["street=prompt", "rooms=answer"])
+    report = list(inspection.Inspector(spec).reports(spec))[-1]
+    assert (report.examples, report.problem_count, report.holds_values) == (20, 0, True)
+    assert "model editor" in report.notes[0]
+    assert "model editor" in report_of(model, path).problems[0].fix
+
+
 def test_preference_pairs_and_token_ids_are_shown(model, tmp_path):
     path = tmp_path / "data.jsonl"
     path.write_text(json.dumps({"prompt": "Hi", "chosen": "Yes", "rejected": "Nay"}))

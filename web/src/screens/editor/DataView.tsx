@@ -1,11 +1,27 @@
 import { useState } from "react";
 import type { Resource } from "../../api";
+import { NoteList } from "../../forms/NoteList";
+import { OtherScreen } from "../../forms/OtherScreen";
 import { RoleTable } from "../../forms/RoleTable";
-import { Button, Checkbox, ErrorNotice, Field, formatCount, Notice, Progress, Row, Select, Stack } from "../../ui";
+import { isUpload, optionsOf, withOptions } from "../../forms/sources";
+import { TableOptions } from "../../forms/TableOptions";
+import {
+  Button,
+  Checkbox,
+  Disclosure,
+  ErrorNotice,
+  Field,
+  formatCount,
+  Notice,
+  Progress,
+  Row,
+  Select,
+  Stack,
+} from "../../ui";
 import { setData } from "./edits";
 import { templateFor, withShapes, withTemplate } from "./fitting";
 import type { Catalogue, Edit, GraphData, Model, Values } from "./types";
-import { fileOf, formatShape, sentence, SHEET_QUERY, without } from "./values";
+import { formatShape, formatValue, sentence, without } from "./values";
 
 type Role = GraphData["roles"][number];
 
@@ -39,7 +55,11 @@ function settingsOf({ columns, roles }: GraphData): Values {
 
 function summaryOf(data: GraphData): string {
   const examples = formatCount(data.examples, data.is_images ? "image" : "example");
-  const input = `${examples}, with an input of ${formatShape(data.input_shape)}.`;
+  const inputCount = data.roles.filter((role) => role === "input" || role === "category").length;
+  const input =
+    inputCount && !data.is_images
+      ? `${examples}, with ${formatCount(inputCount, "column")} to learn from.`
+      : `${examples}, each of size ${formatShape(data.input_shape)}.`;
   const target = data.columns.find((_, index) => TARGETS.includes(data.roles[index] ?? "")) ?? "the target";
   if (data.outputs === 1) return `${input} The model predicts ${target} as a number.`;
   if (!data.classes.length) return input;
@@ -73,20 +93,29 @@ export function DataView({ catalogue, model, resource, edit }: Props) {
     choose(index, table?.roles[index] === "input" ? "number" : "class");
   }
 
-  function chooseSheet(sheet: string) {
-    const settings = { dataset_uri: fileOf(model.settings.dataset_uri) + SHEET_QUERY + sheet, auto_preprocess: true };
-    // The suggested epochs suit only the rows of the former sheet.
+  function readAgain(newSource: string) {
+    const settings = { dataset_uri: newSource, auto_preprocess: true };
+    // The suggested epochs suit only the former rows.
     const names = model.settings.epochs === table?.training_settings.epochs ? ["loss", "epochs"] : ["loss"];
     edit((current) => setData({ ...current, settings: without(current.settings, ...names) }, settings));
   }
 
   const differs = (other: Model) => JSON.stringify(other.graph) !== JSON.stringify(model.graph);
   const template = data && templateFor(catalogue, data);
+  const source = formatValue(model.settings.dataset_uri);
   return (
     <Stack gap={3}>
+      {table && table.columns.length > 0 && isUpload(source) && (
+        <OtherScreen screen="finetune" source={source} isSuggested={table.holds_texts} />
+      )}
       {table && table.sheets.length > 1 && (
         <Field label="Sheet" help={`Only this one of the ${table.sheets.length} sheets is read.`}>
-          <Select value={table.sheet} onChange={(event) => chooseSheet(event.target.value)}>
+          <Select
+            value={table.sheet}
+            onChange={(event) =>
+              readAgain(withOptions(source, { sheet: event.target.value, locale: optionsOf(source).locale }))
+            }
+          >
             {table.sheets.map((sheet) => (
               <option key={sheet} value={sheet}>
                 {sheet}
@@ -117,6 +146,7 @@ export function DataView({ catalogue, model, resource, edit }: Props) {
           Check the role of each column. The model learns the target from the inputs and categories.
         </RoleTable>
       )}
+      <TableOptions listsSheets source={source} onChange={readAgain} />
       {table && table.rows_without_target > 0 && (
         <Checkbox
           label={`Leave out ${formatCount(table.rows_without_target, "row")} without a target`}
@@ -127,19 +157,20 @@ export function DataView({ catalogue, model, resource, edit }: Props) {
       {resource.loading && <Progress label="Reading the data" value={null} />}
       <ErrorNotice error={resource.error} onRetry={resource.reload} />
       {data?.problem && <Notice tone="bad">{sentence(data.problem)}</Notice>}
-      {data?.warnings.map((warning) => (
-        <Notice key={warning} tone="warn">
-          {sentence(warning)}
+      {data && data.warnings.length > 0 && (
+        <Notice tone="warn">
+          <NoteList notes={data.warnings} />
         </Notice>
-      ))}
+      )}
       {data && (
         <Stack gap={1}>
           {!data.problem && <p>{summaryOf(data)}</p>}
-          {data.notes.map((note) => (
-            <p key={note} className="muted small">
-              {sentence(note)}
-            </p>
-          ))}
+          <NoteList isMuted notes={data.notes.filter((note) => !data.preparation_notes.includes(note))} />
+          {data.preparation_notes.length > 0 && (
+            <Disclosure summary="How the columns are prepared">
+              <NoteList isMuted notes={data.preparation_notes} />
+            </Disclosure>
+          )}
           {!data.problem && (
             <Row>
               {differs(withShapes(model, data)) && (

@@ -1,4 +1,5 @@
 import { X } from "lucide-react";
+import { openData } from "../../forms/OtherScreen";
 import { Button, ErrorNotice, IconButton, Notice, Prose } from "../../ui";
 import type { useDocuments } from "./useDocuments";
 
@@ -11,11 +12,17 @@ export function DocumentMessage({ documents }: { documents: ReturnType<typeof us
       Download the data
     </Button>
   );
+  const source = note?.guessedSource;
+  const finetuneButton = source && (
+    <Button size="small" onClick={() => openData("finetune", source)}>
+      Fine-tune instead
+    </Button>
+  );
   return (
     <div className="editor-message">
       <ErrorNotice error={error} />
       {note && (
-        <Notice tone="accent" actions={dataButton}>
+        <Notice tone="accent" actions={dataButton ?? finetuneButton}>
           <Prose text={note.text} />
         </Notice>
       )}

@@ -2,11 +2,12 @@ import { Code, Download, FilePlus2, FolderOpen, Play, Trash2 } from "lucide-reac
 import { useRef, useState, useSyncExternalStore } from "react";
 import { flushSync } from "react-dom";
 import { type Resource, useOnline, usePostResource } from "../../api";
+import { useDroppedData } from "../../app/DropAnywhere";
 import { Button, ErrorNotice, Page, Stack, Tabs } from "../../ui";
 import { Canvas, nodeIdOf } from "./Canvas";
 import { CodeDialog, TemplateDialog } from "./dialogs";
 import { DocumentMessage } from "./DocumentMessage";
-import { addAt, insertAfter, newLayer, remove } from "./edits";
+import { addAt, insertAfter, newLayer, remove, setFile } from "./edits";
 import { Inspector } from "./Inspector";
 import { arrange, connectionsOf, nodeIds } from "./layout";
 import { Overview, ProblemList } from "./Overview";
@@ -26,6 +27,7 @@ const TABS: { value: Tab; label: string }[] = [
   { value: "inspect", label: "Inspect" },
   { value: "train", label: "Train" },
 ];
+const MODEL_FILE = /\.(json|toml)$/i;
 /** On a wide screen the palette has a column of its own. Otherwise it is a tab. */
 const WIDE_SCREEN = matchMedia("(min-width: 1240px)");
 
@@ -64,10 +66,22 @@ export function Editor({ catalogue }: { catalogue: Catalogue }) {
   const hasSelection = selectedNodes.length > 0 || connectionsOf(graph).some(({ id }) => selection.includes(id));
   const anchor = selectedId && selectedId !== OUTPUT ? selectedId : graph.output || (graph.nodes.at(-1)?.id ?? INPUT);
 
-  const documents = useDocuments(catalogue, model, report?.is_valid === false, (newModel) => {
-    edit(() => newModel);
-    setSelection([]);
-    setCameraTarget({});
+  const documents = useDocuments(
+    catalogue,
+    model,
+    report?.is_valid === false,
+    (newModel) => {
+      edit(() => newModel);
+      setSelection([]);
+      setCameraTarget({});
+    },
+    () => setTab("train"),
+  );
+
+  useDroppedData((source) => {
+    documents.dismiss();
+    edit((current) => setFile(current, source));
+    setTab("train");
   });
 
   function select(id: string) {
@@ -160,8 +174,10 @@ export function Editor({ catalogue }: { catalogue: Catalogue }) {
           className="editor-main"
           onDragOver={(event) => event.preventDefault()}
           onDrop={(event) => {
+            const files = [...event.dataTransfer.files];
+            if (files.length && !files.some(({ name }) => MODEL_FILE.test(name))) return; // The frame takes data.
             event.preventDefault();
-            documents.open([...event.dataTransfer.files]);
+            documents.open(files);
           }}
         >
           <Toolbar

@@ -2,14 +2,15 @@ import { useAction, useResource } from "../../api";
 import { FileDrop } from "../../forms/FileDrop";
 import { QuotePanel } from "../../forms/QuotePanel";
 import { SchemaForm } from "../../forms/SchemaForm";
+import { fileOf } from "../../forms/sources";
 import { useQuote } from "../../forms/useQuote";
 import { Button, ErrorNotice, Field, Notice, Select, Stack } from "../../ui";
 import { DataView } from "./DataView";
 import { exampleSettings } from "./documents";
-import { setData, updateGraph } from "./edits";
+import { setData, setFile, updateGraph } from "./edits";
 import type { Catalogue, Edit, Graph, Model } from "./types";
 import { useData } from "./useData";
-import { fileOf, formatShape, formatValue, without } from "./values";
+import { formatShape, formatValue } from "./values";
 
 const FIRST_SETTINGS = ["epochs", "learning_rate"];
 const HIDDEN_SETTINGS = ["model_definition", "dataset_uri"];
@@ -53,10 +54,7 @@ export function TrainPanel({ catalogue, model, validGraph, edit }: Props) {
       // An opened job file already has the settings for the data that it names.
       needsUpload
         ? { ...current, settings: { ...current.settings, dataset_uri: id && id + source.slice(fileOf(source).length) } }
-        : setData(
-            { ...current, settings: without(current.settings, "loss") },
-            id ? { dataset_uri: id, auto_preprocess: true } : {},
-          ),
+        : setFile(current, id),
     );
   }
 
@@ -91,7 +89,7 @@ export function TrainPanel({ catalogue, model, validGraph, edit }: Props) {
       {!example && (
         <FileDrop
           label="Training data"
-          hint="A table (CSV, Excel, Parquet), a ZIP with a folder of images per class, arrays x and y (NPZ), or plain text"
+          hint="A table (CSV, Excel, Parquet, or columns in a text file), a ZIP with a folder of images per class, arrays x and y (NPZ), or plain text"
           purpose="training"
           value={fileId}
           onChange={chooseFile}

@@ -57,6 +57,12 @@ export function setData(model: Model, settings: Values): Model {
   return { ...model, settings: { ...otherSettings, ...settings } };
 }
 
+/** Chooses an upload, or no data. The loss is dropped, since it suited the former target. */
+export function setFile(model: Model, source: string | undefined): Model {
+  const settings = source ? { dataset_uri: source, auto_preprocess: true } : {};
+  return setData({ ...model, settings: without(model.settings, "loss") }, settings);
+}
+
 export function move(model: Model, positions: Record<string, Point>): Model {
   return { ...model, positions: { ...model.positions, ...positions } };
 }

@@ -1,24 +1,28 @@
 import { useEffect, useEffectEvent, useState } from "react";
 import { download, urlOf, useAction } from "../../api";
 import { navigate, useRoute } from "../../app/router";
+import { useHandedData } from "../../forms/OtherScreen";
+import { fileOf } from "../../forms/sources";
 import { toast } from "../../ui";
 import { JOB_FILE, openFiles, openRun, openTemplate, saveModel } from "./documents";
-import { EMPTY_MODEL } from "./edits";
+import { EMPTY_MODEL, setFile } from "./edits";
 import { withPositions } from "./layout";
 import type { Catalogue, Model, Template } from "./types";
-import { fileOf } from "./values";
 
 interface Note {
   text: string;
   downloadData?: () => void;
+  /** An upload that the studio has brought here, and that the user may take to a fine-tuning instead. */
+  guessedSource?: string;
 }
 
-/** Offers the actions that replace or save the whole model, with their outcome, and follows `?from=RUN`. */
+/** Offers the actions that replace or save the whole model, with their outcome, and follows the address. */
 export function useDocuments(
   catalogue: Catalogue,
   model: Model,
   isUnfinished: boolean,
   onReplace: (model: Model) => void,
+  onData: () => void,
 ) {
   const [note, setNote] = useState<Note>();
   const action = useAction(async (task: () => Promise<void>) => {
@@ -59,6 +63,13 @@ export function useDocuments(
   useEffect(() => {
     if (runId) reopen(runId);
   }, [runId]);
+
+  useHandedData((source, isGuess) => {
+    if (source !== model.settings.dataset_uri) replace(setFile(EMPTY_MODEL, source));
+    const text = "This table holds numbers and categories, so it has opened in the model editor.";
+    setNote(isGuess ? { text, guessedSource: source } : undefined);
+    onData();
+  });
 
   return {
     note,

@@ -34,13 +34,6 @@ export function allProblems(report: Report | undefined): { id: string; problem: 
   );
 }
 
-export const SHEET_QUERY = "?sheet=";
-
-/** Returns a data source without its choice of a workbook's sheet. */
-export function fileOf(source: unknown): string {
-  return formatValue(source).split(SHEET_QUERY)[0] ?? "";
-}
-
 export function sentence(text: string): string {
   return `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 }

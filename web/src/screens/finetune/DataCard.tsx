@@ -4,14 +4,19 @@ import { Sparkles } from "lucide-react";
 
 import { api, useAccess, useAction } from "../../api";
 import { FileDrop } from "../../forms/FileDrop";
+import { openData, OtherScreen, screenFor } from "../../forms/OtherScreen";
+import { fileOf, useFilename } from "../../forms/sources";
 import { type Settings, textOf, useFormDescription } from "../../forms/schema";
+import { TableOptions } from "../../forms/TableOptions";
 import { Button, Card, CodeBlock, Disclosure, ErrorNotice, Stack } from "../../ui";
 import { ColumnRoles } from "./ColumnRoles";
 import { DataPreview } from "./DataPreview";
 import { NameField } from "./NameField";
 import { type Preview, usePreview } from "./preview";
 
-const FORMATS = "Any table, chats or texts, as Excel, CSV, JSONL, JSON, Parquet, Arrow, plain text, Markdown or a ZIP.";
+const FORMATS =
+  "Prompts and answers, chats or texts, as Excel, CSV, JSONL, Parquet, plain text or a ZIP. A table of numbers and categories opens in the model editor.";
+const TEXT_FILE = /\.(jsonl?|ndjson|md|markdown)(\.\w+)?$/i;
 const LAYOUTS = `{"messages": [{"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Hello!"}]}
 {"prompt": "Hi", "completion": "Hello!"}
 {"prompt": "Hi", "chosen": "Hello!", "rejected": "Go away."}
@@ -29,9 +34,15 @@ export function DataCard({ settings, validationFile, preview, errors, onChange }
   const { seesAll } = useAccess();
   const smallestModel = useFormDescription().data?.models[0]?.id;
   const data = textOf(settings.data) || undefined;
+  const filename = useFilename(data);
+  const holdsValues = preview.report?.holds_values ?? false;
   const validationPreview = usePreview(validationFile ? { ...settings, data: validationFile } : null);
   const setData = (source: string | undefined) =>
     onChange({ data: source, columns: undefined, skip_invalid: undefined });
+  async function chooseFile(id: string | undefined) {
+    if (id && (await screenFor(id)) === "editor") openData("editor", id, { isGuess: true });
+    else setData(id);
+  }
   const example = useAction(async () => {
     if (!settings.model) onChange({ model: smallestModel });
     setData((await api.post("/v1/studio/example")).id);
@@ -49,9 +60,9 @@ export function DataCard({ settings, validationFile, preview, errors, onChange }
           label="Training data"
           hint={FORMATS}
           purpose="fine-tune"
-          value={data}
+          value={data && fileOf(data)}
           error={errors.data}
-          onChange={setData}
+          onChange={chooseFile}
           actions={
             <Button icon={Sparkles} busy={example.busy} onClick={() => example.run()}>
               Try the example
@@ -59,7 +70,11 @@ export function DataCard({ settings, validationFile, preview, errors, onChange }
           }
         />
         <ErrorNotice error={example.error} />
+        {data && filename && (holdsValues || !TEXT_FILE.test(filename)) && (
+          <OtherScreen screen="editor" source={data} isSuggested={holdsValues} />
+        )}
         <ColumnRoles key={data} table={preview.report?.table} onChange={(columns) => onChange({ columns })} />
+        {data && <TableOptions source={data} onChange={setData} />}
         {data ? (
           previewOf(preview)
         ) : (

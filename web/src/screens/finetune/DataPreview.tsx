@@ -1,5 +1,6 @@
 /** Shows what training would make of a file: totals, lengths, errors by line, changes and examples. */
 
+import { NoteList } from "../../forms/NoteList";
 import { capitalized, problemText } from "../../forms/schema";
 import { Badge, Button, formatCount, formatPercent, Loading, Notice, Row, Stack } from "../../ui";
 import type { Lengths, Preview, Report } from "./preview";
@@ -61,11 +62,7 @@ export function DataPreview({ preview, onSkip }: { preview: Preview; onSkip: OnS
       {report.lengths && <Totals report={report} lengths={report.lengths} />}
       {report.notes.length > 0 && (
         <Notice tone="warn">
-          <ul className="forms-notes">
-            {report.notes.map((note) => (
-              <li key={note}>{capitalized(note)}.</li>
-            ))}
-          </ul>
+          <NoteList notes={report.notes} />
         </Notice>
       )}
       <Samples report={report} />

@@ -1,10 +1,14 @@
-/** The Fine-tune screen. `?from=RUN` fills it with a run's settings, and `?continue=RUN` also with its adapter. */
+/**
+ * The Fine-tune screen. `?from=RUN` fills it with a run's settings, and `?continue=RUN` also with its adapter.
+ * `?data=FILE` chooses an upload.
+ */
 
 import { RotateCcw } from "lucide-react";
 import { useEffect, useEffectEvent, useState } from "react";
 
 import { api, type ApiError, type Schemas, useDraft } from "../../api";
 import { navigate, useRoute } from "../../app/router";
+import { useHandedData } from "../../forms/OtherScreen";
 import { QuotePanel } from "../../forms/QuotePanel";
 import { capitalized, type Settings, textOf, updated, valueOf } from "../../forms/schema";
 import { SchemaForm } from "../../forms/SchemaForm";
@@ -33,6 +37,11 @@ export default function Finetune() {
   const run = query.get("continue") ?? query.get("from");
   const replace: Replace = (newSettings, title, notes = []) =>
     setDraft((current) => ({ settings: newSettings, replacement: { title, notes, previous: current.settings } }));
+  useHandedData((data) => {
+    const newSettings = updated(settings, { data, columns: undefined, skip_invalid: undefined });
+    if (!settings.data) setDraft({ settings: newSettings });
+    else if (settings.data !== data) replace(newSettings, "The training data was replaced");
+  });
   return (
     <Page
       title="Fine-tune"

@@ -2,7 +2,18 @@ import { type ReactNode, useEffect, useMemo, useState } from "react";
 
 import { showMoreJobs, useAccess, useResource, useStatus, useShowsPrices } from "../../api";
 import { Swatch } from "../../charts/LineChart";
-import { Card, ErrorNotice, formatCount, formatMetric, Notice, Page, shortId, Switch, Table } from "../../ui";
+import {
+  Card,
+  ErrorNotice,
+  formatCount,
+  formatMetric,
+  Notice,
+  Page,
+  settingLabel,
+  shortId,
+  Switch,
+  Table,
+} from "../../ui";
 import { CurvesCard } from "./CurvesCard";
 import { chartsOfComparison, jobCurves } from "./metrics";
 import { dotted, findJob, isJobKey, jobLink, jobState, jobTitle, runState, shortRunId } from "./names";
@@ -96,7 +107,7 @@ function SettingsTable({ subjects }: { subjects: Subject[] }) {
   const rows = [...new Set(known.flatMap(Object.keys))]
     .filter((name) => showsAll || differs(name))
     .map((name): ComparedRow => ({
-      name,
+      name: settingLabel(name),
       cell: ({ settings }) =>
         settings ? <SettingValue value={settings[name]} /> : <span className="muted">not known</span>,
     }));

@@ -1,4 +1,4 @@
-import { Card, Disclosure, Facts, Stack } from "../../ui";
+import { Card, Disclosure, Facts, settingLabel, Stack } from "../../ui";
 import type { Run } from "./types";
 
 const INLINE_MAX_CHARS = 120;
@@ -36,7 +36,7 @@ export function Settings({ run }: { run: Run }) {
   const facts = (isGiven: boolean) =>
     Object.entries(settings)
       .filter(([name]) => (!run.given.length || run.given.includes(name)) === isGiven)
-      .map(([name, value]) => [name.replace("dataset_uri", "data"), <SettingValue key={name} value={value} />]);
+      .map(([name, value]) => [settingLabel(name), <SettingValue key={name} value={value} />]);
   const defaults = facts(false);
   return (
     <Card title="Settings">

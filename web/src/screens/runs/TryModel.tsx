@@ -5,6 +5,9 @@ import { useState } from "react";
 
 import { saveText, type Schemas, usePostResource, useResource } from "../../api";
 import { FileDrop } from "../../forms/FileDrop";
+import { NoteList } from "../../forms/NoteList";
+import { fileOf } from "../../forms/sources";
+import { TableOptions } from "../../forms/TableOptions";
 import {
   Button,
   Card,
@@ -80,20 +83,21 @@ function RowForm({ columns, onSubmit }: { columns: Schemas["TrainedColumn"][]; o
 
 function Predictions({ trial }: { trial: Schemas["ModelTrial"] }) {
   const columns = [
-    trial.count > 1 && { header: "Example", cell: (row: Prediction) => row.place },
+    trial.count > 1 && { header: trial.id_column || "Example", cell: (row: Prediction) => row.id || row.place },
     { header: "Prediction", cell: (row: Prediction) => <strong>{row.value}</strong> },
     trial.predictions[0]?.probability !== null && {
       header: "Probability",
       cell: (row: Prediction) => formatPercent(row.probability),
     },
   ].filter((column) => column !== false);
+  const otherNotes = trial.notes.filter((note) => !trial.category_notes.includes(note));
   return (
     <>
-      {trial.notes.map((note) => (
-        <Notice key={note} tone="warn">
-          Note: {note}.
+      {otherNotes.length > 0 && (
+        <Notice tone="warn">
+          <NoteList notes={otherNotes} />
         </Notice>
-      ))}
+      )}
       <Table label="Predictions" rows={trial.predictions} rowKey={(_, index) => index} columns={columns} />
       {trial.count > 1 && (
         <Row>
@@ -101,6 +105,13 @@ function Predictions({ trial }: { trial: Schemas["ModelTrial"] }) {
             Save {formatCount(trial.count, "prediction")}
           </Button>
         </Row>
+      )}
+      {trial.category_notes.length > 0 && (
+        <Disclosure
+          summary={`Values that the model has not learnt are ignored in ${formatCount(trial.category_notes.length, "column")}`}
+        >
+          <NoteList notes={trial.category_notes} />
+        </Disclosure>
       )}
     </>
   );
@@ -134,9 +145,10 @@ export function TryModel({ id }: { id: string }) {
               label="File to predict"
               hint={imageShape ? "An image, or a ZIP of images" : "A file like the training data. It needs no target."}
               purpose="training"
-              value={body.file}
+              value={body.file && fileOf(body.file)}
               onChange={(file) => setBody({ file })}
             />
+            {body.file && <TableOptions source={body.file} onChange={(file) => setBody({ file })} />}
           </Stack>
         )}
       </Loaded>
