@@ -49,7 +49,7 @@ class Market:
 MARKETS = {
     "bursts_300": Market(Scenario(nodes=300, jobs=48, buyers=24, burst=24, burst_interval_s=10), 3),
     "bursts_20": Market(Scenario(nodes=20, jobs=36, buyers=12, burst=12, burst_interval_s=150), 4),
-    "loaded_36": Market(Scenario(nodes=36, jobs=160, buyers=24, load=0.8), 3, with_liars=True),
+    "loaded_36": Market(Scenario(nodes=36, jobs=160, buyers=24, load=0.8), 6, with_liars=True),
     "idle_36": Market(Scenario(nodes=36, jobs=8, buyers=4, burst=1, burst_interval_s=60), 4, with_liars=True),
 }
 CALIBRATION = Scenario(nodes=8, jobs=6, buyers=6, burst=6)

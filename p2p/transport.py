@@ -14,6 +14,7 @@ from .patches import quiet as libp2p_quiet  # noqa: F401 -- before anything of l
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from typing import Any, cast
 
 import structlog
@@ -55,8 +56,9 @@ from .patches import install as patches
 from .reach.dialling import bounded
 from .reach.figures import ReachReport
 from .reach.reaching import NatTraversal
-from .streams import requests
+from .streams import negotiation, requests
 from .streams.inbound import Inbound
+from .streams.muxed import Confirmation
 from .streams.open_streams import OpenStreams
 from .upnp import PortForwarding
 
@@ -312,7 +314,7 @@ class Libp2pTransport:
 
     async def request(self, node: NodeId, protocol: str, payload: bytes, *, timeout_s: float) -> bytes:
         """Send a request to `node`, dialling it if necessary, and return the response."""
-        return await requests.ask(self.open_stream, node, protocol, payload, timeout_s)
+        return await requests.ask(self._open_unconfirmed, node, protocol, payload, timeout_s)
 
     async def open_stream(self, node: NodeId, protocol: str) -> Stream:
         """Open a stream to `node`, dialling it when needed."""
@@ -320,12 +322,27 @@ class Libp2pTransport:
 
     async def open_raw(self, node: NodeId, protocol: str) -> NetStream:
         """Open an unframed stream, for a libp2p protocol that does its own framing."""
+        raw, confirm = await self._propose(node, protocol)
+        await confirm()
+        return raw
+
+    async def _open_unconfirmed(self, node: NodeId, protocol: str) -> Stream:
+        """Open a stream that can be written at once. Its first read fails if the peer has not accepted it."""
+        return self._streams.track(node, *await self._propose(node, protocol))
+
+    async def _propose(self, node: NodeId, protocol: str) -> tuple[NetStream, Confirmation]:
+        """Return a new stream, and a function that waits until the peer has accepted its protocol."""
         await self.dial(node)
         self._trimmer.record_use(node, protocol)
-        raw = await bounded(
-            lambda: self._host.new_stream(libp2p_id(node), [TProtocol(protocol)]), f"open {protocol} to", node
-        )
-        return cast(NetStream, raw)
+
+        async def propose() -> NetStream:
+            if self._gate is not None and not await self._gate.allows_stream(node, protocol):
+                raise PeerUnreachable("the peer is not a member of this network")
+            return await negotiation.propose(self._network, libp2p_id(node), protocol)
+
+        action = f"open {protocol} to"
+        raw = await bounded(propose, action, node)
+        return raw, partial(bounded, partial(negotiation.confirm, raw, protocol), action, node)
 
     def accept_raw(self, protocol: str, handler: Callable[[NodeId, NetStream], Awaitable[None]]) -> None:
         """Register a handler for unframed streams. Streams from blocked peers are reset."""

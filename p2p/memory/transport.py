@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from typing import Any
 
 import structlog
@@ -168,18 +169,24 @@ class MemoryTransport:
 
     async def request(self, node: NodeId, protocol: str, payload: bytes, *, timeout_s: float) -> bytes:
         """Send a request to `node`, dialling it if necessary, and return the response."""
-        return await requests.ask(self.open_stream, node, protocol, payload, timeout_s)
+        return await requests.ask(partial(self._open, is_request=True), node, protocol, payload, timeout_s)
 
     async def open_stream(self, node: NodeId, protocol: str) -> Stream:
         """Open a stream to `node`, dialling it when needed."""
+        return await self._open(node, protocol, is_request=False)
+
+    async def _open(self, node: NodeId, protocol: str, *, is_request: bool) -> Stream:
+        """Open a stream in one round trip. A request is sent without waiting for it (`streams/negotiation.py`)."""
         self._check_peer(node)
         link = self._links.get(node) or await self._dial(node)
         self._trimmer.record_use(node, protocol)
         if self._gate is not None and not await self._gate.allows_stream(node, protocol):
             raise PeerUnreachable(f"{base58(node)} is not a member of this network")
         network = self._network
-        await trio.sleep(2 * network.delay_s(self._node_id, node) + network.stalled_s(self._node_id, node))
         remote = link.other(self._node_id)
+        is_immediate = is_request and link.alive and protocol in remote._inbound.protocols
+        negotiation_s = 0.0 if is_immediate else 2 * network.delay_s(self._node_id, node)
+        await trio.sleep(negotiation_s + network.stalled_s(self._node_id, node))
         if not link.alive or protocol not in remote._inbound.protocols or remote._handlers is None:
             raise PeerUnreachable(f"could not open {protocol} to {base58(node)}")
         local_end, remote_end = link.open_stream(self._node_id)

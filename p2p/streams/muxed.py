@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from libp2p.network.stream.exceptions import StreamEOF
@@ -11,12 +12,16 @@ from ...protocol.causes import cause_of
 from ...protocol.errors import PeerUnreachable
 from ..patches.streams import forget
 
+Confirmation = Callable[[], Awaitable[None]]
+"""Waits until the peer has accepted a stream's protocol, or raises PeerUnreachable (see `negotiation.py`)."""
+
 
 class MuxedStream:
-    """A `ByteStream` over a libp2p stream whose protocol has been negotiated."""
+    """A `ByteStream` over a libp2p stream. If its protocol is only proposed, `confirm` precedes the first read."""
 
-    def __init__(self, stream: NetStream) -> None:
+    def __init__(self, stream: NetStream, confirm: Confirmation | None = None) -> None:
         self._stream = stream
+        self._confirm = confirm
 
     @property
     def broken(self) -> bool:
@@ -26,6 +31,9 @@ class MuxedStream:
 
     async def read(self, count: int) -> bytes:
         """Return between 1 and `count` bytes; b'' at the end."""
+        if self._confirm is not None:
+            await self._confirm()
+            self._confirm = None
         try:
             return await self._stream.read(count)
         except StreamEOF:

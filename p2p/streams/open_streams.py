@@ -10,7 +10,7 @@ from libp2p.network.stream.net_stream import NetStream
 from ...protocol.units import NodeId
 from ..limits.transport import KEEPALIVE_INTERVAL_S
 from .frames import FramedStream
-from .muxed import MuxedStream
+from .muxed import Confirmation, MuxedStream
 
 
 class OpenStreams:
@@ -19,9 +19,9 @@ class OpenStreams:
     def __init__(self) -> None:
         self._streams: dict[int, tuple[FramedStream, Any]] = {}
 
-    def track(self, peer: NodeId, stream: NetStream) -> FramedStream:
+    def track(self, peer: NodeId, stream: NetStream, confirm: Confirmation | None = None) -> FramedStream:
         """Wrap a libp2p stream in a `FramedStream`, and track it until it ends."""
-        framed = FramedStream(peer, MuxedStream(stream))
+        framed = FramedStream(peer, MuxedStream(stream, confirm))
         self._streams[id(framed)] = framed, stream.muxed_conn
         return framed
 

@@ -18,9 +18,9 @@ REASONS_REPETITION = 1
 make every node of a large pool gossip to every other."""
 BIDS_WINDOW_S = 0.3  # time from the first bid to the award
 # counterbids, by the nodes of a large pool that were not asked
-COUNTERBID_TURN_S = 0.25  # the first turn after an auction's first response; with each turn, four times as many may bid
+COUNTERBID_TURN_S = 0.15  # the first turn after an auction's first response; with each turn, four times as many may bid
 COUNTERBID_ARRIVES_S = 0.6  # time allowed for hearing a bid or a decline, and for the counterbid to reach the buyer
-COUNTERBIDS_MAX_S = 3.0  # the longest time from the first bid to the award
+COUNTERBIDS_MAX_S = 1.5  # the longest time from the first bid to the award
 COUNTERBID_SAVING_MIN = 0.01  # the share of the leader's cost that a counterbid or a late bid must save
 COUNTERBID_POLL_S = 0.1
 BID_BURST_S = 0.25  # a bid that follows a node's previous one within this time is part of a burst

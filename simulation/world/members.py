@@ -134,8 +134,8 @@ class WatchedTransport(MemoryTransport):
             Stream, _WatchedStream(stream, lambda: self._founder.note_delivery(stream.peer, self.node_id, protocol))
         )
 
-    async def open_stream(self, node: NodeId, protocol: str) -> Stream:
-        return self._watched(await super().open_stream(node, protocol), protocol)
+    async def _open(self, node: NodeId, protocol: str, *, is_request: bool) -> Stream:
+        return self._watched(await super()._open(node, protocol, is_request=is_request), protocol)
 
     async def _handle_stream(self, protocol: str, stream: Stream) -> None:
         await super()._handle_stream(protocol, self._watched(stream, protocol))

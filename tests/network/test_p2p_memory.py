@@ -36,6 +36,8 @@ async def test_latency_passes_in_virtual_time(autojump_clock: MockClock) -> None
             await near.connect(far.addresses()[0])
             start = trio.current_time()
             assert await near.request(far.node_id, ECHO, b"x", timeout_s=9) == b"x"
+            assert trio.current_time() - start == pytest.approx(2)
+            await near.open_stream(far.node_id, ECHO)
             assert trio.current_time() - start == pytest.approx(4)
 
 

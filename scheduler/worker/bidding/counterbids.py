@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from contextlib import suppress
 from dataclasses import dataclass, field
 from random import Random
 
@@ -13,10 +14,13 @@ from ....protocol.bounded_dict import BoundedDict
 from ....protocol.contract.statements import job_id
 from ....protocol.envelope.envelope import Signed
 from ....protocol.envelope.gossip import trade_topic
+from ....protocol.errors import CyxError
 from ....protocol.evidence.ranking import cost, counterbid_delay_ms, takes_counterbids, undercuts
 from ....protocol.limits import trade as limits
+from ....protocol.messages.deal import OrderRequest
 from ....protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from ....protocol.units import JobId, NodeId
+from ...wire.protocols import ORDER
 from ...wire.supervision import supervised
 from .bidding import Bidder
 from .distrust import Distrust
@@ -80,10 +84,37 @@ class Counterbidder:
                 if not self._free_slots():
                     self._full_at_ms = self.bidder.now_ms()
                     await self._withdraw_bids()
-                elif (chosen_job := await self._choose()) is not None:
+                    continue
+                if (chosen_job := await self._choose()) is not None:
                     await self._counterbid(chosen_job)
+                self._dial_probable_buyers()
         finally:
             self._is_watching = False
+
+    def _dial_probable_buyers(self) -> None:
+        """Connect to the buyers whose auctions this node leads, so that an award need not wait for the handshake."""
+        party = self.bidder.party
+        opened_before_ms = self.bidder.now_ms() - 1_000 * limits.BIDS_WINDOW_S
+        auctions = {
+            job: auction
+            for job, auction in self.auctions.by_job.items()
+            if party.me in auction.bids and not auction.is_buyer_dialled
+            if auction.opened_at_ms is not None and auction.opened_at_ms <= opened_before_ms
+        }
+        leaders = self._leaders() if auctions else {}
+        for job, auction in auctions.items():
+            if (leader := leaders.get(job)) is not None and leader.node == party.me:
+                auction.is_buyer_dialled = True
+                party.nursery.start_soon(supervised, job, self._dial, job, auction.announce)
+
+    async def _dial(self, job: JobId, announce: Signed[Announce]) -> None:
+        """Ask a buyer for its order without an award. It refuses, and the connection stays."""
+        wire = self.bidder.party.wire
+        if announce.sender not in wire.transport.connected():
+            wire.transport.learn(announce.sender, announce.message.addresses)
+            request = wire.seal(OrderRequest(job=job))
+            with suppress(CyxError):
+                await wire.transport.request(announce.sender, ORDER, request, timeout_s=limits.AUCTION_HEARD_S)
 
     def _review(self, job: JobId, auction: OpenAuction) -> None:
         own_cost = self._own_costs.get(job)

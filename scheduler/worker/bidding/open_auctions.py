@@ -52,6 +52,7 @@ class OpenAuction:
     cost_to_beat: int | None = None  # Set if the buyer has reopened the bidding.
     withdrawn_costs: dict[NodeId, int] = field(default_factory=dict)
     was_held_back: bool = False  # Whether we would have bid, but for the other auctions that we led.
+    is_buyer_dialled: bool = False
     _costs: dict[NodeId, int | None] = field(default_factory=dict)
 
     def cost_of(self, node: NodeId) -> int | None:

@@ -21,6 +21,7 @@ from cyxnode.protocol.limits.trade import (
 from cyxnode.protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from cyxnode.scheduler.contract.events import Reached
 from cyxnode.scheduler.contract.market import MarketTopics
+from cyxnode.scheduler.wire.protocols import ORDER
 from cyxnode.scheduler.worker.bidding.open_auctions import OpenAuctions
 from cyxnode.scheduler.worker.bidding.rule_pricing import RulePricer
 from support.market.sale_world import CONFIG, POOL, announce, sale, world
@@ -118,6 +119,26 @@ async def test_the_cheapest_free_node_wins_although_it_was_not_asked_and_most_no
         assert unasked_winners
 
 
+async def test_the_leading_node_connects_to_the_buyer_before_its_award_and_dearer_nodes_do_not(autojump_clock):
+    async with world() as market:
+        sellers = await large_pool(market)
+        buyer = await market.buyer()
+        early_askers = []
+        serve_order = buyer.party.wire.transport._inbound.handle
+
+        async def record_asker(protocol, stream):
+            if protocol == ORDER and not job_sale.admitted and not job_sale._awards:
+                early_askers.append(stream.peer)
+            await serve_order(protocol, stream)
+
+        buyer.party.wire.transport._inbound.handle = record_asker
+        await trio.sleep(5)
+        await buyer.party.wire.transport.disconnect(sellers[0].me)
+        job_sale, _ = sale(buyer, announce())
+        assert (await job_sale.run()).contract.worker == sellers[0].me
+        assert sellers[0].me in early_askers and len(early_askers) <= 2
+
+
 async def test_a_burst_spreads_over_the_cheapest_nodes_with_few_awards(autojump_clock):
     """Eight buyers award in the same instant. One whose winner is taken falls back on the bids that it has."""
     async with world() as market:
@@ -167,7 +188,7 @@ async def test_ever_lower_false_bids_delay_an_award_only_briefly(autojump_clock)
         outcome = await job_sale.run()
         assert outcome.contract.worker in [seller.me for seller in sellers]
         awarded_at_s = next(at_s for at_s, event in events if isinstance(event, Reached) and event.stage == "awarded")
-        assert 2 < awarded_at_s - began_at_s < COUNTERBIDS_MAX_S + 1.5
+        assert COUNTERBIDS_MAX_S < awarded_at_s - began_at_s < COUNTERBIDS_MAX_S + 1.5
 
 
 async def sell_in_turn(market, sellers, count):
