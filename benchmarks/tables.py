@@ -49,12 +49,13 @@ def write_tables(folder: Path, rows: int) -> None:
         for rooms, area, cents, share, score, town, kind in rng.integers(0, limits, (rows, len(limits))).tolist():
             classes = [f"town {town}", ("flat", "house", "other")[kind]]
             cells = [str(rooms), str(area), f"{cents / 100:.2f}", f"{share / 1000:.3f}", f"{score / 1e4:.4f}"]
-            shown = [str(rooms), f"{area:,}", f"{cents / 100:,.2f} €", f"{share / 10:.1f}%", cells[4]]
-            shown = [cell.translate(GERMAN_MARKS) for cell in shown]
+            displayed_cells = [str(rooms), f"{area:,}", f"{cents / 100:,.2f} €", f"{share / 10:.1f}%", cells[4]]
+            displayed_cells = [cell.translate(GERMAN_MARKS) for cell in displayed_cells]
             if score % 50 == 0:
-                cells[4], shown[4] = "", "k.A."
+                cells[4] = ""
+                displayed_cells[4] = "k.A."
             plain.write(",".join(cells + classes) + "\n")
-            displayed.write(";".join(shown + classes) + "\n")
+            displayed.write(";".join(displayed_cells + classes) + "\n")
 
 
 def read_once(checkout: Path, path: Path) -> dict[str, Any]:

@@ -62,6 +62,8 @@ def are_dates(cells: Collection[str]) -> bool:
         return False
     if all(map(_DOTTED_TIME.fullmatch, sample)):
         return True
+    if len({re.sub(r"\d{4}", "", text) for text in sample}) == 1:  # "Set 2019" and "Set 2020" need not be Septembers.
+        return False
     words = date_words(sample)
     if not first_date(english_date(text, words).replace(". ", "/") for text in sample):
         return False
@@ -71,6 +73,11 @@ def are_dates(cells: Collection[str]) -> bool:
 def has_unclear_dates(cells: Iterable[str]) -> bool:
     """Return whether one of a column's first cells is a date such as 03/04/2024, whose order may be unclear."""
     return any(map(_NUMERIC_DATE.match, islice(cells, _SAMPLED_CELLS)))
+
+
+def may_begin_with_year(cell: str) -> bool:
+    """Return whether a date has a form in which some countries put a short year first: 24-01-15, or 24. 1. 15."""
+    return re.match(r"\s*\d\d?(-\d\d?-\d\d\b|\. \d\d?\. \d\d?\.)", cell) is not None
 
 
 def shown_order(cells: Iterable[str]) -> str:
@@ -123,9 +130,8 @@ def _chosen_order(columns: Columns, name: str, encodings: Mapping[str, DateEncod
     if file_order == "yymd" and file_order in orders:
         return file_order
     first, second, third = ({int(match[field]) for match in matches} for field in (1, 3, 4))
-    may_begin_with_year = matches[0][2] == "-" or re.match(r"\d\d\. \d+\. \d+\.", matches[0].string)  # 24. 1. 15.
-    # Days vary more than years.
-    has_year_last = not may_begin_with_year or (len(first) > 12 > len(third) and 1 < max(third) < 28) or file_order
+    days_come_first = len(first) > 12 > len(third) and 1 < max(third) < 28  # Days vary more than years.
+    has_year_last = not may_begin_with_year(matches[0].string) or days_come_first or file_order
     if "yymd" in orders and has_year_last:
         orders.remove("yymd")
     if len(orders) == 1:

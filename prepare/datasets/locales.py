@@ -47,7 +47,7 @@ def decimal_mark_of(locale: str) -> str:
 def is_currency(unit: str) -> bool:
     """Return whether a text is the symbol or the ISO code of a currency."""
     if any(unicodedata.category(char) == "Sc" for char in unit):
-        return len(unit) <= 4
+        return len(unit) <= 5 and sum(not char.isalpha() for char in unit.replace(" ", "")) == 1
     name = unit.rstrip(".")
     return len(name) <= 3 and (name in _currency_codes() or name.lower() in _currency_names())
 
@@ -89,7 +89,7 @@ def date_words(texts: Iterable[str]) -> dict[str, str]:
         for known in vocabularies
     ]
     best_vocabularies = [known for known, count in zip(vocabularies, counts, strict=True) if count == max(counts) > 0]
-    merged_words = {word: meaning for known in best_vocabularies for word, meaning in known.items() if not meaning}
+    merged_words = {word: "" for known in best_vocabularies for word in known}
     for known in reversed(best_vocabularies):
         merged_words |= {word: meaning for word, meaning in known.items() if meaning}
     return merged_words

@@ -17,21 +17,18 @@ import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from functools import lru_cache
 from typing import Literal, NamedTuple
 
 import msgspec
 
 from ...protocol.errors import LocalError
-from .cell_numbers import is_flag
-from .cell_values import is_gap_marker, is_missing_number, number_of, plain_digits, split_number
+from .cell_numbers import NumberKind, is_flag, number_kind
+from .cell_values import is_gap_marker, is_missing_number, number_of, split_number
 from .locales import decimal_mark_of, is_currency
 from .notes import summarize_names
 
-WHOLE_MAX_CHARS = 18  # Longer integers may not fit in 64 bits.
-_DIGIT_PATTERN = str.maketrans("12345678", "99999999")  # Of a digit, only being zero matters for the format.
-_MEASURE = re.compile(r"(?!(st|nd|rd|th|[A-Z])$)[°µμ]?[^\W\d_]{0,12}\^?(/[^\W\d_]{1,6}\^?)?\.?|‰")
 _KINDS_MAX = 256
+_CODES_MAX = 10
 _OTHER_MARK = {".": ",", ",": "."}
 _MARK_NAMES = {".": "point", ",": "comma"}
 _MANY_CELLS = 50  # Among so many decimals without final zeros, some would have fewer than three places.
@@ -61,19 +58,6 @@ class Cell(NamedTuple):
 
     text: str
     line: int
-
-
-class _Kind(NamedTuple):
-    """What a number tells about its column's format."""
-
-    unit: str = ""
-    decimal_mark: str = ""  # the only one that it can have
-    unclear_mark: str = ""  # a separator that may precede decimals or thousands
-    is_grouped: bool = False
-    is_whole: bool = False
-    digit_count: int = 0  # of an integer without separators, up to 5, and 0 for zero
-    ends_with_zero: bool = False
-    is_zero: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,10 +117,11 @@ class NumberReading:
 class NumberEvidence:
     """Collects, in bounded memory, the first cell of each kind in a column."""
 
-    numbers: dict[_Kind, Cell] = field(default_factory=dict)
+    numbers: dict[NumberKind, Cell] = field(default_factory=dict)
     gaps: dict[str, Cell] = field(default_factory=dict)
     first_text: Cell | None = None  # the first cell that is neither a number nor a gap
     unclear_count: int = 0
+    sample: set[str] = field(default_factory=set)  # enough distinct numbers to tell that they are many
 
     @classmethod
     def of(cls, cells: Iterable[str]) -> NumberEvidence:
@@ -148,10 +133,12 @@ class NumberEvidence:
 
     def observe(self, cell: str, line: int) -> bool:
         """Record a cell, and return whether it is a number."""
-        kind = _kind_of(cell.translate(_DIGIT_PATTERN))
+        kind = number_kind(cell)
         if kind is not None and (kind in self.numbers or len(self.numbers) < _KINDS_MAX):
             if kind not in self.numbers:
                 self.numbers[kind] = Cell(cell, line)
+            if len(self.sample) <= _CODES_MAX:
+                self.sample.add(cell)
             self.unclear_count += bool(kind.unclear_mark)
             return True
         if self.first_text is None and cell not in self.gaps:
@@ -169,8 +156,22 @@ class NumberEvidence:
     @property
     def are_amounts(self) -> bool:
         """Whether the column has money or percentages, and no text."""
+        return self.first_text is None and self.has_amounts
+
+    @property
+    def has_amounts(self) -> bool:
+        """Whether the numbers are money or percentages. Letters alone may make codes, such as TOP 10 and R10.12."""
         units = {kind.unit for kind in self.numbers if kind.unit and not is_flag(kind.unit)}
-        return self.first_text is None and bool(units) and all(unit == "%" or is_currency(unit) for unit in units)
+        if not units or not all(unit == "%" or is_currency(unit) for unit in units):
+            return False
+        return any(
+            not kind.unit.rstrip(".").isalpha()
+            or kind.is_grouped
+            or (len(kind.unit) > 1 and bool(kind.decimal_mark or kind.unclear_mark))
+            or (kind.digit_count > 2 and len(kind.unit) > 1 and len(self.sample) > _CODES_MAX)
+            for kind in self.numbers
+            if kind.unit in units
+        )
 
     def decide(self, name: str, file: FileEvidence) -> NumberReading:
         """Return how a column without text is read. Raises LocalError if it has two readings or mixes units."""
@@ -186,7 +187,7 @@ class NumberEvidence:
             notes + self._notes(name, number_format),
         )
 
-    def _first(self, test: Callable[[_Kind], object]) -> Cell | None:
+    def _first(self, test: Callable[[NumberKind], object]) -> Cell | None:
         return next((cell for kind, cell in self.numbers.items() if test(kind)), None)
 
     def _units(self, name: str, file: FileEvidence) -> tuple[str, ...]:
@@ -298,48 +299,3 @@ def common_decimal_mark(columns: Iterable[NumberEvidence]) -> str:
     """Return the decimal mark on which all columns of numbers that show one agree, or ""."""
     marks = {mark for column in columns if column.first_text is None for mark in column.decimal_marks}
     return marks.pop() if len(marks) == 1 else ""
-
-
-@lru_cache(maxsize=4_096)
-def _kind_of(cell: str) -> _Kind | None:
-    """Return what a number tells about its column, or None for any other cell."""
-    parts = split_number(cell)
-    if parts is None:
-        return _Kind(decimal_mark="." if "." in cell else "") if _is_python_number(cell) else None
-    digits, unit = parts
-    readings = {mark: plain for mark in ".," if (plain := plain_digits(digits, mark))}
-    if not readings or (unit and not _is_unit(unit, cell, digits)):
-        return None
-    plain = next(iter(readings.values()))
-    if len(set(readings.values())) == 2:
-        return _Kind(unit, unclear_mark="." if "." in digits else ",", ends_with_zero=digits.endswith("0"))
-    bare_digits = digits.lstrip("-")
-    is_zero = float(plain) == 0
-    is_whole = plain.lstrip("-").isdecimal() and len(plain) <= WHOLE_MAX_CHARS
-    return _Kind(
-        unit,
-        decimal_mark=next(iter(readings)) if len(readings) == 1 else "",
-        is_grouped=len(plain) < len(digits),
-        is_whole=is_whole and not re.search("[−－]|[.,]$", cell),  # These have always given floats.
-        digit_count=min(len(bare_digits), 5) if bare_digits.isdecimal() and not is_zero else 0,
-        is_zero=is_zero,
-    )
-
-
-def _is_python_number(cell: str) -> bool:
-    try:
-        float(cell)
-    except ValueError:
-        return False
-    return "_" not in cell  # Python would read 1_2 as 12.
-
-
-def _is_unit(unit: str, cell: str, digits: str) -> bool:
-    """Return whether the text beside a number is its unit or flag. In codes such as R2 and L1.5 it is not."""
-    if unit == "%":
-        return True
-    is_prefix = re.match(r"\W*[^\W\d]", cell) is not None and unit.rstrip(".").isalpha()
-    if is_prefix:
-        has_cents_or_groups = re.search(r"[.,' ]\d{2,3}$", digits) is not None
-        return (has_cents_or_groups or (len(unit) > 1 and not cell.strip().isalnum())) and is_currency(unit)
-    return is_flag(unit) or _MEASURE.fullmatch(unit) is not None or is_currency(unit)

@@ -10,7 +10,7 @@ from ..datasets.date_columns import are_dates
 from ..datasets.notes import summarize_names
 from ..datasets.number_formats import NumberEvidence
 from ..datasets.preprocessing import CATEGORIES_MAX
-from ..readers.labels import is_quantity
+from ..readers.labels import PLAIN_NUMBER, is_quantity
 from .reports import ColumnRole
 from .table_cells import ARRAY_CELL
 
@@ -43,7 +43,10 @@ def guess_roles(cells: Mapping[str, Sequence[str]]) -> dict[str, ColumnRole]:
 
 def unused_reason(name: str, cells: Sequence[str]) -> str:
     """Return why a model cannot learn from a column, or "" if it can."""
-    values = _values(cells)
+    return _unused_reason(name, _values(cells))
+
+
+def _unused_reason(name: str, values: Sequence[str]) -> str:
     distinct_count = len(set(values))
     if values[:1] == [ARRAY_CELL]:
         return "images or lists, which must be the only input"
@@ -63,10 +66,9 @@ def mixed_column_notes(cells: Mapping[str, Sequence[str]]) -> list[str]:
     notes = []
     for name, column in cells.items():
         values = _values(column)
-        evidence = NumberEvidence()
-        texts = [value for value in dict.fromkeys(values) if not evidence.observe(value, 0)]
-        words = [repr(text) for text in texts if not is_gap_marker(text)]
-        has_many_numbers = len(set(values)) - len(texts) > _NUMBERED_CLASSES_MAX
+        numbers, _ = _numbers_among(values)
+        words = [repr(text) for text in dict.fromkeys(values) if text not in numbers and not is_gap_marker(text)]
+        has_many_numbers = len(numbers) > _NUMBERED_CLASSES_MAX
         if has_many_numbers and 0 < len(words) <= _WORDS_AMONG_NUMBERS_MAX and not _are_numbers(values):
             problem = f"column {name!r} is not read as numbers, since it also has {summarize_names(words)}"
             notes.append(f"{problem}; if it should be, empty those cells or write a number in them")
@@ -77,20 +79,29 @@ def _values(cells: Sequence[str]) -> list[str]:
     return [category for category in map(category_of, cells) if category]
 
 
+def _numbers_among(values: Sequence[str]) -> tuple[set[str], NumberEvidence]:
+    """Return the values that are numbers, and the evidence of all that are not plain ones."""
+    evidence = NumberEvidence()
+    numbers = {value for value in dict.fromkeys(values) if PLAIN_NUMBER.fullmatch(value) or evidence.observe(value, 0)}
+    return numbers, evidence
+
+
 def _are_numbers(values: Sequence[str]) -> bool:
     """Return whether nearly all values are numbers, in any format. The reader reports those that it cannot read."""
-    evidence = NumberEvidence()
     distinct_values = dict.fromkeys(values)
-    numbers = {value for value in distinct_values if evidence.observe(value, 0)}
+    numbers, evidence = _numbers_among(values)
     if len(distinct_values) <= _NUMBERED_CLASSES_MAX:  # "unknown" and "36 months" are as good as any category.
         texts = [value for value in distinct_values if value not in numbers and not is_missing_number(value)]
         if any(not numbers or not is_gap_marker(text) or any(map(str.isalpha, text)) for text in texts):
             return False
         return evidence.are_amounts or all(map(_DIGITS.fullmatch, numbers))
+    displayed_values = [] if any(map(PLAIN_NUMBER.fullmatch, numbers)) else values  # "3 PM" has no unit.
+    if not evidence.has_amounts:
+        numbers = {number for number in numbers if not number[0].isalpha()}
     texts = [value for value in values if value not in numbers and not is_gap_marker(value)]
     if not are_dates(texts):
         texts = [text for text in texts if not is_quantity(text)]
-    return len(texts) <= 0.1 * len(values) and not _are_codes(values) and not are_dates(distinct_values)
+    return len(texts) <= 0.1 * len(values) and not _are_codes(values) and not are_dates(displayed_values)
 
 
 def _recur(values: Sequence[str]) -> bool:
@@ -113,7 +124,7 @@ def _have_few_classes(values: Sequence[str], limit: int) -> bool:
 
 
 def _input_role(name: str, values: Sequence[str]) -> ColumnRole:
-    if unused_reason(name, values):
+    if _unused_reason(name, values):
         return ""
     is_quantity_or_date = not _ID_NAME.fullmatch(name) and (_are_numbers(values) or are_dates(values))
     return "input" if is_quantity_or_date else "category"

@@ -23,13 +23,13 @@ from ...executor.data.tensors import Array
 from ...executor.limits import CLASS_NAME_MAX_CHARS, CLASSES_MAX, TABLE_CLASSES_MAX
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
+from ..datasets.cell_numbers import WHOLE_MAX_CHARS
 from ..datasets.cell_values import is_missing_number
 from ..datasets.class_checks import date_note
-from ..datasets.date_columns import has_unclear_dates, shown_order
+from ..datasets.date_columns import has_unclear_dates, may_begin_with_year, shown_order
 from ..datasets.locales import date_order_in
 from ..datasets.notes import summarize_names
 from ..datasets.number_formats import (
-    WHOLE_MAX_CHARS,
     FileEvidence,
     NumberEvidence,
     NumberFormat,
@@ -152,6 +152,8 @@ class _Conventions:
         all_columns = [*(column.texts for column in self.columns if column.is_text), *self._other_columns]
         if orders := set(map(shown_order, all_columns)) - {""}:
             return orders.pop() if len(orders) == 1 else ""
+        if any(may_begin_with_year(cell) for cells in all_columns for cell in islice(cells, _NUMBER_SAMPLE_SIZE)):
+            return ""
         return "dmy" if self.decimal_mark == "," or (self.file.delimiter == ";" and not self.decimal_mark) else ""
 
     @cached_property

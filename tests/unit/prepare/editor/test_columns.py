@@ -207,11 +207,13 @@ def test_saved_predictions_keep_the_given_columns(tmp_path, suffix):
 
 
 @pytest.mark.filterwarnings("ignore:.*the sheet")
-def test_the_sheets_of_a_workbook_are_listed_even_if_the_first_is_unusable(tmp_path):
+def test_the_sheets_of_a_workbook_are_listed_even_if_the_chosen_one_is_unusable(tmp_path):
     with pd.ExcelWriter(path := tmp_path / "book.xlsx") as book:
         pd.DataFrame({"title": ["Sales"] * 9, "year": [2024] * 9}).to_excel(book, sheet_name="Cover", index=False)
         pd.DataFrame({"noise": NOISE, "sales": TOTAL}).to_excel(book, sheet_name="All days", index=False)
-    first, second = (describe_data(GraphSpec(dataset_uri=f"{path}{end}")) for end in ("", "?sheet=All days"))
+    first, second = (
+        describe_data(GraphSpec(dataset_uri=f"{path}{end}")) for end in ("?sheet=Cover", "?sheet=All days")
+    )
     assert first.problem and (first.sheet, first.sheets) == ("Cover", ["Cover", "All days"])
     assert (second.sheet, second.sheets, second.examples) == ("All days", first.sheets, 300)
 

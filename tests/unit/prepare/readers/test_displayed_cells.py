@@ -98,7 +98,7 @@ def test_dates_that_babel_writes_are_read_back(tmp_path_factory, locale, times, 
         (",", "$905.90|$1,200.00|($35.50)|$ -|-$4", [905.9, 1200, -35.5, 0, -4]),
         (",", "1,200|2,400", [1200, 2400]),
         (",", "192,84|7,5|1.200", [192.84, 7.5, 1200]),
-        (",", "4%|12.5 %|0|-3%", [0.04, 0.125, 0, -0.03]),
+        (",", "4%|12.5 %|0|-3%|NaN", [0.04, 0.125, 0, -0.03, NAN]),
         (",", "Rs. 1,23,456|Rs. 500", [123456, 500]),
         (",", "1'200.50 CHF|12.– CHF", [1200.5, 12]),
         (",", "1|$5", [1, 5]),
@@ -149,6 +149,13 @@ def test_what_has_two_readings_is_refused_with_its_cell(tmp_path, cells, message
 def test_what_looks_like_a_gap_or_an_amount_can_be_a_class(tmp_path, cells):
     columns = load(saved(tmp_path, kind=cells.split()))
     assert columns.named("kind", columns["kind"]).tolist() == cells.split()
+
+
+@pytest.mark.parametrize("cells", ["TOP 10|TOP 100", "FR 1|FR 2", "R10.12|R11.10", "<$50|>$50", "Set 2019|Set 2020"])
+def test_codes_that_begin_like_a_currency_or_a_month_are_categories(tmp_path, cells):
+    report = guessed(tmp_path, a=NOISE[::-1], code=cells.split("|") * 40)
+    assert report.roles[1] == "category"
+    assert cells.startswith("<") or list(load(tmp_path / "table.csv").classes) == ["code"]  # Bounds must be declared.
 
 
 @pytest.mark.parametrize(("other", "number"), [("54,5", 1234), ("54.5", 1.234)])
@@ -216,10 +223,10 @@ def test_the_file_settles_the_order_of_day_and_month(tmp_path, delimiter, other,
     assert [moments(load(path, keep=keep), "day")[0].month for keep in (None, ["day"])] == [month] * 2
 
 
-@pytest.mark.parametrize("cell", ["03/04/2024", "03-04-05"])
-def test_an_unclear_date_is_refused_with_its_line(tmp_path, cell):
+@pytest.mark.parametrize(("delimiter", "cell"), [(",", "03/04/2024"), (";", "03-04-05")])
+def test_an_unclear_date_is_refused_with_its_line(tmp_path, delimiter, cell):
     with pytest.raises(LocalError, match=rf"'{cell}' may have the day or the month .*first \(line 2\)"):
-        moments(load(saved(tmp_path, day=[cell] * 2)), "day")
+        moments(load(saved(tmp_path, delimiter, day=[cell] * 2)), "day")
 
 
 @pytest.mark.parametrize(("locale", "number", "month"), [("de", 1234, 4), ("en_US", 1.234, 3)])
