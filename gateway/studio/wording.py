@@ -13,7 +13,6 @@ _REWORDINGS = {
     r"choose columns with inputs=\[…\]": "choose the role Not used for some columns",
     r"add \?locale=[^;]*? to the file's name": "choose Numbers and dates under How the file is read",
     r"add \?sheet=NAME to the file's name": "enter its name under How the file is read",
-    r"add \?\w+=[^;]*? to the file's name": "set that under How the file is read",
     r"give a size for all, as size=(\d+)": r"set Size to \1",
     r"give --max-length (\d+)": r"set Max length to \1",
     r"a lower --max-length": "a lower Max length",

@@ -40,7 +40,7 @@ def test_a_problem_of_a_table_names_no_flag(tmp_path, columns, advice):
     assert advice in without_flags(problem) and "--" not in without_flags(problem)
 
 
-@pytest.mark.parametrize("cells", [["01/02/2024", "03/04/2024"], ["1.5", "2,5"]])
+@pytest.mark.parametrize("cells", [["01/02/2024", "03/04/2024"], ["1.250", "3,500"]])
 def test_the_advice_to_name_a_locale_names_its_field(tmp_path, cells):
     pd.DataFrame({"cell": cells * 20, "kind": ["a", "b"] * 20}).to_csv(tmp_path / "table.csv", index=False)
     report = describe_data(GraphSpec(dataset_uri=str(tmp_path / "table.csv"), inputs=["cell"], target="kind"))
