@@ -13,11 +13,13 @@ that breaks RFC 4180, or spans several lines, is therefore checked against the w
 from __future__ import annotations
 
 import csv
+import io
 import re
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from itertools import chain, islice
+from itertools import chain, count, islice, repeat
+from operator import itemgetter
 from pathlib import Path
 from typing import TextIO
 
@@ -31,6 +33,7 @@ from .text import open_text
 
 _UNQUOTED_DELIMITERS = "\t|"
 _SAMPLED_LINES = 200
+_BLOCK_CHARS = 8_192
 _ONE_COLUMN_LINES_MIN = 12  # Fewer lines do not show that a column has one text per line.
 _DELIMITER_LINE = re.compile(r'"?sep=(?:([^"\r\n])["\s,;]*\Z)?', re.IGNORECASE)  # Excel's hint
 _STRAY_QUOTE = "a quote does not enclose its cell, and is read as part of the text"
@@ -133,6 +136,20 @@ class _Lines:
         self.has_ended = False
         self._record_chars = 0
 
+    def read_block(self) -> list[str]:
+        """Return the next lines without consuming them, or nothing if earlier ones are still waiting."""
+        if self._pending:
+            return []
+        text = self._file.read(_BLOCK_CHARS) + self._file.readline(self._record_max_chars + 1)
+        block = io.StringIO(text, newline="").readlines()
+        self._pending += block
+        return block if len(text) <= self._record_max_chars else []
+
+    def skip_block(self) -> None:
+        """Consume the lines that `read_block` has returned."""
+        self.first_number += len(self._pending)
+        self._pending.clear()
+
     def peek(self) -> list[str]:
         """Skip blank lines, and return the following ones without consuming them."""
         while (line := next(self, "")) and not line.strip():
@@ -165,6 +182,10 @@ class _Splitter:
         reader = csv.reader(lines, delimiter=self._delimiter, skipinitialspace=self._skips_spaces, strict=True)
         while True:
             lines.begin_record()
+            if records := self._usual_records(lines.read_block()):
+                yield from zip(count(lines.first_number), records, repeat(""))
+                lines.skip_block()
+                continue
             try:
                 cells = next(reader)
             except StopIteration:
@@ -180,6 +201,22 @@ class _Splitter:
                 if width := _filled_width(row[1]):
                     self._width = self._width or width
                     yield row
+
+    def _usual_records(self, block: list[str]) -> list[list[str]]:
+        """Split many lines at once, which is much faster. Return nothing unless each is a well-formed, whole row."""
+        if not block or not self._width:
+            return []
+        try:
+            records = list(
+                csv.reader(block, delimiter=self._delimiter, skipinitialspace=self._skips_spaces, strict=True)
+            )
+        except csv.Error:
+            return []
+        lengths = set(map(len, records))
+        if len(records) != len(block) or (lengths != {self._width} and not all(map(self._fits, records))):
+            return []
+        has_first_cells = all(map(str.strip, map(itemgetter(0), records)))
+        return records if has_first_cells or all(map(str.strip, map("".join, records))) else []
 
     def _well_formed_rows(self, cells: list[str]) -> list[Row]:
         """Return the rows of a record that follows RFC 4180, which two stray quotes can also make it do."""

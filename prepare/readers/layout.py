@@ -16,6 +16,7 @@ from .layout_header import Head, find_head
 from .layout_names import distinct_names, joined_names
 from .layout_options import SPACES, LayoutOptions
 
+_UNNAMED_LAST_COLUMNS_MAX = 2  # More suggest that separators within cells have moved the values to the right.
 _ESCAPED_FORMULA = re.compile(r"^'(?='*[-=+@])")  # as `export` and spreadsheets write text that looks like a formula
 
 
@@ -81,7 +82,9 @@ def find_layout(
     header = [rows[index] for index in head.header]
     if options.header and not header:
         raise LocalError(f"has no header in {word} {options.header[0]}", fix=f"give a {word} that is not empty")
-    examples = rows[head.first_example :]
+    top_rows = [cells for _, cells, _ in rows[: head.first_example] if any(kind_of(cell) == "word" for cell in cells)]
+    top_keys = set(map(tuple, top_rows))
+    examples = [row for row in rows[head.first_example :] if tuple(row[1]) not in top_keys]
     pattern = pattern_of(examples)
     full_rows = [cells for _, cells, _ in examples if pattern.is_wide(cells)]
     fills = Counter(place for cells in full_rows for place in filled_places(cells))
@@ -95,6 +98,10 @@ def find_layout(
         fills_min = len(full_rows) / 2 if is_text and separator else 1
         unnamed = {place for place in fills if fills[place] >= fills_min and (place < len(cells) or not separator)}
         places = sorted({*filled_places(cells), *unnamed})
+        overflow = [place for place in unnamed if fills[place] > len(full_rows) / 2 and not any(cells[place:])]
+        if separator and len(overflow) > _UNNAMED_LAST_COLUMNS_MAX and not options.columns:
+            message = f"column {min(overflow) + 1} has no name in line {header[-1][0]}, but values below it"
+            raise LocalError(message, fix=f"name the columns, and quote cells that contain {separator!r}")
     else:
         used = [place for place in fills if place < usual_length or not separator] or [0]
         cells = []
@@ -105,6 +112,8 @@ def find_layout(
         raise LocalError("has nothing in the chosen columns", fix="give the letters of the table's columns")
     if header:
         has_index = all(re.fullmatch(r"[-+]?\d+", cell_at(row, 0)) for row in full_rows)
+        if head.header.start or not cell_at(cells, 1):  # pandas does not write this, so they may be years or ages.
+            has_index &= len(full_rows) > 0 and cell_at(full_rows[0], 0) in ("0", "1")
         names, notes = _column_names([cell_at(cells, place) for place in places], places, has_index)
     else:
         names, notes = [f"column_{number}" for number in range(1, len(places) + 1)], []
@@ -116,9 +125,7 @@ def find_layout(
         separator=separator,
         head=head,
         header_lines=range(header[0][0], header[-1][0] + 1) if header else range(0),
-        top_rows=tuple(
-            cells for _, cells, _ in rows[: head.first_example] if any(kind_of(cell) == "word" for cell in cells)
-        ),
+        top_rows=tuple(top_rows),
         names=tuple(names),
         places=tuple(places),
         width=min(usual_length, COLUMNS_MAX + 1) if has_empty_end else places[-1] + 1,

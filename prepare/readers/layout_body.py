@@ -48,7 +48,7 @@ class Body:
 
     def batches(self, rows: Iterator[Row]) -> Iterator[list[Row]]:
         """Yield the examples. Those that fit the table have `layout.width` cells, and the caller refuses the others."""
-        size = _BATCH_ROWS_MIN if self._is_text else max(_BATCH_ROWS_MIN, min(512, _BATCH_CELLS // self._layout.width))
+        size = _BATCH_ROWS_MIN if self._is_text else max(_BATCH_ROWS_MIN, min(256, _BATCH_CELLS // self._layout.width))
         if self._layout.options.rows:
             yield from self._chosen_batches(rows, size)
             return
@@ -82,7 +82,7 @@ class Body:
         examples = self._examples(body[:last])
         examples += filter(None, (self._example(row, is_last=True) for row in body[last:]))
         for row in rows[end:]:
-            self._findings.add("totals" if label_of(row[1]) else "below", row)
+            self._findings.add("totals" if self._pattern.numbers and label_of(row[1]) else "below", row)
         return examples
 
     def _conspicuous(self, rows: Sequence[Row]) -> list[int]:
@@ -146,9 +146,11 @@ class Body:
 
     def _without_leading_total(self, rows: list[Row]) -> list[Row]:
         """Leave out a table's first row if it sums up those below it, as in the tables of statistical offices."""
-        label = label_of(rows[0][1]) if self._is_first_batch and len(rows) > 1 else ""
-        self._is_first_batch = False
-        if not label or not self._pattern.numbers or any(label in map(str.strip, row[1]) for row in rows[1:]):
+        is_top, self._is_first_batch = self._is_first_batch, False
+        if not is_top or len(rows) < 3 or not self._pattern.numbers:
+            return rows
+        label = label_of(rows[0][1])
+        if label and any(label in map(str.strip, row[1]) for row in rows[1:]):
             return rows
         totals = Totals(self._pattern)
         totals.add([row for row in rows[1:] if not label_of(row[1])])

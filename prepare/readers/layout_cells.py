@@ -18,7 +18,7 @@ Row = tuple[int, list[str], str]
 Kind = Literal["gap", "number", "date", "word"]
 _VALUE_MAX_CHARS = 40
 _PLAIN_NUMBER = re.compile(r"[-+]?(\d+[.,]?\d*|[.,]\d+)(e[-+]?\d+)?", re.IGNORECASE)
-_DATE_OR_TIME = re.compile(r"\d{1,4}[-/.:] ?\d[-+\d/.:, TZ]*( ?[AP]M)?")
+_DATE_OR_TIME = re.compile(r"\d{1,4}[-/.:] ?\d[-+\d/.:, TZ]*( ?[AP]M)?|\d\d?[- ][A-Za-z]{3}[- ]\d{2,4}")
 _COMMENT = re.compile(r"(#+|%|//)(\s|$)|```|@(relation|attribute|data|inputs?|outputs?)\b", re.IGNORECASE)
 
 
@@ -100,11 +100,17 @@ def pattern_of(rows: Sequence[Row]) -> Pattern:
     half = sum(fills) / 2  # Weighing rows by their cells keeps many short titles from outvoting a few rows.
     fill = next((count for count, total in zip(fills, accumulate(fills), strict=True) if total > half), 0)
     wide_rows = [cells for _, cells, _ in rows if 2 * len(filled_places(cells)) > fill]
-    body = wide_rows[min(len(wide_rows) - 1, max(1, len(wide_rows) // 4)) :]
+    start = min(len(wide_rows) - 1, max(1, len(wide_rows) // 4))
+    top_rows = {tuple(cells) for cells in wide_rows[:start] if not any(map(is_value, cells))}  # They may recur.
+    body = [cells for cells in wide_rows[start:] if tuple(cells) not in top_rows] or wide_rows[start:]
     columns = dict[int, Counter[Kind]]()
     for cells in body:
         for place in filled_places(cells):
             columns.setdefault(place, Counter())[kind_of(cells[place])] += 1
+    for cells in wide_rows[:start]:  # A column with many gaps may have its only values there.
+        for place in filled_places(cells):
+            if is_value(cells[place]) and not columns.setdefault(place, Counter())["word"]:
+                columns[place][kind_of(cells[place])] += 1
     values = frozenset(
         place
         for place, kinds in columns.items()

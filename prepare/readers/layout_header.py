@@ -35,7 +35,9 @@ from .layout_names import joined_names
 
 _ROWS_ABOVE_MAX = 150
 _EXTRA_HEADER_ROWS_MAX = 2
+_DESCRIPTIONS_MAX = 12
 _NAME_MAX_CHARS = 60
+_RULE = re.compile(r":?[-=]{3,}:?")
 _BRACKETED = re.compile(r"[(\[][^\"'()\[\]]{1,24}[)\]]")
 _UNIT = re.compile(r"(in )?(1[ ,.]?000 )?([%‰°$€£¥].{0,6}|[kcm]?[gml][²³23]?|EUR|USD|GBP|CHF|\w{1,4}/\w{1,3}[²³]?)")
 _YEAR = re.compile(r"(19|20)\d\d")
@@ -126,6 +128,8 @@ class _Sample:
         first_example = index + 1
         while first_example <= index + _EXTRA_HEADER_ROWS_MAX and self._is_below_header(first_example, index):
             first_example += 1
+        headers_end = first_example
+        first_example = max(first_example, self._descriptions_end(index + 1))
         used_places = {place for _, cells, _ in self.rows[first_example:] for place in filled_places(cells)}
 
         def flaws(header: range) -> int:
@@ -135,7 +139,7 @@ class _Sample:
         top = index
         while top and index - top < _EXTRA_HEADER_ROWS_MAX and self._may_name_groups(top - 1):
             top -= 1
-        headers = [range(first, end + 1) for first in range(top, index + 1) for end in range(index, first_example)]
+        headers = [range(first, end + 1) for first in range(top, index + 1) for end in range(index, headers_end)]
         return Head(min(headers, key=lambda header: (flaws(header), len(header))), first_example, is_certain)
 
     def _is_better_header(self, index: int, start: int) -> bool:
@@ -176,15 +180,22 @@ class _Sample:
         return not any(self._recurs(index, place) for place in places if place in (self.pattern.values or places))
 
     def _has_years(self, index: int) -> bool:
-        """Return whether all numbers of a row are years in order, above columns that do not hold years."""
+        """Return whether all numbers of a row are years in order."""
         cells = self._cells(index)
         places = [place for place in filled_places(cells) if is_value(cells[place])]
-        if len(places) < 2 or not all(_YEAR.fullmatch(cells[place]) for place in places):
+        if len(places) < 2 or not self._has_only_years(index):
             return False
         steps = {int(cells[right]) - int(cells[left]) for left, right in pairwise(places)}
+        return min(steps) > 0 or max(steps) < 0
+
+    def _has_only_years(self, index: int) -> bool:
+        """Return whether the values of a row are years, above columns that do not hold years."""
+        cells = self._cells(index)
+        places = [place for place in filled_places(cells) if is_value(cells[place])]
+        if not places or not all(_YEAR.fullmatch(cells[place]) for place in places):
+            return False
         below = [cell for place in places for cell in self._below(index, place) if cell]
-        has_years_below = 2 * sum(_YEAR.fullmatch(cell) is not None for cell in below) > len(below)
-        return (min(steps) > 0 or max(steps) < 0) and not has_years_below
+        return 2 * sum(_YEAR.fullmatch(cell) is not None for cell in below) <= len(below)
 
     def _resembles_examples(self, index: int) -> bool:
         """Return whether a row without plain numbers is like the rows below it.
@@ -210,18 +221,37 @@ class _Sample:
         cells = self._cells(index)
         texts = [cells[place] for place in filled_places(cells)]
         values, words = self.pattern.count(cells)
+        labels = [place for place in self.pattern.labels if cell_at(cells, place)]
+        lacks_labels = bool(self.pattern.labels) and not labels
+        if all(map(_RULE.fullmatch, texts)) or (lacks_labels and len(texts) > 1 and self._has_only_years(index)):
+            return True
         if values or any(self._recurs(index, place) for place in self.pattern.values if cell_at(cells, place)):
             return False
         if not words:
             has_dashes = set(texts) == {"-"} and any(cell_at(cells, place) for place in self.pattern.values)
             return has_dashes or (len(texts) > 1 and all(map(_BRACKETED.fullmatch, texts)))
-        if len(texts) == 1 and filled_places(cells)[0] == filled_places(self._cells(header))[0]:
-            return False  # It is the heading of a section.
         has_units = any(_BRACKETED.fullmatch(text) or _UNIT.fullmatch(text) for text in texts)
-        labels = [place for place in self.pattern.labels if cell_at(cells, place)]
+        if len(texts) == 1 and filled_places(cells)[0] == filled_places(self._cells(header))[0]:
+            return has_units  # Otherwise it is the heading of a section.
         has_example_label = any(self._recurs(index, place) for place in labels)
-        lacks_labels = bool(self.pattern.labels) and not labels
         return not has_example_label and (has_units or lacks_labels or words == len(self.pattern.values) > 1)
+
+    def _descriptions_end(self, start: int) -> int:
+        """Return the end of a block below the header that gives each column's code, unit and source, or `start`."""
+        block = range(start, min(start + _DESCRIPTIONS_MAX, len(self.rows) - _DESCRIPTIONS_MAX))
+        kinds = {index: {kind_of(cell_at(self._cells(index), at)) for at in self.pattern.values} for index in block}
+        described = [index for index in block if "word" in kinds[index] and "number" not in kinds[index]]
+        if len(described) < 2 or described[0] != start or 3 * len(described) < described[-1] - start:
+            return start
+        end = described[-1] + 1
+        later_words = {cell for place in self.pattern.numbers for cell in self._below(end - 1, place)}
+        later_words = {cell for cell in later_words if kind_of(cell) == "word"}
+        words = {cell_at(self._cells(index), place) for index in described for place in self.pattern.numbers} - {""}
+        if len(later_words) > 1 or len(words) < 2 or words & later_words:
+            return start
+        while end in block and not any(is_value(cell_at(self._cells(end), place)) for place in self.pattern.numbers):
+            end += 1
+        return end
 
     def _may_name_groups(self, index: int) -> bool:
         if follows_blank(self.rows[index], self.rows[index + 1]) or self._is_labelled(index):

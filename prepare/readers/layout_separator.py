@@ -55,15 +55,15 @@ def find_separator(lines: Sequence[str], is_text: bool) -> str | None:
         return ";" if _has_decimal_commas(records[","]) else None
     counts = {mark: _usual_width(widths[mark])[1] for mark in _DELIMITERS}
     best_count = max(counts.values())
-    if first_mark and widths[first_mark][0] == _usual_width(widths[first_mark])[0]:
-        mark = first_mark if 2 * counts[first_mark] > best_count else None
-    else:
-        mark = None
+    fits_first_row = first_mark and _usual_width(widths[first_mark]) == (widths[first_mark][0], best_count)
+    mark = first_mark if fits_first_row else None
     if mark is None and best_count > is_text:
         marks = [mark for mark in _DELIMITERS if counts[mark] >= 0.8 * best_count]
         # Where semicolons or tabs fit, commas are decimal commas or part of a name.
         mark = max([mark for mark in marks if mark in ";\t"] or marks, key=lambda mark: _usual_width(widths[mark]))
     is_usual = mark is not None and 2 * counts[mark] >= len(widths[mark])
+    if mark == "\t" and _has_doubled_tabs(records[mark]):
+        return SPACES
     if (not is_usual or _has_aligned_numbers(records[str(mark)])) and (spaces := _aligning_spaces(lines)):
         return spaces
     return mark if is_usual or (mark and not is_text) else first_mark
@@ -97,6 +97,14 @@ def _has_decimal_commas(records: Sequence[Sequence[str]]) -> bool:
 def _has_aligned_numbers(records: Sequence[Sequence[str]]) -> bool:
     """Return whether most rows have a cell with several numbers, which shows that the delimiter is not the only one."""
     return 2 * sum(any(map(_ALIGNED_NUMBERS.search, cells)) for cells in records) > len(records)
+
+
+def _has_doubled_tabs(records: Sequence[Sequence[str]]) -> bool:
+    """Return whether rows differ in their number of tabs, but not in their number of words."""
+    fills = {len(filled_places(cells)) for cells in records}
+    has_single_words = not any(" " in cell.strip() or '"' in cell for cells in records for cell in cells)
+    ends = {filled_places(cells)[-1] for cells in records}
+    return has_single_words and len(fills) == 1 and len(ends) > 1 and len(set(map(len, records))) > 1
 
 
 def _aligning_spaces(lines: Sequence[str]) -> str | None:

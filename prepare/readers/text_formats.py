@@ -19,6 +19,7 @@ from .text import open_text
 
 _SAMPLE_CHARS = 1 << 18
 _SAMPLED_LINES = 200
+_FOOTER_LINES = 4
 _NAME = re.compile(r"\S{1,30}( \S{1,20}){0,3}(?<![.!?:])")
 _JSON_START = re.compile(r'\s*(\[\s*)?\{\s*"')
 
@@ -42,7 +43,9 @@ def _detect(path: Path, version: tuple[int, int]) -> str | None:
     if _JSON_START.match(text):
         return None if suffix == ".txt" else ".jsonl"
     lines = re.findall(r"[^\r\n]*(?:\r\n?|\n|\Z)", text)[: -2 if len(text) == _SAMPLE_CHARS else -1]
-    is_table = "\0" not in text and (suffix in DATA_SUFFIXES or holds_table(lines[:_SAMPLED_LINES]))
+    del lines[_SAMPLED_LINES:]
+    unquoted_lines = [line.replace('"', "") for line in lines]  # A stray quote would hide the rows below it.
+    is_table = "\0" not in text and (suffix in DATA_SUFFIXES or holds_table(lines) or holds_table(unquoted_lines))
     return ".csv" if is_table else None
 
 
@@ -51,10 +54,12 @@ def holds_table(lines: Sequence[str]) -> bool:
     if (separator := find_separator(lines, is_text=False)) is None or not (rows := sample_rows(lines, separator)):
         return False
     head = find_head(rows)
-    records = [cells for _, cells, _ in rows[head.first_example :]]
-    width, count = max(Counter(map(len, records)).items(), key=lambda item: item[1], default=(0, 0))
     pattern = pattern_of(rows)
-    if pattern.fill < 2 or count < max(2, 0.8 * len(records)) or head.header.start > max(count, 20):
+    top_rows = [cells for _, cells, _ in rows[: head.first_example]]
+    records = [cells for _, cells, _ in rows[head.first_example :] if cells not in top_rows]
+    width, count = max(Counter(map(len, records)).items(), key=lambda item: item[1], default=(0, 0))
+    others_max = count / 4 + (_FOOTER_LINES if pattern.numbers and head.header else 0)
+    if min(pattern.fill, width, count) < 2 or len(records) - count > others_max or head.header.start > max(count, 20):
         return False
     if separator in (SPACES, WIDE_SPACES):  # A word that never changes, as in "2 plus 3 is 5", belongs to a sentence.
         word_columns = ({cell_at(cells, place) for cells in records} for place in pattern.labels - pattern.values)

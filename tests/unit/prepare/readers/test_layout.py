@@ -80,6 +80,8 @@ SURROUNDINGS = {
     "units": ([HEADER, ["", "people", "EUR"], *ROWS], "the units or descriptions in line 2"),
     "units in brackets": ([HEADER, ["(name)", "(count)", "(€)"], *ROWS], "units or descriptions in line 2"),
     "dashes for units": ([HEADER, ["", "-", "-"], *ROWS], "units or descriptions in line 2"),
+    "years below the names": ([HEADER, ["", "2021", "2021"], *ROWS], "units or descriptions in line 2"),
+    "a rule": ([HEADER, ["---", "---", "---"], *ROWS], "units or descriptions in line 2"),
     "pages": ([["Sales"], HEADER, *ROWS[:5], [], ["Sales"], HEADER, *ROWS[5:]], "repeated header in lines 9-10"),
     "total": ([HEADER, *ROWS, total(ROWS)], "left out: the totals in line 14 ('Total')"),
     "total after a gap": ([HEADER, *ROWS, [], total(ROWS, "Summe:")], "totals in line 15"),
@@ -88,6 +90,7 @@ SURROUNDINGS = {
     "total without a label": ([HEADER, *ROWS, total(ROWS, "")], "totals in line 14"),
     "total with any label": ([HEADER, *ROWS, total(ROWS, "All shops")], "totals in line 14"),
     "total first": ([HEADER, total(ROWS, "Insgesamt"), *ROWS], "totals in line 2"),
+    "total first, with any label": ([HEADER, total(ROWS, "Canada"), *ROWS], "totals in line 2"),
     "total and mean": ([HEADER, *ROWS, total(ROWS), ["Average", "16.33", "426"]], "totals in lines 14-15"),
     "subtotals": (
         [HEADER, *ROWS[:1], total(ROWS[:1], "A Total"), *ROWS[1:], total(ROWS[1:], "B Total"), total(ROWS)],
@@ -122,6 +125,9 @@ WHOLE_TABLES = {
     "a class called like its column": [["smoker", "name"], *([("smoker", "no")[n % 2], "abcdef"[n]] for n in range(6))],
     "dates as names": [["land", "2020-01", "2020-02"], *ROWS],
     "years as names": [["land", "1990", "2000", "2020"], *([*row, "7"] for row in ROWS)],
+    "counted rows": [["id", "kind"], *([str(n), ("Total Care", "soap")[n % 3 > 0]] for n in range(1, 9))],
+    "a rating": [["rating", "year"], *([("Average", "Good")[n % 2], str(2000 + n % 3)] for n in range(9))],
+    "lists in cells": [["q", "a"], *([f'["{n}"]', f"[{n}, 'x']"] for n in range(5))],
     "one column": [["text"], ["Source: a book"], ["a; b"], ["c; d"], ["e; f"], ["Total"]],
 }
 
@@ -133,6 +139,17 @@ def test_a_real_row_is_never_left_out(tmp_path, rows, kind):
     records = list(read_records(path))
     assert [list(records[0].value), *(list(record.value.values()) for record in records)] == rows
     assert records[-1].source_notes == ()
+
+
+def test_a_block_that_describes_each_column_is_left_out(tmp_path):
+    block = [["Code", "A1", "B2"], ["Multiplier", "1", "1"], ["Unit", "people", "EUR"], ["Remarks", "", ""]]
+    table, notes = read(save(tmp_path, [HEADER, *block, *shops(40)]))
+    assert table == [HEADER, *shops(40)] and "descriptions in lines 2-5" in notes
+
+
+def test_years_without_a_name_are_no_index(tmp_path):
+    path = save(tmp_path, [["Prices"], ["", "level", "change"], *([str(2000 + n), "5", "6"] for n in range(9))])
+    assert load(path)["Unnamed: 0"].tolist() == list(range(2000, 2009))
 
 
 def test_a_last_row_called_total_that_is_no_sum_is_kept_with_a_note(tmp_path):
@@ -205,6 +222,8 @@ def test_short_rows_are_filled_unless_their_cells_have_moved(tmp_path):
 def test_a_header_that_is_too_narrow_is_not_taken_for_a_title(tmp_path):
     with pytest.raises(LocalError, match="line 2 has 5 cells"):
         load(write(tmp_path, "a,b\n" + "1,5,2,5,3\n" * 9))
+    with pytest.raises(LocalError, match="column 3 has no name in line 1"):
+        load(write(tmp_path, "a,b,,,\n" + "1,5,2,5,3\n" * 9))
     assert load(write(tmp_path, "price\n1,5\n2,25\n3,5\n"))["price"].tolist() == [1.5, 2.25, 3.5]
 
 
@@ -214,6 +233,7 @@ SPACED = {
     "a tab before a quoted text": "".join(f'{n}   {n * 2}\t"x {n}"\n' for n in range(3, 9)),
     "spaces within a text": "".join(f"{n}   {n * 2}   x {'y ' * (n % 3)}z\n" for n in range(3, 9)),
     "commas and spaces": "".join(f"{n}, {n * 2}, x{n}\n" for n in range(3, 9)),
+    "doubled tabs": "".join(f"{n}\t{n * 2}{chr(9) * (1 + (n == 5))}x{n}\n" for n in range(3, 9)),
     "comments": "# made by a tool\n# today\n" + "".join(f"{n} {n * 2} x{n}\n" for n in range(3, 9)),
 }
 

@@ -1,6 +1,6 @@
 """Writes tables as people and spreadsheets save them, and compares what every reader gives with what was written.
 
-A reader must give the written values, or name the cause in a refusal or a note.
+No layout may be refused. For an amount with two readings, a reader may name the cell in a refusal or a note instead.
 """
 
 import csv
@@ -45,6 +45,17 @@ ROWS = st.lists(
     min_size=4,
     max_size=8,
 ).map(lambda rows: [(1200.0, "fine", date(2024, 3, 4), "Yes"), (-3.0, "fine", date(2024, 3, 5), "No"), *rows])
+TOPS = [
+    [],
+    [[], [""] * 4],
+    [["Sales in 2024"], []],
+    [["Sales, by day; provisional"]],
+    [["Source", "Our accounts"], [], ["Updated", "2024-05-01"], []],
+    [["Account:", "12345"], ["Balance:", "5.50"]],
+    [["# exported today"], ["# by a tool"]],
+    [["Figures", "Details"]],
+]
+BOTTOMS = [[], [[""] * 4, []], [["Source: our accounts"]], [[], ["Notes"], ["1)", "Before tax"]], [["* provisional"]]]
 SEEDED = settings(derandomize=True, phases=[Phase.generate])
 
 
@@ -53,7 +64,7 @@ class SavedTable:
     source: str
     rows: list[tuple]  # The values that were meant.
     shown_rows: list[list[str]]  # The texts that a person sees.
-    causes: list[str]  # Patterns for the refusals that this file justifies.
+    has_surroundings: bool  # Whether a note must say what was left out.
     amount_causes: list[str]  # Patterns for the refusals or notes of readers that convert the amounts to numbers.
 
 
@@ -73,9 +84,10 @@ def check_columns(columns, table):
 
 
 def check_readers(table):
-    causes = table.causes + table.amount_causes
-    if (records := read_or_none(lambda: list(read_records(table.source)), table.causes)) is not None:
-        assert [record.value for record in records] == [dict(zip(HEADER, row, strict=True)) for row in table.shown_rows]
+    causes = table.amount_causes
+    records = list(read_records(table.source))
+    assert [record.value for record in records] == [dict(zip(HEADER, row, strict=True)) for row in table.shown_rows]
+    assert sum("left out: the " in note for note in records[-1].source_notes) == table.has_surroundings
 
     if (columns := read_or_none(lambda: load(table.source), causes)) is not None:
         check_columns(columns, table)
@@ -100,6 +112,21 @@ def check_readers(table):
 
 
 @st.composite
+def surrounded(draw, rows, amounts, show_amount):
+    """Draw what lies around and between some rows. Return all rows of the file, and whether any are not examples."""
+    top = draw(st.sampled_from(TOPS))
+    units = draw(st.sampled_from([[], [], [["EUR", "", "", ""]], [["(EUR)", "(text)", "(date)", "(yes/no)"]]]))
+    between = draw(st.sampled_from([[], [], [[""] * 4], [HEADER], [[], *top, HEADER, *units]]))
+    label = draw(st.sampled_from([None, None, "Total", "Summe:", "Total général", "Grand Total"]))
+    amount_sum = sum(filter(None, amounts))
+    totals = [] if label is None else [*draw(st.sampled_from([[], [[]]])), [show_amount(amount_sum), label, "", ""]]
+    bottom = draw(st.sampled_from(BOTTOMS))
+    lines = [*top, HEADER, *units, *rows[:2], *between, *rows[2:], *totals, *bottom]
+    margin = [""] * draw(st.sampled_from([0, 0, 2]))
+    return [[*margin, *cells] for cells in lines], sum(map(any, lines)) > len(rows) + 1
+
+
+@st.composite
 def text_files(draw):
     """Draw a table, and return the bytes of its file and a `SavedTable` that lacks the source."""
     rows = draw(ROWS)
@@ -109,7 +136,6 @@ def text_files(draw):
     gap = draw(st.sampled_from(["", "NA", "<NA>", "#N/A", "\\N", "-"]))
     date_format = draw(st.sampled_from(["%Y-%m-%d", "%d.%m.%Y", "%m/%d/%y"]))
     line_end = draw(st.sampled_from(["\n", "\r\n", "\r"]))
-    layout = draw(st.sampled_from(["plain"] * 4 + ["title", "repeated header", "blank rows", "hint"]))
     if quoting == csv.QUOTE_NONE:
         delimiter = delimiter if delimiter in "\t|" else "\t"
         rows = [row for row in rows if "\n" not in row[1]]
@@ -117,13 +143,14 @@ def text_files(draw):
         [gap if amount is None else AMOUNT_FORMS[form](amount), remark, day.strftime(date_format), kind]
         for amount, remark, day, kind in rows
     ]
-    lines = {
-        "title": [["Sales in 2024"], [], HEADER, *shown_rows],
-        "repeated header": [HEADER, *shown_rows[:2], HEADER, *shown_rows[2:]],
-        "blank rows": [[], HEADER, [""] * 4, *shown_rows, [""] * 4, []],
-    }.get(layout, [HEADER, *shown_rows])
+    lines, has_surroundings = draw(surrounded(shown_rows, [row[0] for row in rows], AMOUNT_FORMS[form]))
+    # A quote that is never closed has two readings if shorter lines follow, since they may belong to its cell.
+    has_open_quote = quoting == csv.QUOTE_NONE and any(row[1] == '"check this' for row in rows)
+    if has_open_quote or draw(st.booleans()):
+        width = max(map(len, lines)) + draw(st.integers(0, 1))
+        lines = [cells + [""] * (width - len(cells)) for cells in lines]  # Spreadsheets fill up short rows.
     text = io.StringIO()
-    text.write(f"sep={delimiter}{line_end}" if layout == "hint" else "")
+    text.write(draw(st.sampled_from(["", "", f"sep={delimiter}{line_end}"])))
     if quoting == csv.QUOTE_NONE:
         text.writelines(delimiter.join(cells) + line_end for cells in lines)
     else:
@@ -131,18 +158,17 @@ def text_files(draw):
             csv.writer(line := io.StringIO(), delimiter=delimiter, quoting=quoting).writerow(cells)
             text.write(line.getvalue().removesuffix("\r\n") + line_end)
     content = text.getvalue().encode(draw(st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "cp1252"])))
-    causes = {"title": [r"line \d+ .*(cells|quote)"], "repeated header": [r"line \d+ repeats the header"]}
     is_plain = form == "plain" or (form == "decimal comma" and delimiter != ",")
     amount_causes = [] if is_plain else [r"column 'amount' has .* in line \d+"]
-    return content, SavedTable("", rows, shown_rows, causes.get(layout, []), amount_causes)
+    return content, SavedTable("", rows, shown_rows, has_surroundings, amount_causes)
 
 
 @pytest.mark.slow
 @settings(SEEDED, max_examples=150)
-@given(text_files())
-def test_every_reader_gives_what_a_text_file_holds(tmp_path_factory, saved_file):
+@given(text_files(), st.sampled_from(["sales.csv", "sales.csv", "sales.data", "sales.txt", "sales"]))
+def test_every_reader_gives_what_a_text_file_holds(tmp_path_factory, saved_file, name):
     content, table = saved_file
-    (path := tmp_path_factory.mktemp("table") / "sales.csv").write_bytes(content)
+    (path := tmp_path_factory.mktemp("table") / name).write_bytes(content)
     table.source = str(path)
     check_readers(table)
 
@@ -157,15 +183,21 @@ SHOWN_AMOUNTS = {
 
 
 @pytest.mark.slow
-@settings(SEEDED, max_examples=12)
-@given(ROWS, st.sampled_from(list(SHOWN_AMOUNTS)), st.booleans(), st.sampled_from(["alone", "first", "second"]))
-def test_every_reader_gives_what_a_workbook_holds(tmp_path_factory, rows, number_format, has_title, position):
+@settings(SEEDED, max_examples=25)
+@given(ROWS, st.sampled_from(list(SHOWN_AMOUNTS)), st.data(), st.sampled_from(["alone", "first", "second", "notes"]))
+def test_every_reader_gives_what_a_workbook_holds(tmp_path_factory, rows, number_format, data, position):
     workbook = Workbook()
     sheet = workbook.active
-    for row in ([["Sales in 2024"], []] if has_title else []) + [HEADER, *rows]:
+    lines, has_surroundings = data.draw(surrounded(rows, [row[0] for row in rows], float))
+    for row in lines:
         sheet.append(row)
-        sheet.cell(sheet.max_row, 1).number_format = number_format
-    if position != "alone":
+    for cell in (cell for row in sheet.iter_rows() for cell in row if isinstance(cell.value, float)):
+        cell.number_format = number_format
+    if position == "notes":
+        notes = workbook.create_sheet("Summary", 0)
+        for row in (["Column", "Meaning"], *([name, "What it says"] for name in HEADER)):
+            notes.append(row)
+    elif position != "alone":
         summary = workbook.create_sheet("Summary", int(position == "first"))
         summary.append(["year", "total"])
         summary.append([2024, 7])
@@ -174,7 +206,8 @@ def test_every_reader_gives_what_a_workbook_holds(tmp_path_factory, rows, number
         ["" if amount is None else SHOWN_AMOUNTS[number_format].format(amount), remark, str(day), kind]
         for amount, remark, day, kind in rows
     ]
-    check_readers(SavedTable(f"{path}?sheet=Sheet" if position == "second" else str(path), rows, shown_rows, [], []))
+    source = f"{path}?sheet=Sheet" if position == "second" else str(path)
+    check_readers(SavedTable(source, rows, shown_rows, has_surroundings, []))
     if position != "alone":
-        note = f"left out: {'Summary' if position == 'first' else 'Sheet'!r}"
+        note = f"left out: {'Sheet' if position == 'second' else 'Summary'!r}"
         assert note in load(path).notes[0] and note in next(read_records(path)).source_notes[0]
