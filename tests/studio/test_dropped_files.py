@@ -79,3 +79,10 @@ def test_the_guesses_about_a_table_in_a_text_file_can_be_overruled(studio, page)
     page.get_by_text("30 examples, with 1 column to learn from.").wait_for()
     expect(page.get_by_label("Data rows")).to_have_value("2-31")
     expect(page.locator(".forms-drop")).to_contain_text("export.data")
+
+
+def test_a_key_learns_the_kind_of_its_own_uploads(studio):
+    for text, kind in ((HOUSES, "values"), (ANSWERS, "texts"), ("", "unclear")):
+        file = studio.http.post("/v1/files", data={"purpose": "training"}, files={"file": ("kind.csv", text + "\n")})
+        assert studio.http.get(f"/v1/studio/files/{file.json()['id']}/kind").json() == {"kind": kind}
+    assert studio.http.get("/v1/studio/files/digits/kind").status_code == 404

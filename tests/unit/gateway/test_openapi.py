@@ -20,6 +20,7 @@ pytestmark = pytest.mark.slow
 # These need a founded network, a tokenizer or a missing juror. `api_contract` checks them in their own tests.
 CHECKED_ELSEWHERE = ("/v1/group", "/v1/studio/previews", "/v1/jobs/{name}/accept")
 CHECKED_ELSEWHERE += ("/v1/studio/graphs/data", "/v1/studio/graphs/trained")  # These need real processes and weights.
+CHECKED_ELSEWHERE += ("/v1/studio/files/{name}/kind",)
 # schemathesis patches Hypothesis for its whole process, which would change the examples of other tests.
 VALIDATE = """
 import json, sys, requests, schemathesis
