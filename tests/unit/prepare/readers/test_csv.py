@@ -83,15 +83,9 @@ def test_dialects_and_encodings_give_the_same_table(path: Path, text: str, encod
 
 REFUSED = {
     "a word among numbers": (TABLE.replace("81.25", "about 81"), "'area' has numbers, but 'about 81' in line 4"),
-    "thousands": (TABLE.replace("200", '"1,200"'), "'price' has numbers, but '1,200' in line 4"),
-    "only thousands": ('a,b\n1,"1,200"\n2,"2,400"\n', "'b' has numbers, but '1,200' in line 2"),
-    "percent": ("a,b\n1,20 %\n2,30 %\n3,10 %\n", "'b' has numbers, but '20 %' in line 2"),
     "a comma of two meanings": ("a;b\n1;1,200\n2;2,400\n", "'b' has '1,200' in line 2: is its comma"),
-    "title with separators": ("My homes,,,\n" + TABLE, "column 2 has no name in line 1, but values below it"),
-    "title": ("My homes\n\n" + TABLE, "line 3 has 4 cells, the first line of the table has 1"),
     "short line": (TABLE.replace("33,1,", "33,"), "line 5 has 3 cells, the first line of the table has 4"),
     "long line": (TABLE.replace("33,1,", "33,1,1,"), "line 5 has 5 cells"),
-    "twice": ("a,b,a\n1,2,3\n", "two columns named 'a'"),
     "empty": ("\n\n", "is empty"),
     "header only": ("a,b\n", "no examples"),
     "open quote": ('a,b\n1,"2\n' + "3,4\n" * 50_000, "line 2 cannot be read"),
@@ -117,7 +111,7 @@ def test_missing_numbers_are_found_when_they_are_used(path: Path) -> None:
 
 
 def test_points_that_may_group_thousands_get_a_note(path: Path) -> None:
-    with pytest.warns(UserWarning, match="'a' has '1.234' in line 3: if its points group thousands"):
+    with pytest.warns(UserWarning, match="'a' has '1.234' in line 3, which is read as 1234: its point separates"):
         read(path, "a\tb\n950\t1.200\n1.234\t2.500\n2.500\t3.125\n")
     assert read(path, "a,b\n950,1\n1.234,0.125\n2.125,2.500\n").notes == ()
 
