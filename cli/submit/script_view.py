@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import sys
 from contextlib import suppress
 from typing import Any, TextIO
@@ -16,6 +15,7 @@ from ...client.requester.progress import Line
 from ...client.requester.result import Result
 from ...client.requester.summary import cost_rows
 from ...client.scripts.download import adapter_folders
+from ...client.scripts.hints import failure_hints
 from ...client.scripts.job import shortened_list
 from ...client.scripts.stored import SCRIPT_FILES, read_stored_result
 from ...client.scripts.terminal import OutputFilter
@@ -30,11 +30,6 @@ INTERRUPTED = 130
 ADAPTERS_SHOWN_MAX = 3
 LOG_END_BYTES = 2_000  # The part of a failed script's log that is searched for a known error.
 _CONTINUED = ("timeout", "interrupted", "stopped")  # the causes after which a script has more to do
-_HINTS = {
-    rb"ModuleNotFoundError": "name the missing package: --with PACKAGE, or --with '.[EXTRA]'",
-    rb"removed in the NumPy 2.0|numpy.dtype size changed": "the script needs NumPy 1: add --with 'numpy<2'",
-    rb"relative import with no known parent": "run it as a module: cyxnode submit script -- python -m PACKAGE.MODULE",
-}
 
 
 class OutputStream:
@@ -149,8 +144,7 @@ def _file_rows(result: ScriptResult, job: str) -> list[tuple[str, str]]:
 def _hints(log_path: str) -> list[str]:
     with suppress(OSError), open(log_path, "rb") as log:
         log.seek(max(0, os.path.getsize(log_path) - LOG_END_BYTES))
-        log_end = log.read()
-        return [hint for pattern, hint in _HINTS.items() if re.search(pattern, log_end)]
+        return failure_hints(log.read().decode(errors="replace"))
     return []
 
 

@@ -1,0 +1,28 @@
+"""Suggests the option that mends a known error at the end of a failed script's log."""
+
+from __future__ import annotations
+
+import re
+
+from ...executor.scripts.inside.imports import WELL_KNOWN_PACKAGES
+
+_COLOUR = re.compile(r"\x1b\[[\d;]*m")
+_FIRST_QUOTED_MODULE = re.compile(r"""ModuleNotFoundError: [^'`"\n]*['`"](\w+)['`"]""")
+_HINTS = {
+    r"removed in the NumPy 2.0|numpy.dtype size changed": "the script needs NumPy 1: add --with 'numpy<2'",
+    r"was a deprecated alias for the builtin": "the script needs an older NumPy: add --with 'numpy<1.24'",
+    r"by default with weights_only": "if you trust its checkpoints: add --env TORCH_FORCE_NO_WEIGHTS_ONLY_LOAD=1",
+    r"relative import with no known parent": "run it as a module: cyxnode submit script -- python -m PACKAGE.MODULE",
+}
+
+
+def failure_hints(log_end: str) -> list[str]:
+    """Return the hints for a log. Only a well-known package is named, since a guess could be a stranger's."""
+    text = _COLOUR.sub("", log_end)
+    hints = [hint for pattern, hint in _HINTS.items() if re.search(pattern, text)]
+    modules = _FIRST_QUOTED_MODULE.findall(text)
+    if package := WELL_KNOWN_PACKAGES.get(modules[-1] if modules else ""):
+        return [f"a package is missing: add --with '{package}'", *hints]
+    if "ModuleNotFoundError" in text:
+        return ["name the missing package: --with PACKAGE, or --with '.[EXTRA]'", *hints]
+    return hints
