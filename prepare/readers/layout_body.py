@@ -150,7 +150,8 @@ class Body:
         if not is_top or len(rows) < 3 or not self._pattern.numbers:
             return rows
         label = label_of(rows[0][1])
-        if label and any(label in map(str.strip, row[1]) for row in rows[1:]):
+        is_category = bool(label) and any(label in map(str.strip, row[1]) for row in rows[1:])
+        if is_category or (not label and len(self._pattern.numbers) < 2):
             return rows
         totals = Totals(self._pattern)
         totals.add([row for row in rows[1:] if not label_of(row[1])])
@@ -166,7 +167,8 @@ class Body:
         places = filled_places(cells)
         if self._is_text or len(places) > 1 or len(self._layout.places) < 3 or kind_of(cells[places[0]]) != "word":
             return False
-        return places[0] in self._pattern.values or (len(cells) == 1 and not self._layout.is_workbook)
+        is_among_values = places[0] == self._first_place and places[0] in self._pattern.values
+        return is_among_values or (len(cells) == 1 and not self._layout.is_workbook)
 
     def _footer_start(self, rows: Sequence[Row]) -> int:
         """Return the index from which the last rows are notes or another table."""

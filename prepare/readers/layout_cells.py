@@ -104,9 +104,12 @@ def pattern_of(rows: Sequence[Row]) -> Pattern:
     top_rows = {tuple(cells) for cells in wide_rows[:start] if not any(map(is_value, cells))}  # They may recur.
     body = [cells for cells in wide_rows[start:] if tuple(cells) not in top_rows] or wide_rows[start:]
     columns = dict[int, Counter[Kind]]()
+    codes = Counter[int]()  # Among codes such as "PC 17", those without letters are no numbers either.
     for cells in body:
         for place in filled_places(cells):
-            columns.setdefault(place, Counter())[kind_of(cells[place])] += 1
+            kind = kind_of(cells[place])
+            columns.setdefault(place, Counter())[kind] += 1
+            codes[place] += kind == "word" and cells[place].strip()[-1].isdigit()
     for cells in wide_rows[:start]:  # A column with many gaps may have its only values there.
         for place in filled_places(cells):
             if is_value(cells[place]) and not columns.setdefault(place, Counter())["word"]:
@@ -114,7 +117,7 @@ def pattern_of(rows: Sequence[Row]) -> Pattern:
     values = frozenset(
         place
         for place, kinds in columns.items()
-        if (count := kinds["number"] + kinds["date"]) > kinds["word"] <= 2 + count // 10
+        if (count := kinds["number"] + kinds["date"]) > kinds["word"] <= 2 + count // 10 and codes[place] < 2
     )
     numbers = frozenset(place for place in values if columns[place]["number"] > columns[place]["date"])
     labels = frozenset(place for place in columns.keys() - numbers if columns[place].total() >= 0.6 * len(body))

@@ -55,12 +55,15 @@ def find_separator(lines: Sequence[str], is_text: bool) -> str | None:
         return ";" if _has_decimal_commas(records[","]) else None
     counts = {mark: _usual_width(widths[mark])[1] for mark in _DELIMITERS}
     best_count = max(counts.values())
-    fits_first_row = first_mark and _usual_width(widths[first_mark]) == (widths[first_mark][0], best_count)
-    mark = first_mark if fits_first_row else None
+    first_widths = widths[first_mark] if first_mark else []
+    whole_widths = first_widths[:-1] if len(first_widths) > 2 else first_widths  # The sample may end within a row.
+    mark = first_mark if len(set(whole_widths)) == 1 else None
     if mark is None and best_count > is_text:
         marks = [mark for mark in _DELIMITERS if counts[mark] >= 0.8 * best_count]
         # Where semicolons or tabs fit, commas are decimal commas or part of a name.
         mark = max([mark for mark in marks if mark in ";\t"] or marks, key=lambda mark: _usual_width(widths[mark]))
+    if first_mark and any("\n" in cell or "\r" in cell for cells in records[first_mark][1:] for cell in cells):
+        return mark or first_mark  # Quoted cells of several lines may hold anything, even an aligned table.
     is_usual = mark is not None and 2 * counts[mark] >= len(widths[mark])
     if mark == "\t" and _has_doubled_tabs(records[mark]):
         return SPACES
@@ -95,8 +98,9 @@ def _has_decimal_commas(records: Sequence[Sequence[str]]) -> bool:
 
 
 def _has_aligned_numbers(records: Sequence[Sequence[str]]) -> bool:
-    """Return whether most rows have a cell with several numbers, which shows that the delimiter is not the only one."""
-    return 2 * sum(any(map(_ALIGNED_NUMBERS.search, cells)) for cells in records) > len(records)
+    """Return whether most rows have a cell with several numbers, for which the header does not have just one name."""
+    is_aligned_first = any("  " in cell.strip() for cell in records[0])
+    return is_aligned_first and 2 * sum(any(map(_ALIGNED_NUMBERS.search, cells)) for cells in records) > len(records)
 
 
 def _has_doubled_tabs(records: Sequence[Sequence[str]]) -> bool:

@@ -91,8 +91,11 @@ def test_a_declared_column_may_have_the_class_na_unless_the_others_are_numbers(t
 
 
 @pytest.mark.parametrize("again", ["district,kind", '\ufeff"district","kind"', "Kind, District"])
-def test_a_repeated_header_is_refused_with_its_place(tmp_path, again):
+def test_a_repeated_header_never_becomes_a_class(tmp_path, again):
     path, *tables = sources(tmp_path, f"district,kind\nNorth,flat\n{again}\nSouth,kind\n")
-    for source in [path, *tables] if again == "district,kind" else [path]:
+    if again != "Kind, District":
+        with pytest.warns(UserWarning, match="left out: the repeated header in line 3"):
+            assert load(path).classes["district"] == ("North", "South")
+    for source in {"district,kind": tables, "Kind, District": [path]}.get(again, []):
         with pytest.raises(LocalError, match=r"(line 3|row 2) repeats the header"):
             load(source)

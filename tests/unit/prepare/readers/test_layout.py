@@ -127,6 +127,12 @@ WHOLE_TABLES = {
     "years as names": [["land", "1990", "2000", "2020"], *([*row, "7"] for row in ROWS)],
     "counted rows": [["id", "kind"], *([str(n), ("Total Care", "soap")[n % 3 > 0]] for n in range(1, 9))],
     "a rating": [["rating", "year"], *([("Average", "Good")[n % 2], str(2000 + n % 3)] for n in range(9))],
+    "aligned numbers in cells": [["q", "a"], *([f"{n}  2  3", "4"] for n in range(9))],
+    "aligned tables in cells": [["q", "a"], *(["1  2  3\n" * 90 + str(n), "up"] for n in range(3))],
+    "codes among numbers": [
+        ["ticket", "a", "b"],
+        *([f"PC {n}", "", ""] if n % 9 == 8 else [str(n), "1", "2"] for n in range(30)),
+    ],
     "lists in cells": [["q", "a"], *([f'["{n}"]', f"[{n}, 'x']"] for n in range(5))],
     "one column": [["text"], ["Source: a book"], ["a; b"], ["c; d"], ["e; f"], ["Total"]],
 }
@@ -210,6 +216,12 @@ def test_a_table_without_a_header_keeps_its_first_row(tmp_path, rows, title):
 def test_chats_are_found_below_a_title(tmp_path, top, kind):
     records = read_records(save(tmp_path, [*top, ["prompt", "completion"], *CHATS, [], ["Exported today"]], kind))
     assert [record.value for record in records] == [{"prompt": prompt, "completion": text} for prompt, text in CHATS]
+
+
+def test_decimal_commas_and_a_title_with_a_comma_do_not_make_it_the_separator(tmp_path):
+    rows = [[name, staff, sales.replace(".", ",")] for name, staff, sales in ROWS]
+    header = ["shop", "staff", "sales, net"]
+    assert read(save(tmp_path, [["Sales, by shop"], header, *rows, ["x", "1", "2"], *rows], "|"))[0][0] == header
 
 
 def test_short_rows_are_filled_unless_their_cells_have_moved(tmp_path):
