@@ -39,7 +39,8 @@ async def ask(
 ) -> bytes:
     """Send a request to `node` and return its response.
 
-    Raises Refusal, PeerUnreachable (which includes a timeout), or LocalError if the request is too large.
+    Raises Refusal, PeerUnreachable (which includes a timeout), or LocalError if the request is too large. A request
+    that has timed out may still reach its handler, so every request must be safe to repeat.
     """
     if len(payload) > REQUEST_MAX_BYTES:
         raise LocalError(f"{len(payload)} bytes are more than {REQUEST_MAX_BYTES}", field="request", fix="split it")

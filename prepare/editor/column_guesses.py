@@ -32,6 +32,7 @@ def guess_roles(cells: Mapping[str, Sequence[str]]) -> dict[str, ColumnRole]:
     arrays = [name for name in cells if values[name][:1] == [ARRAY_CELL]]
     names = [name for name in cells if roles[name] and not are_dates(values[name]) and not _ID_NAME.fullmatch(name)]
     candidates = [name for word in _TARGET_NAMES for name in cells if name.lower() == word]
+    candidates += [name for name in names[-1:] if _last_word(name) in _TARGET_NAMES]
     candidates += [name for name in names[-1:] if roles[name] == "category" or len(set(values[name])) == 2]
     candidates += [name for name in names[:1] if roles[name] == "category"] + names[-1:]
     if arrays:
@@ -39,6 +40,11 @@ def guess_roles(cells: Mapping[str, Sequence[str]]) -> dict[str, ColumnRole]:
     for target in candidates[:1]:
         roles[target] = "class" if _are_classes(target, values[target]) else "number"
     return roles
+
+
+def _last_word(name: str) -> str:
+    """Return "price" for SalePrice, sale_price and "Sale price"."""
+    return "".join(re.findall(r"[A-Z]?[a-z]+|[A-Z]+", name)[-1:]).lower()
 
 
 def unused_reason(name: str, cells: Sequence[str]) -> str:

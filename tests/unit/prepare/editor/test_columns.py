@@ -12,6 +12,7 @@ from cyxnode.executor.data.columns import Columns
 from cyxnode.prepare.datasets.date_values import days_of
 from cyxnode.prepare.datasets.preprocessing import RECORD, recorded_preprocessing
 from cyxnode.prepare.editor import trying
+from cyxnode.prepare.editor.column_guesses import guess_roles
 from cyxnode.prepare.editor.describing import describe_data
 from cyxnode.prepare.spec import GraphSpec
 from cyxnode.protocol.errors import LocalError
@@ -267,3 +268,11 @@ def test_codes_can_be_the_target_and_abbreviated_numbers_are_not_dropped(tmp_pat
     views = [f"{row / 10}{'KM'[row % 2]}" for row in range(300)]
     report = describe_data(GraphSpec(dataset_uri=saved(tmp_path, {"noise": NOISE, "views": views})))
     assert "column 'views' has numbers" in report.problem
+
+
+@pytest.mark.parametrize(
+    ("last_name", "target"), [("SalePrice", "SalePrice"), ("sale_price", "sale_price"), ("LotArea", "Street")]
+)
+def test_a_last_column_whose_name_ends_like_a_target_is_preferred_to_a_first_category(last_name, target):
+    cells = {"Street": list(LABEL), "Rooms": list(map(str, ADULTS)), last_name: list(map(str, TOTAL))}
+    assert [name for name, role in guess_roles(cells).items() if role in ("class", "number")] == [target]
