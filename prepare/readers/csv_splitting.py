@@ -33,7 +33,7 @@ from .text import open_text
 
 _UNQUOTED_DELIMITERS = "\t|"
 _SAMPLED_LINES = 200
-_BLOCK_CHARS = 8_192
+_BLOCK_CHARS = 4_096  # Larger blocks keep enough lists alive to start the garbage collector.
 _ONE_COLUMN_LINES_MIN = 12  # Fewer lines do not show that a column has one text per line.
 _DELIMITER_LINE = re.compile(r'"?sep=(?:([^"\r\n])["\s,;]*\Z)?', re.IGNORECASE)  # Excel's hint
 _STRAY_QUOTE = "a quote does not enclose its cell, and is read as part of the text"

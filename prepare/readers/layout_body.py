@@ -12,7 +12,17 @@ from operator import itemgetter
 
 from ..datasets.class_checks import header_key
 from .layout import Layout
-from .layout_cells import Row, cell_at, filled_places, follows_blank, is_comment, is_double_spaced, is_value, kind_of
+from .layout_cells import (
+    Row,
+    cell_at,
+    filled_places,
+    follows_blank,
+    is_comment,
+    is_double_spaced,
+    is_value,
+    kind_of,
+    may_repeat,
+)
 from .layout_notes import Findings, Reason
 from .layout_options import SPACES, WIDE_SPACES
 from .layout_totals import Totals, is_bare_label, label_of, labels_among
@@ -43,12 +53,12 @@ class Body:
         self._kept_labels = set[str]()  # The texts that look like the labels of totals, but are those of examples.
         self._first_place = layout.places[0]
         self._is_first_batch = True
-        self._top_cells = {cell_at(cells, self._first_place) for cells in layout.top_rows}
+        self._top_cells = {header_key(cell_at(cells, self._first_place)) for cells in layout.top_rows}
         self._top_keys = {_keys(cells) for cells in layout.top_rows}
 
     def batches(self, rows: Iterator[Row]) -> Iterator[list[Row]]:
         """Yield the examples. Those that fit the table have `layout.width` cells, and the caller refuses the others."""
-        size = _BATCH_ROWS_MIN if self._is_text else max(_BATCH_ROWS_MIN, min(256, _BATCH_CELLS // self._layout.width))
+        size = _BATCH_ROWS_MIN if self._is_text else max(_BATCH_ROWS_MIN, min(160, _BATCH_CELLS // self._layout.width))
         if self._layout.options.rows:
             yield from self._chosen_batches(rows, size)
             return
@@ -108,10 +118,8 @@ class Body:
                 signs = labels_among(texts)
             if seeks_totals and (is_first or place in self._pattern.labels):
                 signs |= texts & {""}
-            if is_first:
-                joined_texts = "\n".join(texts).casefold()
-                if keys := {key for key in map(header_key, self._top_cells) if key in joined_texts}:
-                    signs |= texts & {""} if keys == {""} else {text for text in texts if header_key(text) in keys}
+            if is_first and may_repeat(self._top_cells, texts):
+                signs |= {text for text in texts if header_key(text) in self._top_cells}
             if signs:
                 indices.update(index for index, text in enumerate(column) if text in signs)
         return sorted(indices)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import accumulate, pairwise
@@ -62,6 +62,15 @@ def filled_places(cells: Sequence[str]) -> list[int]:
 def cell_at(cells: Sequence[str], place: int) -> str:
     """Return a stripped cell, or "" beyond the row's end."""
     return cells[place].strip() if place < len(cells) else ""
+
+
+def may_repeat(names: Iterable[str], cells: Iterable[str]) -> bool:
+    """Return False if no cell is one of `names`, even with other case and quotes. This is quick for many cells."""
+
+    def folded_lines(texts: Iterable[str]) -> Iterable[str]:
+        return map(str.strip, "\n".join(texts).casefold().replace('"', "").replace("\ufeff", "").split("\n"))
+
+    return not set(folded_lines(names)).isdisjoint(folded_lines(cells))
 
 
 def follows_blank(previous: Row, row: Row) -> bool:

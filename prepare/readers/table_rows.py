@@ -15,7 +15,7 @@ from .csv_splitting import split_csv
 from .excel import open_sheet
 from .layout import Layout, choose_head, find_layout, row_word
 from .layout_body import Body
-from .layout_cells import Row, kind_of
+from .layout_cells import Row, kind_of, may_repeat
 from .layout_notes import Findings
 from .layout_options import LayoutOptions, options_of
 from .suffixes import EXCEL_SUFFIXES, name_suffix
@@ -106,8 +106,7 @@ def misfit_errors(rows: Sequence[Row], layout: Layout, path: Path) -> dict[int, 
                     fix = f"name the column, and quote cells that contain {layout.separator!r}"
                     refuse(line, f" has a value in column {place + 1}, which has no name", fix)
     keys = {header_key(name) for name in layout.names if kind_of(name) == "word" and layout.header_lines}
-    first_cells = "\n".join(map(itemgetter(layout.places[0]), records)).casefold()
-    if not layout.options.rows and any(key in first_cells for key in keys):
+    if keys and not layout.options.rows and may_repeat(keys, map(itemgetter(layout.places[0]), records)):
         for line, cells, _ in rows:
             if header_key(cells[layout.places[0]]) in keys and repeats_header(layout.names, cells):
                 refuse(line, " repeats the header in another order", "give the joined files the same order of columns")
