@@ -10,7 +10,6 @@ _COLOUR = re.compile(r"\x1b\[[\d;]*m")
 _FIRST_QUOTED_MODULE = re.compile(r"""ModuleNotFoundError: [^'`"\n]*['`"](\w+)['`"]""")
 _HINTS = {
     r"removed in the NumPy 2.0|numpy.dtype size changed": "the script needs NumPy 1: add --with 'numpy<2'",
-    r"was a deprecated alias for the builtin": "the script needs an older NumPy: add --with 'numpy<1.24'",
     r"by default with weights_only": "if you trust its checkpoints: add --env TORCH_FORCE_NO_WEIGHTS_ONLY_LOAD=1",
     r"relative import with no known parent": "run it as a module: cyxnode submit script -- python -m PACKAGE.MODULE",
 }

@@ -18,7 +18,7 @@ from .environment import (
     write_stty_wrapper,
     write_uv_wrapper,
 )
-from .imports import entry_scripts, missing_modules, needs_pkg_resources, old_numpy_use
+from .imports import entry_scripts, missing_modules, needs_pkg_resources
 
 _METADATA_START = "# /// script"
 _PROJECT_FILES = ("pyproject.toml", "setup.py")
@@ -40,19 +40,22 @@ def prepare_command(runs: str, command: list[str], packages: list[str], node_fol
         packages = [*packages, *(NOTEBOOK_PACKAGES if missing_names or packages or file or project_folder else ())]
     layers = node_folders
     sys.path += node_folders  # for `packaging`
-    scripts = entry_scripts(runs, command, start_folder) if metadata is None and not skips_project() else []
-    numpy_use = old_numpy_use(scripts, start_folder)
-    if metadata is not None or file or packages or project_folder or numpy_use:
+    if metadata is not None or file or packages or project_folder:
         from .plan import install_layers
         from .project import default_selection, find_project
         from .requirements import read_requirements
 
         project = find_project(project_folder) if project_folder else None
-        requirements = read_requirements(metadata, file, packages, numpy_use)
+        requirements = read_requirements(metadata, file, packages)
         layers = install_layers(requirements, project, default_selection(), node_folders)
+    scripts = entry_scripts(runs, command, start_folder) if metadata is None and not skips_project() else []
     modules = missing_modules(scripts, layers, command, start_folder)
     if not skips_project() and needs_pkg_resources(layers, node_folders):
         modules.add("pkg_resources")
+    if layers != node_folders and not skips_project():
+        from .conflicts import modules_lost_to_numpy_1
+
+        modules |= modules_lost_to_numpy_1(layers, node_folders)
     if modules:
         from .plan import add_undeclared
 

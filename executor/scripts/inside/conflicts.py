@@ -24,12 +24,13 @@ from packaging.requirements import Requirement
 
 from . import JOB_FOLDER
 from .environment import say
-from .imports import WELL_KNOWN_PACKAGES
+from .imports import WELL_KNOWN_PACKAGES, provided_modules
 from .layers import cached_layer, installer_inputs
-from .packages import accepts, applies, installed_packages, name_of, needs, parse_requirements
-from .sources import imported_modules
+from .packages import accepts, applies, has_numpy_1, installed_packages, name_of, needs, parse_requirements
+from .sources import imported_modules, source_files
 
 _DEVELOPMENT_EXTRA = re.compile(r"dev|test|doc|lint|quality|style|typ|bench|min|^ci$")  # They pin for other reasons.
+_NEED_NUMPY_2 = frozenset({"datasets", "pandas", "pyarrow"})  # in the node's versions
 _Needs = Mapping[str, Mapping[str, Requirement]]
 
 
@@ -64,6 +65,17 @@ def without_conflicts(own_layers: list[str], lower_layers: list[str], required_n
 
     inputs = ["links", installer_inputs([*own_layers, *lower_layers]), sorted(required_names), sorted(modules)]
     return cached_layer(inputs, link)
+
+
+def modules_lost_to_numpy_1(layers: list[str], node_folders: list[str]) -> set[str]:
+    """Return the node's modules that NumPy 1 has hidden, and that the job's code imports, even inside a function."""
+    modules = (provided_modules(node_folders) - provided_modules(layers)) & _NEED_NUMPY_2
+    if not modules or not has_numpy_1(layers):
+        return set()
+    folder = Path(JOB_FOLDER)
+    own_files = (path for path in source_files(folder) if path.suffix == ".py")
+    own_modules = {name for path in own_files for name in (path.stem, path.parent.name)}
+    return (modules & imported_modules(folder)) - own_modules
 
 
 def _unfit_packages(

@@ -41,7 +41,6 @@ def dependency_layer(
     local_names: Collection[str],
     other_lines: Sequence[str],
     layers: list[str],
-    old_numpy_use: str,
 ) -> tuple[str, str]:
     """Install the dependencies, unless an earlier job has. Return their layer, and words for what it follows.
 
@@ -57,13 +56,13 @@ def dependency_layer(
     def build(environment: Path) -> list[str]:
         installation = _Installation(environment, declared, local_names, other_lines, layers)
         say("Installing the project's dependencies. `--env UV_NO_SYNC=1` would skip this.")
-        return installation.install(project, lock, Unlocked(requirements, sources, pinned, old_numpy_use))
+        return installation.install(project, lock, Unlocked(requirements, sources, pinned))
 
     files = [root.folder / "uv.toml", *(Path(source["path"]) for source in sources.values() if "path" in source)]
     settings = [root.get("tool", "uv"), root.get("project", "requires-python"), declared.extras, declared.groups]
     inputs = [sorted(map(str, requirements)), sources, other_lines, sorted(local_names), project.folder, settings]
     inputs += [lock and file_digest(lock), list(map(file_digest, files)), installer_inputs(layers)]
-    inputs += [pinned and [pinned.commit_day], bool(old_numpy_use)]
+    inputs += [pinned and [pinned.commit_day]]
     has_branch = any("git" in source and not source.keys() & {"rev", "tag"} for source in sources.values())
     is_reusable = lock is not None or not (has_branch or any(depends_on_job(str(each)) for each in requirements))
     layer, followed = cached_layer(["dependencies", inputs], build, is_reusable=is_reusable)

@@ -28,6 +28,7 @@ from . import TERMINAL_SIZE
 
 NOTEBOOK_PACKAGES = ("nbclient", "ipykernel")
 UV_STATE = "uv-state.json"  # in the job's environment: what the wrapper of uv must know of it
+_NUMPY_ALIASES = "_cyxnode_numpy_aliases"  # the name of `numpy_aliases.py` in an environment
 _FIRST_LINE_MAX_BYTES = 256
 _ENTRY_POINT = re.compile(r"^([\w.+-]+) *= *([\w.]+) *: *([\w.]+)", re.MULTILINE)
 _POETRY = """#!/bin/sh
@@ -72,6 +73,9 @@ def create_environment(environment: Path, layers: Sequence[str]) -> Path:
     lines = [f"{folder}\nimport site; site.addsitedir({folder!a})\n" for folder in layers]
     lines.append("import os; os.getlogin = lambda: 'job'\n")  # It fails without a login session.
     lines.append(_TERMINAL_SIZE_OF_INPUT)
+    lines.append(f"import {_NUMPY_ALIASES}; {_NUMPY_ALIASES}.install()\n")
+    if not (aliases := site_packages(environment) / f"{_NUMPY_ALIASES}.py").exists():
+        shutil.copyfile(Path(__file__).with_name("numpy_aliases.py"), aliases)
     (site_packages(environment) / "zz-layers.pth").write_text("".join(lines))  # The last, so that others come first.
     return environment / "bin" / "python"
 

@@ -44,12 +44,6 @@ _TENSORBOARD_VALUE = re.compile(r"(\S+=)?tensorboard")
 _TENSORBOARD_USE = re.compile(
     r"""Tensor[Bb]oardLogger\(|tensorboard_log=(?!None)|(report_to|log_with)=\[?["']tensorboard["']"""
 )
-_REMOVED_FROM_NUMPY_2 = re.compile(
-    r"\b(?:np|numpy)\.(?:Inf|Infinity|infty|NINF|PINF|NaN|NAN|float_|complex_|string_|unicode_|asfarray|alltrue|sometrue"
-    r"|bool8|int0|product|cumproduct|round_|mat|in1d|trapz)\b(?! *=[^=])"
-)
-_CHECKS_NUMPY = re.compile(r"(?:np|numpy)\.(?:__version__|lib\.NumpyVersion|\w+ = )|(?:has|get)attr\((?:np|numpy),")
-_STRING = re.compile(r"""(["']).*?\1""")
 _COMMENT_OR_DOCSTRING = re.compile("|".join((r"#.*", r'"""[\s\S]*?"""', r"'''[\s\S]*?'''")))
 _TOP_LEVEL_IMPORT = re.compile(r"(?m)^(?:from +(\.*)([\w.]*) +)?import +(\([^)]*\)|[^;\n]*)")
 
@@ -94,20 +88,6 @@ def missing_modules(
                 importable = (part for part in (path, *path.parents) if not (part.parent / "__init__.py").exists())
                 modules -= {part.name.partition(".")[0] for part in importable}
     return modules
-
-
-def old_numpy_use(scripts: Sequence[Path], start_folder: Path = Path()) -> str:
-    """Return where the scripts or their modules use a name that NumPy 2 has removed, as "a.py uses np.Inf", or ""."""
-    texts = _follow_imports(scripts, start_folder)[0]
-    return next((f"{file} uses {name}" for file, text in texts.items() if (name := removed_numpy_name(text))), "")
-
-
-def removed_numpy_name(text: str) -> str:
-    """Return a name in a file's code that NumPy 2 has removed, or "" if it has none or is written for both versions."""
-    if not _REMOVED_FROM_NUMPY_2.search(text) or _CHECKS_NUMPY.search(text):
-        return ""
-    match = _REMOVED_FROM_NUMPY_2.search(_STRING.sub("", _code(text)))
-    return match[0] if match else ""
 
 
 def provided_modules(layers: Sequence[str]) -> set[str]:

@@ -19,6 +19,7 @@ from .environment import say
 T = TypeVar("T")
 _COMPLETE = "complete.json"
 _PROVISIONAL = "provisional"  # the file that marks a layer which no later job may use
+_SHARED_MIN_BYTES = 2**20
 _passing_failures = list[str]()
 
 
@@ -40,11 +41,26 @@ def cached_layer(inputs: object, build: Callable[[Path], T], *, is_reusable: boo
             folder.mkdir()
             failures_before = len(_passing_failures)
             (folder / "complete.new").write_text(json.dumps(build(folder)))
+            _unshare_small_files(folder)
             if len(_passing_failures) > failures_before:
                 say("The package index has failed meanwhile, so the next job installs these packages again.")
                 (folder / _PROVISIONAL).write_text("\n".join(_passing_failures[failures_before:]))
             (folder / "complete.new").replace(folder / _COMPLETE)
         return cast(T, json.loads((folder / _COMPLETE).read_text()))
+
+
+def _unshare_small_files(folder: Path) -> None:
+    """Replace hard links into uv's cache with copies, so that a script's patch of a source file changes one layer.
+
+    Large files stay shared, because compiled libraries take most of the space.
+    """
+    copy = folder / "copy.new"
+    for parent, _, names in os.walk(folder):
+        for path in (os.path.join(parent, name) for name in names):
+            status = os.lstat(path)
+            if status.st_nlink > 1 and status.st_size < _SHARED_MIN_BYTES:
+                shutil.copy2(path, copy, follow_symlinks=False)
+                copy.replace(path)
 
 
 def note_passing_failure(message: str) -> None:

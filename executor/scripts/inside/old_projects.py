@@ -6,7 +6,7 @@ The aim is the author's environment, moved forward only as far as this Python ne
   `transformers==4.10.0` moves too if the tokenizers that it needs cannot be built. A PyTorch without a wheel becomes
   the node's, since any other one is a download of several GB, and pins also move as far as that needs.
 - The packages that the project leaves open get the versions of its time (`upload_dates.py`).
-- NumPy is version 1 if the code or a pinned package cannot work with 2. Old releases do not declare that.
+- NumPy is version 1 if a pinned package was compiled before NumPy 2 existed. Old releases do not declare that.
 
 The last two are preferences, and give way if they have no solution.
 """
@@ -17,7 +17,6 @@ import platform
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from datetime import date
 from typing import Any
 
 from packaging.requirements import Requirement
@@ -25,11 +24,10 @@ from packaging.specifiers import SpecifierSet
 from packaging.version import Version
 
 from .environment import say
-from .imports import removed_numpy_name
 from .packages import accepts, applies, installed_packages, is_pin, metadata_folders, name_of, needs
 from .pytorch import TORCH_FAMILY
 from .resolver import Resolver
-from .upload_dates import PinnedProject, upload_day
+from .upload_dates import PinnedProject
 from .uv import UvFailed
 
 _FIRST_FOR_NUMPY_2 = {
@@ -47,7 +45,6 @@ _FIRST_FOR_NUMPY_2 = {
 # Compiling an old release of these takes many minutes, and seldom succeeds.
 _NEVER_COMPILED = frozenset({*_FIRST_FOR_NUMPY_2, *TORCH_FAMILY, "numpy"})
 _LAST_NUMPY_1 = "1.26.4"
-_NUMPY_2_DAY = date(2024, 6, 16)
 _FAILED_BUILDS_MAX = 8
 
 
@@ -58,7 +55,6 @@ class Unlocked:
     requirements: list[Requirement]
     sources: dict[str, Any]
     pinned: PinnedProject | None = None
-    old_numpy_use: str = ""  # where the code uses a name that NumPy 2 lacks
     added: Sequence[Requirement] = ()  # from `--with`, which are never changed
     held_versions: Sequence[str] = ()
     dropped_pins: Sequence[Requirement] = ()  # of PyTorch, which still tell the project's age
@@ -96,7 +92,7 @@ def install_unlocked(resolver: Resolver, project: Unlocked) -> None:
     raise failure or UvFailed
 
 
-def numpy_1_reason(requirements: Sequence[Requirement], old_numpy_use: str = "") -> str:
+def numpy_1_reason(requirements: Sequence[Requirement]) -> str:
     """Return why a project needs NumPy 1, or "" if it does not, or if its requirements decide that themselves."""
     requirements = list(filter(applies, requirements))
     if _decides_numpy(requirements):
@@ -105,7 +101,7 @@ def numpy_1_reason(requirements: Sequence[Requirement], old_numpy_use: str = "")
         first_version = _FIRST_FOR_NUMPY_2.get(name_of(requirement))
         if first_version and _is_below(requirement, first_version):
             return f"{requirement.name}{requirement.specifier} is older than NumPy 2"
-    return old_numpy_use and f"{old_numpy_use}, which NumPy 2 lacks"
+    return ""
 
 
 def _decides_numpy(requirements: Sequence[Requirement]) -> bool:
@@ -116,45 +112,16 @@ def _decides_numpy(requirements: Sequence[Requirement]) -> bool:
     )
 
 
-def _install_preferred(resolver: Resolver, project: Unlocked) -> None:
-    """Install, and do so again with NumPy 1 if the code of an old package then turns out to need it."""
-    if not _install_once(resolver, project) and (use := _old_numpy_use_of_packages(resolver, project)):
-        resolver.clear()
-        _install_once(resolver, replace(project, old_numpy_use=use))
-
-
-def _old_numpy_use_of_packages(resolver: Resolver, project: Unlocked) -> str:
-    """Return which package uses a name that NumPy 2 has removed, among those that the project holds before that."""
-    if (
-        project.pinned is None
-        or not _may_use_numpy_1(resolver)
-        or _decides_numpy([*project.added, *project.requirements, *resolver.others])
-    ):
-        return ""
-    packages = resolver.own_packages()
-    for name in filter(packages.__contains__, map(name_of, _movable(project))):
-        package = packages[name]
-        if (upload_day(name, package.version) or date.max) < _NUMPY_2_DAY:
-            files = (file for file in package.files or () if file.suffix == ".py" and "tests" not in file.parts)
-            texts = (file.read_binary().decode(errors="replace") for file in files)
-            if removed_name := next(filter(None, map(removed_numpy_name, texts)), ""):
-                return f"{name} {package.version} uses {removed_name}"
-    return ""
-
-
 def _may_use_numpy_1(resolver: Resolver) -> bool:
     return "numpy" in metadata_folders(resolver.layers) and sys.version_info < (3, 13)  # as NumPy 1's wheels
 
 
-def _install_once(resolver: Resolver, project: Unlocked) -> bool:
-    """Install with NumPy 1 and the versions of the project's time where these apply, or else without them.
-
-    Return whether NumPy 1 was tried.
-    """
+def _install_preferred(resolver: Resolver, project: Unlocked) -> None:
+    """Install with NumPy 1 and the versions of the project's time where these apply, or else without them."""
     requirements = [*project.added, *project.requirements]
     sources = project.sources
     pins = project.held_versions
-    reason = numpy_1_reason([*requirements, *resolver.others, *project.dropped_pins], project.old_numpy_use)
+    reason = numpy_1_reason([*requirements, *resolver.others, *project.dropped_pins])
     numpy = [Requirement("numpy<2")] if reason and _may_use_numpy_1(resolver) else []
     indexed = [each for each in project.requirements if name_of(each) not in sources]
     pinned = project.pinned and project.pinned.with_requirements([*indexed, *project.dropped_pins, *numpy])
@@ -171,15 +138,13 @@ def _install_once(resolver: Resolver, project: Unlocked) -> bool:
         )
     for failure_line, attempt in attempts.items():
         try:
-            attempt()
-            return bool(numpy)
+            return attempt()
         except UvFailed as error:
             resolver.clear()
             if error.is_unbuilt_pin(requirements):
                 raise
             say(failure_line)
     resolver.install(requirements, sources, pins)
-    return bool(numpy)
 
 
 class _MovedPins:

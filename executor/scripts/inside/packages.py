@@ -11,6 +11,8 @@ from pathlib import Path
 from packaging.requirements import InvalidRequirement, Requirement
 from packaging.utils import canonicalize_name
 
+PYARROW_FOR_NUMPY_1 = "pyarrow<26"  # Later releases refuse NumPy 1 when they are imported, and do not declare that.
+
 
 def metadata_folders(layers: Sequence[str]) -> dict[str, Path]:
     """Return the `.dist-info` or `.egg-info` of each package by its name. Earlier layers take precedence."""
@@ -53,4 +55,12 @@ def name_of(requirement: Requirement) -> str:
 
 def needs(package: Distribution) -> dict[str, Requirement]:
     """Return the requirements of a package on this machine, without extras."""
-    return {name_of(need): need for need in parse_requirements(package.requires) if applies(need)}
+    texts = package.requires or []
+    if package.name == "pyarrow" and not accepts(Requirement(PYARROW_FOR_NUMPY_1), package.version):
+        texts = ["numpy>=2", *texts]
+    return {name_of(need): need for need in parse_requirements(texts) if applies(need)}
+
+
+def has_numpy_1(layers: Sequence[str]) -> bool:
+    numpy = installed_packages(layers).get("numpy")
+    return numpy is not None and numpy.version.startswith("1.")

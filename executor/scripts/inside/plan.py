@@ -44,13 +44,10 @@ def install_layers(
     """
     named_projects = requirements.local_projects()
     if _has_lock(project):
-        requirements = replace(requirements, may_be_dated=False, old_numpy_use="")
-    other_requirements = requirements.without_local_projects()
-    if (project is not None or named_projects) and not other_requirements.lines:
-        other_requirements = replace(other_requirements, old_numpy_use="")  # The project may require NumPy 2.
-    installer = _Installer(node_folders, requirements.old_numpy_use)
+        requirements = replace(requirements, may_be_dated=False)
+    installer = _Installer(node_folders)
     try:
-        installer.install_requirements(other_requirements)
+        installer.install_requirements(requirements.without_local_projects())
         if project is not None or named_projects:
             installer.install_projects(project, selection, named_projects)
     except _PROJECT_ERRORS as error:
@@ -119,12 +116,11 @@ def _pins(layers: list[str]) -> set[str]:
 class _Installer:
     """Stacks the layers of one job, from the lowest to the highest."""
 
-    def __init__(self, node_folders: list[str], old_numpy_use: str = "") -> None:
+    def __init__(self, node_folders: list[str]) -> None:
         self.has_requirements = False  # whether their layer is complete
         self._node_folders = node_folders
         self._layers = list[str]()  # above the node's, the highest first
         self._lines = list[str]()
-        self._old_numpy_use = old_numpy_use
         self._required_names = set[str]()
         self._unbuilt_projects = list[Project]()
         self._followed = ""  # the project's file
@@ -201,10 +197,8 @@ class _Installer:
     def _add_dependencies(self, declared: Declared, project: Project) -> None:
         names = declared.local_names()
         declared.requirements = [each for each in declared.requirements if name_of(each) not in names]
-        if declared.requirements or self._old_numpy_use:
+        if declared.requirements:
             lower_layers = [*self._layers, *self._node_folders]
-            layer, self._followed = dependency_layer(
-                declared, project, names, self._lines, lower_layers, self._old_numpy_use
-            )
+            layer, self._followed = dependency_layer(declared, project, names, self._lines, lower_layers)
             self._layers.insert(0, layer)
         self._required_names |= set(map(name_of, declared.requirements))

@@ -41,6 +41,7 @@ _VARIABLES_FOR_BOTH = {
     "PIP_INDEX_URL",
     "PIP_NO_INPUT",
 }
+_PIP_FAILURE = "pip could not install the script's requirements; its messages are in the job's log"
 _AS_PIP = {"UV_INDEX_STRATEGY": "unsafe-best-match"}  # It takes the best version of all indexes.
 _RELATIVE_CONSTRAINTS = re.compile(r"(?m)^(-c\s*|--constraint[\s=]+)(?![\s/]|\w+:)")
 _INCLUDE = re.compile(r"(?:-r\s*|--requirement[\s=]+)(\S+)")
@@ -58,7 +59,6 @@ class Requirements:
     held_versions: Sequence[str] = ()  # of lower packages, which must not be replaced
     added_packages: Sequence[str] = ()  # those of `packages` that come from `--with`
     may_be_dated: bool = False  # whether pins may limit the other packages to their time (`upload_dates.py`)
-    old_numpy_use: str = ""  # where the code uses a name that NumPy 2 lacks
 
     @property
     def lines(self) -> list[str]:
@@ -78,9 +78,7 @@ class Requirements:
         return replace(self, packages=packages, file_lines=file_lines, file=file)
 
 
-def read_requirements(
-    metadata: str | None, file: Path | None, packages: Sequence[str], old_numpy_use: str = ""
-) -> Requirements:
+def read_requirements(metadata: str | None, file: Path | None, packages: Sequence[str]) -> Requirements:
     """Join a script's inline metadata, its requirements file and the packages of `--with`."""
     origins = [
         *(["the script's metadata"] if metadata is not None else []),
@@ -91,22 +89,13 @@ def read_requirements(
     added_packages = packages[: -len(NOTEBOOK_PACKAGES)] if has_runner else packages
     packages = [*([] if metadata is None else _dependencies(metadata)), *packages]
     file_lines = list(_read_lines(file, ())) if file else []
-    return Requirements(
-        packages,
-        file_lines,
-        file,
-        origins,
-        added_packages=added_packages,
-        may_be_dated=True,
-        old_numpy_use=old_numpy_use,
-    )
+    return Requirements(packages, file_lines, file, origins, added_packages=added_packages, may_be_dated=True)
 
 
 def install_requirements(requirements: Requirements, node_folders: list[str]) -> list[str]:
     """Install the requirements, unless an earlier job has. Return their layer, or none if they name no package."""
     options = (*_INDEX_OPTIONS, "-f", "--find-links", "--no-index")
-    adds_numpy = requirements.old_numpy_use and not _needs_pip(requirements.lines)
-    if all(line.startswith(options) for line in requirements.lines) and not adds_numpy:
+    if all(line.startswith(options) for line in requirements.lines):
         return []
     project = _pinned_project(requirements)
 
@@ -123,7 +112,7 @@ def install_requirements(requirements: Requirements, node_folders: list[str]) ->
         return str(site_packages(environment))
 
     inputs: list[object] = ["requirements", requirements.lines, installer_inputs(node_folders)]
-    inputs += [project and [project.commit_day], requirements.added_packages, bool(requirements.old_numpy_use)]
+    inputs += [project and [project.commit_day], requirements.added_packages]
     return [cached_layer(inputs, build, is_reusable=not any(map(depends_on_job, requirements.lines)))]
 
 
@@ -160,7 +149,6 @@ def _install_with_uv(
         requirements=[Requirement(line) for line in own_lines if _is_named(line)],
         sources={},
         pinned=pinned,
-        old_numpy_use=requirements.old_numpy_use,
         added=[Requirement(line) for line in requirements.added_packages if _is_named(line)],
         held_versions=requirements.held_versions,
     )
@@ -281,7 +269,7 @@ def depends_on_job(line: str) -> bool:
 def _install(python: Path, arguments: list[str], node_folders: list[str], *, keeps_torch: bool) -> None:
     """Install with the node's PyTorch if possible. pip alone would replace it to get the latest torchvision.
 
-    With `keeps_torch`, it fails rather than install another version.
+    With `keeps_torch`, it fails rather than install another version, unless a named package excludes the node's.
     """
 
     def install_from(index: str, requirement: str) -> bool:
@@ -294,14 +282,15 @@ def _install(python: Path, arguments: list[str], node_folders: list[str], *, kee
         if _pip(python, "-c", str(constraints), *arguments):
             if match_torch_build(python, torch.version, install_from):
                 return
-            keeps_torch = False  # Only its build changes.
-            arguments = [*arguments, f"torch==={torch.version.partition('+')[0]}"]
-        elif not keeps_torch:
+            arguments = [*arguments, f"torch==={torch.version.partition('+')[0]}"]  # Only its build changes.
+        elif keeps_torch:
+            raise SetupFailed(_PIP_FAILURE)
+        else:
             say(
                 f"pip has failed with the node's PyTorch {torch.version}, as it says above, and may now choose another."
             )
-    if keeps_torch or not _pip(python, *arguments):
-        raise SetupFailed("pip could not install the script's requirements; its messages are in the job's log")
+    if not _pip(python, *arguments):
+        raise SetupFailed(_PIP_FAILURE)
 
 
 def _accepts_torch(python: Path, arguments: list[str], version: str) -> bool:

@@ -1,7 +1,7 @@
 """Installs requirements into one layer with uv, and keeps the node's PyTorch where that is possible.
 
-Every choice is made by a dry run, which reads only metadata, so a layer never downloads two versions of PyTorch. The
-installed files are hard links into uv's cache, so layers with the same package share its space.
+Every choice is made by a dry run, which reads only metadata, so a layer never downloads two versions of PyTorch. Large
+files are hard links into uv's cache, so layers with the same package share most of its space (`layers.py`).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any
 from packaging.requirements import Requirement
 
 from .environment import create_environment, say, site_packages
-from .packages import installed_packages, name_of
+from .packages import PYARROW_FOR_NUMPY_1, has_numpy_1, installed_packages, name_of
 from .project import Project
 from .pytorch import TORCH_FAMILY, match_torch_build
 from .uv import UvFailed, planned_versions, run_uv, stand_ins, toml_text
@@ -64,6 +64,7 @@ class Resolver:
         requirements = [*requirements, *self.others]
         if not requirements and not self._lines:
             return
+        pins = [*pins, *self._pyarrow_limits(requirements, _without_torch(sources), pins)]
         version = self.torch_version
         if version is not None and "torch" not in self.own_packages():
             other_sources = _without_torch(sources)
@@ -152,6 +153,16 @@ class Resolver:
             if index.get("name") in index_names
         }
         return list(indexes.values())
+
+    def _pyarrow_limits(
+        self, requirements: list[Requirement], sources: dict[str, Any], pins: Sequence[str]
+    ) -> list[str]:
+        """Return a constraint for pyarrow if the environment will have NumPy 1, and the requirements allow it."""
+        numpy_version = (self.plan(requirements, sources, pins) or {}).get("numpy")
+        layers = [str(site_packages(self._environment)), *self.layers]
+        if not (numpy_version.startswith("1.") if numpy_version else has_numpy_1(layers)):
+            return []
+        return [] if self.plan(requirements, sources, [*pins, PYARROW_FOR_NUMPY_1]) is None else [PYARROW_FOR_NUMPY_1]
 
     def _index_lines(self) -> list[str]:
         return [line for line in self._lines if line.startswith("-")]

@@ -119,11 +119,6 @@ def pinned_project(requirements: Sequence[Requirement], index_settings: Collecti
     return None if commit_day and _is_recent(commit_day) else PinnedProject(requirements, commit_day)
 
 
-def upload_day(name: str, version: str) -> date | None:
-    release = _release(Requirement(f"{name}=={version}"))
-    return release.day if release else None
-
-
 def _is_recent(day: date) -> bool:
     return date.today() - day < _RECENT
 

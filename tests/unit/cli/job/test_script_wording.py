@@ -160,7 +160,7 @@ def test_a_paid_script_is_not_called_done_since_it_may_have_failed():
         (1, b"=" * 10_000 + b"\x1b[31mModuleNotFoundError\x1b[0m: No module named 'cv2'\n", "'opencv-python-headless'"),
         (1, b"ModuleNotFoundError: No module named 'apex'\n", "--with PACKAGE"),
         (1, b"ModuleNotFoundError: No module named 'timm.layers'\n", "--with PACKAGE"),
-        (1, b"`np.float` was a deprecated alias for the builtin `float`.\n", "numpy<1.24"),
+        (1, b"`np.asfarray` was removed in the NumPy 2.0 release.\n", "numpy<2"),
         (1, b"more about types accepted by default with weights_only https://pytorch.org\n", "WEIGHTS_ONLY_LOAD=1"),
         (1, b"ModuleNotFoundError: Neither `tensorboard` nor `tensorboardX` is available.\n", "--with 'tensorboard'"),
         (1, b"ValueError: numpy.dtype size changed, may indicate binary incompatibility\n", "numpy<2"),
@@ -168,7 +168,7 @@ def test_a_paid_script_is_not_called_done_since_it_may_have_failed():
         (0, b"ModuleNotFoundError: No module named 'apex'\n", ""),
         (1, b"ValueError\n", ""),
     ],
-    ids=["module", "unknown", "submodule", "alias", "checkpoint", "optional", "numpy", "relative", "success", "other"],
+    ids=["module", "unknown", "submodule", "gone", "checkpoint", "optional", "numpy", "relative", "success", "other"],
 )
 @pytest.mark.parametrize("is_empty", [True, False])
 def test_the_summary_tells_an_empty_folder_and_how_to_mend_an_import(tmp_path, code, log, hint, is_empty):

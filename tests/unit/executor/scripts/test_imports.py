@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from cyxnode.executor.scripts.inside.imports import entry_scripts, missing_modules, old_numpy_use
+from cyxnode.executor.scripts.inside.imports import entry_scripts, missing_modules
 
 
 @pytest.fixture
@@ -83,21 +83,3 @@ def test_an_argument_can_ask_for_tensorboard(write, arguments, is_needed) -> Non
 def test_code_can_ask_a_library_for_tensorboard(write, text, is_needed) -> None:
     write({"main.py": "import own", "own.py": text})
     assert ("tensorboard" in missing_modules([Path("main.py")], [])) == is_needed
-
-
-@pytest.mark.parametrize(
-    ("text", "name"),
-    [
-        ("class Stop:\n  def __init__(self): self.best = np.Inf", "np.Inf"),
-        ("x[x == 0] = numpy.NaN", "numpy.NaN"),
-        ("size = np.product(shape)", "np.product"),
-        ("if x.dtype == np.float_: pass", "np.float_"),
-        ("x = np.inf, np.float_power(2, 3), np.matmul(a, b), jnp.NINF", ""),
-        ("# np.Inf\nprint('np.NaN')\n'''\nnp.Inf\n'''", ""),
-        ("np.Inf = np.inf\nbest = np.Inf", ""),
-        ("area = np.trapezoid if hasattr(np, 'trapezoid') else np.trapz", ""),
-    ],
-)
-def test_a_name_that_numpy_2_lacks_counts_in_the_files_that_the_script_imports(write, text, name) -> None:
-    write({"main.py": "from own import tools", "own/tools.py": text, "unused.py": "np.Inf"})
-    assert old_numpy_use([Path("main.py")]) == (name and f"own/tools.py uses {name}")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import sys
 import tarfile
 import zipfile
@@ -25,6 +24,8 @@ WHEELS = [  # The node has torch 2.0, which needs symbols>=2, and numpy 2.1.
     ("pandas", "3.0", "numpy>=2"),
     *[("symbols", version) for version in ("1.0", "2.0", "3.0")],
     *[("tokens", version) for version in ("2.0", "3.0")],
+    *[("pyarrow", version) for version in ("25.0", "26.0")],
+    ("datasets", "5.0", "pandas", "pyarrow"),
     ("models", "1.0", "tokens<2"),
     ("models", "2.0", "tokens<3"),
     ("models", "3.0", "tokens"),
@@ -105,38 +106,46 @@ async def test_a_failure_of_the_index_moves_no_pin(node, monkeypatch):
 @pytest.mark.parametrize(
     ("requirements", "code", "versions"),
     [
-        ("pandas", "lambda np: np.Inf\n", "1.26.4 2.1"),
+        ("pandas", "lambda np: np.Inf\n", "2.1 3.0"),
         ("pandas==2.1", "", "1.26.4 2.1"),
         ("pandas torch==0.4", "", "1.26.4 2.1"),
-        ("pandas", "", "2.1 3.0"),
-        ("pandas==3.0", "lambda np: np.Inf\n", "2.1 3.0"),
     ],
-    ids=["code", "pin", "pytorch", "neither", "excluded"],
+    ids=["code", "pin", "pytorch"],
 )
-async def test_numpy_1_is_preferred_if_the_code_or_a_pin_needs_it(node, file, requirements, code, versions):
+async def test_numpy_1_is_preferred_only_for_an_old_compiled_pin(node, file, requirements, code, versions):
     assert await node.versions("numpy pandas", code, declaring(file, requirements)) == versions
 
 
 @needs_numpy_1
 @pytest.mark.parametrize(
-    ("day", "code", "version"),
-    [("2023-08-01", "np.bool8", "1.26.4"), ("2023-08-01", "np.bool_", "2.1"), ("2025-08-01", "np.bool8", "2.1")],
+    ("code", "files", "packages"),
+    [
+        ("import datasets\n", {}, ("numpy<2",)),
+        ("def load():\n  import datasets\n", {}, ("numpy<2",)),
+        ("", {}, ("numpy<2", "datasets")),
+        ("import datasets\n", declaring("requirements.txt", "pandas==2.1"), ()),
+        ("", declaring("pyproject.toml", "pandas==2.1 datasets"), ()),
+        ("", declaring("pyproject.toml", "datasets"), ("numpy<2",)),
+    ],
+    ids=["import", "function", "named", "pin", "project", "both"],
 )
-async def test_the_code_of_a_pinned_package_from_before_numpy_2_counts(node, tmp_path, day, code, version):
-    wheel = write_wheel(tmp_path / "index" / "games", "games", "1.0")
-    with zipfile.ZipFile(wheel) as archive:
-        members = {name: archive.read(name) for name in archive.namelist()}
-    with zipfile.ZipFile(wheel, "w") as archive:
-        for name, content in (members | {"games.py": f"kind = lambda np: {code}".encode()}).items():
-            archive.writestr(name, content)
-    file = {"filename": wheel.name, "url": wheel.name, "hashes": {}, "upload-time": f"{day}T00:00:00Z"}
-    wheel.with_name("index.json").write_text(json.dumps({"meta": {"api-version": "1.1"}, "files": [file]}))
-    assert await node.versions("numpy", files={"requirements.txt": "games==1.0"}) == version
+async def test_numpy_1_comes_with_a_pandas_and_a_pyarrow_that_accept_it(node, tmp_path, code, files, packages):
+    for name, version in [("pyarrow", "26.0"), ("pandas", "3.0"), ("datasets", "5.0")]:
+        with zipfile.ZipFile(tmp_path / "index" / name / f"{name}-{version}-py3-none-any.whl") as wheel:
+            wheel.extractall(tmp_path / "site-packages")
+    versions = await node.versions("numpy pandas pyarrow datasets", code, files, packages=packages)
+    assert versions == "1.26.4 2.1 25.0 5.0"
 
 
-@needs_numpy_1
-async def test_a_script_that_declares_nothing_gets_numpy_1_and_imports_that_fit(node):
-    assert await node.versions("numpy pandas", "import pandas\nlambda np: np.NaN\n") == "1.26.4 2.1"
+async def test_pip_installs_another_pytorch_for_a_package_that_needs_it_if_uv_fails(node):
+    variables = (("UV_RESOLUTION", "unknown"),)
+    assert await node.versions("lagging torch", packages=("lagging",), variables=variables) == "5.0 1.0"
+
+
+async def test_a_patch_of_an_installed_file_reaches_no_other_environment(node):
+    patch = "import tool\nopen(tool.__file__, 'a').write('version = 0')"
+    await node.output(patch, {"requirements.txt": "tool==1.0"})
+    assert await node.versions("tool", files={"requirements.txt": "tool==1.0\neinops"}) == "1.0"
 
 
 @pytest.mark.parametrize(
@@ -165,7 +174,13 @@ def test_an_old_compiled_package_implies_numpy_1_unless_the_requirements_decide(
     assert bool(numpy_1_reason(list(map(Requirement, lines.split())))) == is_old
 
 
-async def test_another_pytorch_is_explained_and_stored_once_for_all_environments(node):
+async def test_another_pytorch_is_explained_and_stored_once_for_all_environments(node, tmp_path):
+    with zipfile.ZipFile(tmp_path / "index" / "torch" / "torch-1.0-py3-none-any.whl") as wheel:
+        members = {name: wheel.read(name) for name in wheel.namelist()}
+    members["torch.py"] += b"#" * 2**20  # Only large files are shared.
+    with zipfile.ZipFile(wheel.filename, "w") as wheel:
+        for name, content in members.items():
+            wheel.writestr(name, content)
     script = "import os, torch; print(os.stat(torch.__file__).st_ino)"
     logs = [await node.output(script, {"requirements.txt": f"lagging\ntool=={version}"}) for version in (1, 2)]
     assert all("exclude the node's PyTorch 2.0, so 1.0 is installed" in log for log in logs)
