@@ -174,9 +174,10 @@ class _Installation:
         ):
             raise UvFailed
         torch_requirements = list[Requirement]()
-        if self._torch_version is not None and "torch" in map(name_of, locked):
+        is_torch_chosen = "torch" in map(name_of, self._others)  # The lock's CUDA libraries would then hide its own.
+        if self._torch_version is not None and (is_torch_chosen or "torch" in map(name_of, locked)):
             self._install_locked(self._locked(project, TORCH_FAMILY))
-            if self._lock_accepts_torch(self._torch_version, requirements, locked):
+            if is_torch_chosen or self._lock_accepts_torch(self._torch_version, requirements, locked):
                 names = [name for name in map(name_of, locked) if name in TORCH_COMPANIONS]
                 torch_requirements = [Requirement(name) for name in (*names, f"torch=={self._torch_version}")]
                 torch_requirements += [each for each in requirements if name_of(each) in TORCH_FAMILY]

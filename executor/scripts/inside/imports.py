@@ -42,7 +42,7 @@ WELL_KNOWN_PACKAGES = {name: name for name in _SAME_NAMES.split()} | {
 _INSTALLS_PACKAGES = re.compile(r"""pip3?["', ]+install\b|uv +(?:run|sync)\b""")
 _TENSORBOARD_VALUE = re.compile(r"(\S+=)?tensorboard")
 _TENSORBOARD_USE = re.compile(
-    r"""Tensor[Bb]oardLogger\(|tensorboard_log=(?!None)|(report_to|log_with)=\[?["']tensorboard["']"""
+    r"""Tensor[Bb]oardLogger\(|tensorboard_log=(?!None)|(report_to|log_with|default)=\[?["']tensorboard["']"""
 )
 _COMMENT_OR_DOCSTRING = re.compile("|".join((r"#.*", r'"""[\s\S]*?"""', r"'''[\s\S]*?'''")))
 _TOP_LEVEL_IMPORT = re.compile(r"(?m)^(?:from +(\.*)([\w.]*) +)?import +(\([^)]*\)|[^;\n]*)")

@@ -25,7 +25,7 @@ from . import JOB_FOLDER
 from .environment import NOTEBOOK_PACKAGES, SetupFailed, create_environment, say, site_packages
 from .layers import cached_layer, installer_inputs
 from .old_projects import Unlocked, install_unlocked
-from .packages import accepts, applies, installed_packages, is_pin, name_of, parse_requirements
+from .packages import accepts, applies, installed_packages, parse_requirements
 from .pytorch import TORCH_COMPANIONS, match_torch_build, names_unreachable_index, without_build
 from .resolver import Resolver
 from .upload_dates import PinnedProject, pinned_project
@@ -41,7 +41,6 @@ _VARIABLES_FOR_BOTH = {
     "PIP_INDEX_URL",
     "PIP_NO_INPUT",
 }
-_PIP_FAILURE = "pip could not install the script's requirements; its messages are in the job's log"
 _AS_PIP = {"UV_INDEX_STRATEGY": "unsafe-best-match"}  # It takes the best version of all indexes.
 _RELATIVE_CONSTRAINTS = re.compile(r"(?m)^(-c\s*|--constraint[\s=]+)(?![\s/]|\w+:)")
 _INCLUDE = re.compile(r"(?:-r\s*|--requirement[\s=]+)(\S+)")
@@ -103,11 +102,10 @@ def install_requirements(requirements: Requirements, node_folders: list[str]) ->
         say("Installing the script's requirements.")
         lines = _reachable_lines(requirements.file_lines)
         if _needs_pip([*requirements.packages, *lines]):
-            _install_with_pip(environment, requirements, lines, node_folders, keeps_torch=False)
+            _install_with_pip(environment, requirements, lines, node_folders)
         elif not _install_with_uv(environment, requirements, lines, project, node_folders):
             say("uv could not install the requirements, so pip tries them as they are written.")
-            keeps_torch = not _chooses_torch(requirements.lines, node_folders)
-            _install_with_pip(environment, requirements, lines, node_folders, keeps_torch=keeps_torch)
+            _install_with_pip(environment, requirements, lines, node_folders)
         create_environment(environment, [])
         return str(site_packages(environment))
 
@@ -160,9 +158,7 @@ def _install_with_uv(
     return True
 
 
-def _install_with_pip(
-    environment: Path, requirements: Requirements, file_lines: list[str], layers: list[str], *, keeps_torch: bool
-) -> None:
+def _install_with_pip(environment: Path, requirements: Requirements, file_lines: list[str], layers: list[str]) -> None:
     python = create_environment(environment, layers)
     file = requirements.file
     if file is None or file_lines != requirements.file_lines:
@@ -170,7 +166,7 @@ def _install_with_pip(
         file.write_text(_RELATIVE_CONSTRAINTS.sub(f"-c {JOB_FOLDER}/", "\n".join(file_lines)))
     (held_file := environment / "held.txt").write_text("\n".join(requirements.held_versions))
     arguments = ["-c", str(held_file), "-r", str(file), "--", *requirements.packages]
-    _install(python, arguments, layers, keeps_torch=keeps_torch)
+    _install(python, arguments, layers)
 
 
 def _pinned_project(requirements: Requirements) -> PinnedProject | None:
@@ -179,17 +175,6 @@ def _pinned_project(requirements: Requirements) -> PinnedProject | None:
     if not requirements.may_be_dated:
         return None
     return pinned_project(list(parse_requirements(map(without_build, lines))), source_options(lines))
-
-
-def _chooses_torch(lines: Sequence[str], node_folders: list[str]) -> bool:
-    """Return whether requirements exclude the node's PyTorch, or pin a companion, which decides its version."""
-    torch = installed_packages(node_folders).get("torch")
-    return torch is None or any(
-        not accepts(each, torch.version)
-        if name_of(each) == "torch"
-        else name_of(each) in TORCH_COMPANIONS and is_pin(each)
-        for each in filter(applies, parse_requirements(lines))
-    )
 
 
 def index_options(lines: Sequence[str]) -> list[str]:
@@ -266,11 +251,8 @@ def depends_on_job(line: str) -> bool:
     return not re.fullmatch(r"https?://[^$]+\.whl|git\+https://[^$]+@[0-9a-f]{40}", requirement.url)
 
 
-def _install(python: Path, arguments: list[str], node_folders: list[str], *, keeps_torch: bool) -> None:
-    """Install with the node's PyTorch if possible. pip alone would replace it to get the latest torchvision.
-
-    With `keeps_torch`, it fails rather than install another version, unless a named package excludes the node's.
-    """
+def _install(python: Path, arguments: list[str], node_folders: list[str]) -> None:
+    """Install with the node's PyTorch if possible. pip alone would replace it to get the latest torchvision."""
 
     def install_from(index: str, requirement: str) -> bool:
         return _pip(python, "--no-deps", "--retries=1", f"--index-url={index}", requirement)
@@ -283,14 +265,12 @@ def _install(python: Path, arguments: list[str], node_folders: list[str], *, kee
             if match_torch_build(python, torch.version, install_from):
                 return
             arguments = [*arguments, f"torch==={torch.version.partition('+')[0]}"]  # Only its build changes.
-        elif keeps_torch:
-            raise SetupFailed(_PIP_FAILURE)
         else:
             say(
                 f"pip has failed with the node's PyTorch {torch.version}, as it says above, and may now choose another."
             )
     if not _pip(python, *arguments):
-        raise SetupFailed(_PIP_FAILURE)
+        raise SetupFailed("pip could not install the script's requirements; its messages are in the job's log")
 
 
 def _accepts_torch(python: Path, arguments: list[str], version: str) -> bool:

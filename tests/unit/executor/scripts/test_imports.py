@@ -75,6 +75,7 @@ def test_an_argument_can_ask_for_tensorboard(write, arguments, is_needed) -> Non
         ('PPO("MlpPolicy", env, tensorboard_log="runs")', True),
         ('TrainingArguments(report_to=["tensorboard"])', True),
         ("Accelerator(log_with='tensorboard')", True),
+        ('parser.add_argument("--logger", default="tensorboard")', True),
         ('PPO("MlpPolicy", env, tensorboard_log=None)', False),
         ('# TensorBoardLogger("logs")', False),
         ('import tensorboardX\nTensorBoardLogger("logs")', False),

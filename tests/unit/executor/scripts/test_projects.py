@@ -109,6 +109,12 @@ async def test_a_lock_is_followed_and_the_nodes_torch_stays_if_all_accept_it(nod
     assert log.endswith(f"cyxnode: The packages follow uv.lock{torch}.\n{versions}\n")
 
 
+async def test_a_lock_adds_no_libraries_of_its_pytorch_to_the_one_that_requirements_have_chosen(node, tmp_path) -> None:
+    write_wheel(tmp_path / "index" / "torch", "torch", "3.0", "extra")
+    files = locked(node, {"pyproject.toml": pyproject("torch", "torchvision", "tool")}) | {"requirements.txt": "torch"}
+    assert await node.versions("torch torchvision extra tool", files=files) == "2.0 2.0 None 2.0"
+
+
 async def test_what_a_stale_lock_lacks_is_added_and_other_requirements_win(node) -> None:
     files = locked(node, {"pyproject.toml": pyproject("tool", "numbers2<2")})
     files["pyproject.toml"] = pyproject("tool", "numbers2<2", "extra")
