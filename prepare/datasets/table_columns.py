@@ -42,7 +42,7 @@ def check_same_units(first: Columns, other: Columns) -> None:
 
 @contextmanager
 def reading_as_trained(formats: TrainedFormats) -> Iterator[None]:
-    """Make the readers of tables take these columns for numbers, and settle what has two readings by their formats."""
+    """Read tables for a prediction: these columns hold numbers, and their formats settle what has two readings."""
     token = _TRAINED_FORMATS.set(formats)
     try:
         yield
@@ -53,3 +53,8 @@ def reading_as_trained(formats: TrainedFormats) -> Iterator[None]:
 def trained_formats() -> TrainedFormats:
     """Return the formats of `reading_as_trained`, or nothing if the table is not read for a prediction."""
     return _TRAINED_FORMATS.get({})
+
+
+def is_read_for_prediction() -> bool:
+    """Return whether the table being read gets one prediction for each row. A validation file does not."""
+    return _TRAINED_FORMATS.get(None) is not None
