@@ -70,9 +70,9 @@ def are_dates(cells: Collection[str]) -> bool:
     return any(_days(sample, DateEncoding(order, words=words)) is not None for order in ("time", *_ORDER_NAMES))
 
 
-def has_unclear_dates(cells: Iterable[str]) -> bool:
+def has_unclear_dates(cells: Iterable[str], separators: str = "-/.") -> bool:
     """Return whether one of a column's first cells is a date such as 03/04/2024, whose order may be unclear."""
-    return any(map(_NUMERIC_DATE.match, islice(cells, _SAMPLED_CELLS)))
+    return any(match and match[2] in separators for match in map(_NUMERIC_DATE.match, islice(cells, _SAMPLED_CELLS)))
 
 
 def may_begin_with_year(cell: str) -> bool:
@@ -136,7 +136,7 @@ def _chosen_order(columns: Columns, name: str, encodings: Mapping[str, DateEncod
         orders.remove("yymd")
     if len(orders) == 1:
         return orders[0]
-    if file_order in orders and matches[0][2] != ".":
+    if file_order in orders:
         return file_order
     if orders == ["dmy", "mdy"]:
         if matches[0][2] == ".":  # Dates with points, like 01.02.2024, begin with the day.

@@ -4,11 +4,12 @@ Most cells have one reading. `1.200` has two, so the first of these that tells t
 
 1. Another cell of the column, such as `0.5` or `1.200,50`.
 2. The file's format or its user: a workbook stores numbers with a point, and a source can name its locale.
-3. The model's training file, when the file is read for a prediction.
+3. The training file, when the file is read for validation or for a prediction.
 4. The file's other columns.
-5. The column's habits. Decimals either have a fixed length or lose their final zeros, so `950` beside `1.200` means
-   thousands.
-6. The separator, since files with decimal commas usually have semicolons between their cells.
+5. The column's habits, but only with a currency or between semicolons. Decimals either have a fixed length or lose
+   their final zeros, so `950` beside `1.200` suggests thousands. That is a guess, and gets a note.
+
+Otherwise the point begins the decimals, with a note if something speaks against that.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ class NumberFormat(msgspec.Struct, frozen=True):
         return next((unit for unit in self.units if not is_flag(unit)), "")
 
 
-TrainedFormats = Mapping[str, NumberFormat | None]  # None for a column of numbers whose run has stored no format
+TrainedFormats = Mapping[str, NumberFormat | None]  # None for a column of plain numbers
 
 
 class Cell(NamedTuple):
@@ -68,19 +69,21 @@ class FileEvidence:
     locate: Callable[[Cell], str] = lambda cell: f"line {cell.line}"
     delimiter: str = ""  # "" for a source that is no text file
     locale: str = ""
+    takes_options: bool = True  # whether the user can name a locale after the source's name
     is_workbook: bool = False
+    is_stored_number: bool = False  # whether the column's `unclear_point` is a workbook's number, and not a text
     decimal_mark: Callable[[], str] = str  # Returns the mark of the other columns, which may take another reading.
-    trained_format: NumberFormat | None = None  # for a prediction, if the run has stored one
-    is_for_prediction: bool = False
+    trained_format: NumberFormat | None = None  # None if the training data had plain numbers
+    follows_training: bool = False  # whether the column held numbers in training data that was read earlier
 
     def for_column(self, name: str, trained: TrainedFormats, columns: Mapping[str, NumberEvidence]) -> FileEvidence:
-        """Add what a run has stored about a column. Its decimal mark does not count if the file shows another."""
+        """Add a column's format in the training data. Its decimal mark does not count if the file shows another."""
         trained_format = trained.get(name)
         marks = {other: stored.decimal_mark or "." for other, stored in trained.items() if stored}
         is_unlike = any(columns[other].decimal_marks - {marks[other]} for other in marks.keys() & columns.keys())
         if trained_format and is_unlike and self.decimal_mark():
             trained_format = msgspec.structs.replace(trained_format, decimal_mark=self.decimal_mark())
-        return replace(self, trained_format=trained_format, is_for_prediction=name in trained)
+        return replace(self, trained_format=trained_format, follows_training=name in trained)
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +157,11 @@ class NumberEvidence:
         return {kind.decimal_mark for kind in self.numbers} - {""}
 
     @property
+    def unclear_point(self) -> Cell | None:
+        """The first cell such as `1.061`, which in a workbook may be a stored number or a text."""
+        return self._first(lambda kind: kind.unclear_mark == "." and not kind.unit and not kind.ends_with_zero)
+
+    @property
     def are_amounts(self) -> bool:
         """Whether the column has money or percentages, and no text."""
         return self.first_text is None and self.has_amounts
@@ -195,7 +203,7 @@ class NumberEvidence:
         unit = NumberFormat(units=units).unit
         bare_cell = self._first(lambda kind: not kind.unit and not kind.is_zero)
         may_be_bare = not unit or (unit == "%" and file.is_workbook) or (unit != "%" and is_currency(unit))
-        if unit or (bare_cell is None and not file.is_for_prediction):  # Without bare numbers, "s" is a unit too.
+        if unit or (bare_cell is None and not file.follows_training):  # Without bare numbers, "s" is a unit too.
             unit = unit or next(iter(units), "")
             other_cell = self._first(lambda kind: kind.unit not in ("", unit)) or (None if may_be_bare else bare_cell)
             if other_cell is not None and (unit_cell := self._first(lambda kind: kind.unit == unit)):
@@ -204,7 +212,7 @@ class NumberEvidence:
                 if not self.are_amounts:
                     fix += f"; or, if the column holds class names, give categorical=[{name!r}] (--categorical)"
                 raise LocalError(f"column {name!r} has different units: {places}", field=file.source, fix=fix)
-        if file.is_for_prediction:
+        if file.follows_training:
             self._check_trained_unit(name, file, NumberFormat(units=units).unit)
         return units
 
@@ -217,7 +225,9 @@ class NumberEvidence:
         cell = None if is_alike else self._first(lambda kind: kind.unit == unit and not kind.is_zero)
         if cell is not None:
             form = f"with {trained_unit!r}" if trained_unit else "without a unit"
-            message = f"column {name!r} has {cell.text!r} in {file.locate(cell)}, but the model learnt numbers {form}"
+            message = (
+                f"column {name!r} has {cell.text!r} in {file.locate(cell)}, but the training data has numbers {form}"
+            )
             raise LocalError(message, field=file.source, fix=f"write them {form}")
 
     def _decimal_mark(self, name: str, file: FileEvidence) -> tuple[str, list[str]]:
@@ -231,7 +241,7 @@ class NumberEvidence:
         unclear_marks = {kind.unclear_mark for kind in self.numbers} - {""}
         separator = next(mark for mark in ".," if mark in cell.text and mark in unclear_marks)
         is_grouped = any(kind.is_grouped for kind in self.numbers)
-        if file.is_workbook and not is_grouped and self._first(lambda kind: kind.unclear_mark == "." and not kind.unit):
+        if file.is_stored_number and not is_grouped:
             return ".", []
         if len(marks) == 1:
             return marks.pop(), []
@@ -250,12 +260,15 @@ class NumberEvidence:
             groups, is_doubtful = self._groups_thousands(separator, file)
             if groups is not None:
                 mark = _OTHER_MARK[separator] if groups else separator
-                number = number_of(cell.text, mark, [kind.unit for kind in self.numbers])
-                meaning = f"its {_MARK_NAMES[separator]} {'separates thousands' if groups else 'begins the decimals'}"
-                return mark, [f"{quote}, which is read as {number:g}: {meaning}"] if is_doubtful else []
+                units = [kind.unit for kind in self.numbers]
+                number, other_number = (number_of(cell.text, each, units) for each in (mark, _OTHER_MARK[mark]))
+                note = f"{quote}, which is read as {number:g} and not as {other_number:g}"
+                if file.takes_options:
+                    note += f"; if that is wrong, add ?locale={'de' if mark == '.' else 'en'} to the file's name"
+                return mark, [note] if is_doubtful else []
         plain, _ = split_number(cell.text) or (cell.text, "")
         fix = f"write {plain}0 if it is, and {plain.replace(separator, '')} in all such cells if it is not"
-        if file.delimiter:
+        if file.takes_options:
             fix += "; or add ?locale=de (decimal comma) or ?locale=en (decimal point) to the file's name"
         raise LocalError(f"{quote}: is its {_MARK_NAMES[separator]} the decimal point?", field=file.source, fix=fix)
 
@@ -270,17 +283,16 @@ class NumberEvidence:
             if file.delimiter == "," or has_currency or (has_short_integers and has_fixed_places):
                 return True, False
             return (True, True) if file.is_workbook or not file.delimiter else (None, True)
+        has_plain_training = file.follows_training and not has_currency
         is_european = file.delimiter == ";" or has_currency
-        if has_short_integers and has_fixed_places and is_european:
-            return True, False
-        if is_european and digit_counts:
-            return None, True
-        if not file.is_for_prediction:  # A run without a stored format has read its points as decimal points.
-            if is_european and endings == {True}:
+        if is_european and not has_plain_training:
+            if (has_short_integers and has_fixed_places) or (endings == {True} and not digit_counts):
                 return True, True
-            if file.delimiter and has_short_integers and has_fixed_places and 3 in digit_counts:
-                return True, True
-        return False, is_european or (bool(file.delimiter and digit_counts) and True in endings)
+            if digit_counts:
+                return None, True
+        return False, is_european or file.is_workbook or (
+            has_short_integers and (has_fixed_places or 3 in digit_counts)
+        )
 
     def _notes(self, name: str, number_format: NumberFormat) -> list[str]:
         """Name what is dropped from cells and might have had a meaning."""

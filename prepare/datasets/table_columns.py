@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -24,6 +24,11 @@ class TableColumns(Columns):
 def number_formats_of(columns: Columns) -> Mapping[str, NumberFormat]:
     """Return the formats of the columns that do not have plain numbers."""
     return columns.number_formats if isinstance(columns, TableColumns) else {}
+
+
+def formats_for_later_files(train: Columns, names: Iterable[str]) -> TrainedFormats:
+    """Return the formats with which other files are read, given the names of the columns that hold numbers."""
+    return {name: number_formats_of(train).get(name) for name in names}
 
 
 def date_order_of(columns: Columns) -> str:
@@ -57,4 +62,9 @@ def trained_formats() -> TrainedFormats:
 
 def is_read_for_prediction() -> bool:
     """Return whether the table being read gets one prediction for each row. A validation file does not."""
+    return _TRAINED_FORMATS.get(None) is not None
+
+
+def is_read_for_predictions() -> bool:
+    """Return whether the caller is within `reading_as_trained`, which a model without numbers gives no formats."""
     return _TRAINED_FORMATS.get(None) is not None

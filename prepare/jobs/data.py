@@ -7,6 +7,7 @@ and routine ones become `notes`. The user sees both before paying.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from numbers import Real
 from pathlib import Path
@@ -29,6 +30,7 @@ from ..datasets.notes import summarize_names, warn, warn_of_joined_splits
 from ..datasets.preprocessed import array_preprocessing, fit_table, is_scalar_table
 from ..datasets.preprocessing import Preprocessing
 from ..datasets.store import resolve_source
+from ..datasets.table_columns import formats_for_later_files, reading_as_trained
 from ..datasets.targets import select_columns
 from ..readers.detection import is_chats
 from ..readers.epochs import EpochRecording, TrainingLength, record_loader
@@ -91,9 +93,17 @@ def load_like(source: Any, train: Columns, *, with_target: bool, **options: Any)
     column_names = [*train.inputs, *filter(None, [train.target if with_target else None])]
     column_names = column_names or (list(train) if with_target and not train.as_tuple else [])
     options["size"] = options.get("size") or train.size
-    return load_named(
-        source, keep=column_names or None, categorical=text_columns(train), target_column=train.target, **options
-    )
+    categorical = text_columns(train)
+    formats = formats_for_later_files(train, set(column_names or train) - set(categorical))
+    with nullcontext() if with_target else reading_as_trained(formats):
+        return load_named(
+            source,
+            keep=column_names or None,
+            categorical=categorical,
+            target_column=train.target,
+            number_formats=formats,
+            **options,
+        )
 
 
 def training_encoding(job: Job) -> Columns | None:
@@ -214,7 +224,8 @@ def _preprocessed_table(
     assert job.target is not None
     if validation_fraction(job.validation) is None:
         options = {"keep": list(columns), "categorical": list(columns.classes), "target_column": job.target}
-        validation_set = load_raw_table(resolve_source(job.validation), **options)
+        formats = formats_for_later_files(columns, columns.keys() - columns.classes.keys())
+        validation_set = load_raw_table(resolve_source(job.validation), number_formats=formats, **options)
         warn_of_joined_splits(validation_set.source, validation_set.held_out)
     parts = [columns] if validation_set is None else [columns, validation_set]
     categorical = _column_names("categorical", job.categorical) or ()

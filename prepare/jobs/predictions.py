@@ -78,7 +78,10 @@ def read_predictions(
     else:
         train = training_encoding(job)
         options = {"size": size or job.size, **text_options(job)}
-        columns = load_named(data, **options) if train is None else load_like(data, train, with_target=False, **options)
+        with reading_as_trained({}):
+            columns = (
+                load_named(data, **options) if train is None else load_like(data, train, with_target=False, **options)
+            )
         examples = model_inputs(job.model, columns, train)
     terms = terms.updated(overrides)
     batch_size = job.batch_size if job.gives_batch_size else BATCH

@@ -20,6 +20,7 @@ from ...executor.limits import CLASS_NAME_MAX_CHARS, CLASSES_MAX, COLUMNS_MAX, T
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..datasets.class_checks import HEADER_FIX, date_note
+from ..datasets.locales import date_order_in
 from ..datasets.number_formats import (
     Cell,
     FileEvidence,
@@ -31,8 +32,10 @@ from ..datasets.number_formats import (
 from ..datasets.table_columns import TableColumns, trained_formats
 from .arrow_records import features_of
 from .labels import are_quantities, read_as_numbers, spelling_note
+from .layout_options import options_of
 from .pictures import ImageReader
 from .reading import ReadOptions
+from .suffixes import JSON_SUFFIXES, name_suffix
 from .values import LEAVE_OUT, Classes, class_names, numbers
 
 Read = Callable[[Sequence[str]], Iterator[Any]]
@@ -116,6 +119,8 @@ class ArrowSource:
             values.setdefault(name, {label: number for number, label in enumerate(classes.get(name, ()))})
         readers = {name: self._image_reader(name, reading) for name in names if is_image(kinds[name])}
         size = next((reader.resized for reader in readers.values()), None)
+        locale = options_of(self.source).locale
+        date_order = date_order_in(locale) if locale else ""
         row = 0
         for batch in filter(len, self.read(names)):
             rows = min([len(batch), *(reader.rows_per_piece for reader in readers.values())])
@@ -129,7 +134,15 @@ class ArrowSource:
                     else:
                         arrays[name] = self._numbers(part.column(name), name, row)
                 piece_notes = (*notes, *(note for reader in readers.values() for note in reader.notes))
-                yield TableColumns(arrays, self.source, classes, notes=piece_notes, size=size, number_formats=formats)
+                yield TableColumns(
+                    arrays,
+                    self.source,
+                    classes,
+                    notes=piece_notes,
+                    size=size,
+                    number_formats=formats,
+                    date_order=date_order,
+                )
                 row += len(part)
 
     def _distinct_texts(self, names: list[str]) -> dict[str, dict[str, None]]:
@@ -156,7 +169,7 @@ class ArrowSource:
         self, texts_by_column: Mapping[str, Collection[str]], reading: ReadOptions
     ) -> dict[str, NumberReading]:
         """Return how each text column that holds numbers is read. Raises LocalError if only most of its values are."""
-        trained = trained_formats()
+        trained = {**reading.number_formats, **trained_formats()}
         evidence_by_column = {}
         for name, texts in texts_by_column.items():
             has_numbered_classes = name == reading.target_column and all(map(str.isdecimal, texts))
@@ -169,7 +182,12 @@ class ArrowSource:
             evidence = NumberEvidence.of(texts)
             if are_quantities(texts) or evidence.are_amounts or (name in trained and evidence.first_text is None):
                 evidence_by_column[name] = evidence
-        file = FileEvidence(self.source, decimal_mark=lambda: common_decimal_mark(evidence_by_column.values()))
+        file = FileEvidence(
+            self.source,
+            locale=options_of(self.source).locale,
+            takes_options=name_suffix(self.source) in JSON_SUFFIXES,
+            decimal_mark=lambda: common_decimal_mark(evidence_by_column.values()),
+        )
         return {
             name: read_as_numbers(
                 name,

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from itertools import chain, islice
 from pathlib import Path
@@ -34,10 +34,12 @@ from ..datasets.number_formats import (
     NumberEvidence,
     NumberFormat,
     NumberReading,
+    TrainedFormats,
     common_decimal_mark,
 )
 from ..datasets.table_columns import TableColumns, trained_formats
 from .csv_records import CsvFile, open_csv
+from .excel_cell_types import text_positions
 from .labels import are_quantities, read_as_numbers, spelling_note
 from .values import Classes, class_names
 
@@ -48,9 +50,14 @@ _BARE_NUMBER = re.compile(r"[-+−－]?(\d*[.,．]?\d*(e[-+−]?\d+)?|nan|inf|in
 
 
 def csv_pieces(
-    path: Path, keep: Collection[str] | None = None, categorical: Collection[str] = (), target: str | None = None
+    path: Path,
+    keep: Collection[str] | None = None,
+    categorical: Collection[str] = (),
+    target: str | None = None,
+    earlier_formats: TrainedFormats | None = None,
 ) -> Iterator[Columns]:
     """Yield a file's columns, or only those in `keep`. Columns in `categorical` are always read as classes."""
+    trained = {**(earlier_formats or {}), **trained_formats()}
     file = open_csv(path, [*(keep or ()), *filter(None, [target])])
     if missing := [name for name in keep or () if name not in file.names]:
         next(file.pieces([]), None)  # If a title was taken for the header, the rows below it show that.
@@ -63,9 +70,9 @@ def csv_pieces(
     ]
     quote_notes = _scan(file, columns)
     columns = [column for column in columns if column.name]
-    mixed_columns = [column for column in columns if column.decide_type()]
+    mixed_columns = [column for column in columns if column.decide_type(column.name in trained)]
     conventions = _Conventions(file, columns)
-    formats = conventions.decide_numbers()
+    formats = conventions.decide_numbers(trained)
     if mixed_columns:
         _scan(file, mixed_columns)  # their numbers are class names too
     classes = {column.name: column.number_classes() for column in columns if column.is_text}
@@ -112,7 +119,7 @@ class _Conventions:
     file: CsvFile
     columns: Sequence[_Column]
 
-    def decide_numbers(self) -> dict[str, NumberFormat]:
+    def decide_numbers(self, trained: TrainedFormats) -> dict[str, NumberFormat]:
         """Settle how each column of numbers is read, and return the formats that a run must store."""
         file = self.file
         delimiter = "" if file.is_workbook else file.delimiter
@@ -125,9 +132,11 @@ class _Conventions:
         )
         columns = [column for column in self.columns if not column.is_text]
         evidence_by_column = {column.name: column.evidence for column in columns}
+        stored_names = self._stored_number_names(columns) if file.is_workbook else set()
         formats = {}
         for column in columns:
-            column_file = evidence.for_column(column.name, trained_formats(), evidence_by_column)
+            column_file = evidence.for_column(column.name, trained, evidence_by_column)
+            column_file = replace(column_file, is_stored_number=column.name in stored_names)
             column.reading = read_as_numbers(
                 column.name, column.evidence, [*column.number_sample, *column.texts], column_file
             )
@@ -135,6 +144,16 @@ class _Conventions:
             if column.reading.format != NumberFormat() or (delimiter == ";" and self.decimal_mark == "."):
                 formats[column.name] = column.reading.format
         return formats
+
+    def _stored_number_names(self, columns: Sequence[_Column]) -> set[str]:
+        """Return the columns of a workbook in which a cell such as `1.061` is a number, and not a text."""
+        positions = {
+            column.name: (cell.line, self.file.layout.places[column.place])
+            for column in columns
+            if (cell := column.evidence.unclear_point) and column.evidence.decimal_marks != {"."}
+        }
+        texts = text_positions(self.file.path, set(positions.values()))
+        return {name for name, position in positions.items() if position not in texts}
 
     @cached_property
     def decimal_mark(self) -> str:
@@ -151,7 +170,9 @@ class _Conventions:
             return date_order_in(self.file.locale)
         all_columns = [*(column.texts for column in self.columns if column.is_text), *self._other_columns]
         if orders := set(map(shown_order, all_columns)) - {""}:
-            return orders.pop() if len(orders) == 1 else ""
+            has_points = any(has_unclear_dates(column.texts, ".") for column in self.columns if column.is_text)
+            # Dates with points begin with the day, also beside American ones.
+            return orders.pop() if len(orders) == 1 and not (has_points and "mdy" in orders) else ""
         if any(may_begin_with_year(cell) for cells in all_columns for cell in islice(cells, _NUMBER_SAMPLE_SIZE)):
             return ""
         return "dmy" if self.decimal_mark == "," or (self.file.delimiter == ";" and not self.decimal_mark) else ""
@@ -239,12 +260,12 @@ class _Column:
         if len(self.texts) <= CLASSES_MAX:
             self.texts[cell] = line
 
-    def decide_type(self) -> bool:
+    def decide_type(self, had_numbers: bool) -> bool:
         """Choose between numbers and classes, and return whether the column must be scanned again as text."""
         if self.is_text or not self.text_count:
             return False
         mostly_numeric = self.number_count > 0 and self.text_count <= self.number_count // 10
-        was_numeric = self.name in trained_formats() and self.evidence.first_text is None
+        was_numeric = had_numbers and self.evidence.first_text is None
         if (
             mostly_numeric
             or was_numeric

@@ -17,6 +17,7 @@ from ...protocol.errors import LocalError
 from ..datasets.dataset import MANIFEST, Dataset
 from ..datasets.joining import join
 from ..datasets.notes import warn
+from ..datasets.table_columns import formats_for_later_files
 from ..datasets.targets import select_columns
 from ..datasets.token_examples import TokenExamples
 from .arrays import bunch_columns, columns_of, digits
@@ -29,6 +30,7 @@ from .folders import folder_pieces
 from .loaders import loader_columns
 from .npz import npy_pieces, npz_pieces
 from .opening import is_indirect, opened
+from .option_checks import check_options
 from .parquet import parquet_pieces
 from .parts import splits_of
 from .reading import ReadOptions as ReadOptions
@@ -53,7 +55,9 @@ _PATH_MAX_CHARS = 1_024  # The gateway hides its own paths in an error only if t
 _FILE_READERS: dict[str, Callable[[Path, ReadOptions], Iterator[Columns]]] = {
     **dict.fromkeys(
         (*CSV_SUFFIXES, *EXCEL_SUFFIXES),
-        lambda path, reading: csv_pieces(path, reading.keep, reading.categorical, reading.target_column),
+        lambda path, reading: csv_pieces(
+            path, reading.keep, reading.categorical, reading.target_column, reading.number_formats
+        ),
     ),
     ".parquet": parquet_pieces,
     **dict.fromkeys(ARROW_SUFFIXES, ipc_pieces),
@@ -88,6 +92,7 @@ def load_tokens(
 ) -> TokenExamples | Columns:
     """Read a source as `load` does, but leave conversations and texts unpadded."""
     with opened(source) as content:
+        check_options(content)
         content = with_lookahead(content)
         if not has_records(content, tokenizer, rules):
             return load(source if is_indirect(source) else content)
@@ -140,6 +145,7 @@ def pieces(source: Any, reading: ReadOptions | None = None) -> Iterator[Columns]
         return iter([source])
     if is_indirect(source):
         return _indirect_pieces(source, reading)
+    check_options(source)
     if reading.tokenizer is not None:
         source = with_lookahead(source)
     if is_chats(source, reading.tokenizer):
@@ -210,10 +216,13 @@ def _path_pieces(source: str | Path, reading: ReadOptions) -> Iterator[Columns]:
 
 
 def _split_pieces(files: SplitFiles, reading: ReadOptions) -> Iterator[Columns]:
-    """Yield a folder's tables. A column of class names in one file is read as such in the later ones."""
+    """Yield a folder's tables. A column's class names or numbers in one file are read alike in the later ones."""
     for number, path in enumerate((*files.train, *files.validation)):
         for piece in _path_pieces(path, reading):
             held_out = piece.rows if number >= len(files.train) else 0
             yield replace(piece, held_out=held_out, notes=(files.note, *piece.notes))
             if format_suffix(path) in (*CSV_SUFFIXES, *EXCEL_SUFFIXES):
                 reading = replace(reading, categorical=tuple(piece.classes))
+            formats = formats_for_later_files(piece, piece.keys() - piece.classes.keys())
+            earlier_formats = {name: earlier for name, earlier in reading.number_formats.items() if earlier}
+            reading = replace(reading, number_formats={**formats, **earlier_formats})

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from .pictures import Size
 from .text import WINDOW
 
 if TYPE_CHECKING:
+    from ..datasets.number_formats import TrainedFormats
     from .chat_examples import RecordFormat
     from .chat_template import ChatTokenizer
 
@@ -27,4 +28,5 @@ class ReadOptions:
     record_format: RecordFormat | None = None  # None for conversations and plain texts
     categorical: Sequence[str] = ()  # columns of a table that hold class names, even if those look like numbers
     target_column: str | None = None  # The name of the target column, if it is known.
+    number_formats: TrainedFormats = field(default_factory=dict)  # The training data's, for a file that follows it.
     follows_image_paths: bool = True  # False for a Hugging Face dataset that the user's own code has not opened.

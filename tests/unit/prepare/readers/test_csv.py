@@ -111,9 +111,9 @@ def test_missing_numbers_are_found_when_they_are_used(path: Path) -> None:
 
 
 def test_points_that_may_group_thousands_get_a_note(path: Path) -> None:
-    with pytest.warns(UserWarning, match="'a' has '1.234' in line 3, which is read as 1234: its point separates"):
+    with pytest.warns(UserWarning, match="'a' has '1.234' in line 3, which is read as 1.234 and not as 1234"):
         read(path, "a\tb\n950\t1.200\n1.234\t2.500\n2.500\t3.125\n")
-    assert read(path, "a,b\n950,1\n1.234,0.125\n2.125,2.500\n").notes == ()
+    assert read(path, "a,b\n9,1\n1.234,0.125\n2.125,2.500\n").notes == ()
 
 
 def test_dates_with_points_are_not_malformed_numbers(path: Path) -> None:

@@ -69,6 +69,11 @@ def test_numbers_that_babel_writes_are_read_back(tmp_path_factory, locale, cents
     cells = [gap if math.isnan(number) else NUMBER_FORMS[form](number, locale) for number in numbers]
     delimiter = "\t" if has_tabs else ";" if get_decimal_symbol(locale) == "," else ","
     path = saved(tmp_path_factory.getbasetemp(), delimiter, amount=cells)
+    if has_tabs and form == "decimal" and get_decimal_symbol(locale) == ",":  # 249.000 may also be a plain decimal.
+        columns = load(path)
+        if columns["amount"][0] == 249:
+            assert "read as 249 and not as 249000" in "".join(columns.notes)
+            path += f"?locale={locale}"
     assert load(path)["amount"].tolist() == pytest.approx(numbers, rel=1e-6, nan_ok=True), cells
     for cell, number in zip(cells, numbers, strict=True):
         assert math.isnan(number) or pytest.approx(number) in possible_numbers(cell)
@@ -168,7 +173,11 @@ def test_another_column_settles_a_number_even_if_it_is_not_read(tmp_path, other,
 def test_only_a_doubtful_reading_gets_a_note(tmp_path):
     assert load(saved(tmp_path, ";", a=["1.200,50 €", ".."], b=["4 %", "5,5 %"], c=["1.200", "1.300"])).notes == ()
     (note,) = load(saved(tmp_path, ";", a=["249.000", "312.500"])).notes
-    assert note == "column 'a' has '249.000' in line 2, which is read as 249000: its point separates thousands"
+    assert (
+        note
+        == "column 'a' has '249.000' in line 2, which is read as 249000 and not as 249; "
+        + "if that is wrong, add ?locale=en to the file's name"
+    )
 
 
 @pytest.mark.parametrize("suffix", ["parquet", "jsonl", "xlsx"])
@@ -187,7 +196,7 @@ def test_text_cells_of_other_formats_are_read_alike(tmp_path, suffix):
 def test_the_files_of_a_folder_must_have_one_currency(tmp_path):
     saved(tmp_path, name="train.csv", price=["$5", "$6"])
     saved(tmp_path, name="test.csv", price=["€5", "€6"])
-    with pytest.raises(LocalError, match=r"column 'price' has numbers with '€', and in .* with '\$'"):
+    with pytest.raises(LocalError, match=r"'price' has '€5' in line 2, but the training data has numbers with '\$'"):
         load(tmp_path)
 
 

@@ -1,0 +1,35 @@
+"""Tells a workbook's texts from its numbers. The rows of a sheet give `1.061` for both, but only a text can be 1061."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Collection
+from contextlib import closing
+from pathlib import Path
+
+from .excel import list_sheets
+from .suffixes import file_of
+
+Position = tuple[int, int]  # a row, counted from 1, and a column, counted from 0
+
+
+def text_positions(path: Path, positions: Collection[Position]) -> set[Position]:
+    """Return those of some positions that hold text, in a workbook that has already been read without an error."""
+    if not positions:
+        return set()
+    from openpyxl import load_workbook
+
+    title = list_sheets(path).chosen
+    columns = {column for _, column in positions}
+    with (
+        warnings.catch_warnings(action="ignore"),  # They concern styles and extensions.
+        file_of(path).open("rb") as file,
+        closing(load_workbook(file, read_only=True, data_only=True, keep_links=False)) as workbook,
+    ):
+        rows = workbook[title].iter_rows(1, max(positions)[0], 1, max(columns) + 1, values_only=True)
+        return {
+            (number, column)
+            for number, row in enumerate(rows, 1)
+            for column in columns
+            if (number, column) in positions and isinstance(row[column], str)
+        }

@@ -1,0 +1,186 @@
+"""Cells such as `1.200`: what decides them, when the user is told, and how later files and options change that."""
+
+import json
+from datetime import date
+
+import pytest
+from openpyxl import Workbook
+from torch import nn
+
+from cyxnode.prepare.datasets.date_columns import date_format, days_in
+from cyxnode.prepare.datasets.preprocessed import fit_table
+from cyxnode.prepare.datasets.table_columns import is_read_for_prediction
+from cyxnode.prepare.jobs import data as job_data
+from cyxnode.prepare.jobs.data import load_like, training_data
+from cyxnode.prepare.jobs.predictions import load_raw
+from cyxnode.prepare.readers.load import load, load_tokens
+from cyxnode.protocol.errors import LocalError
+from support.training.data_jobs import job_of
+
+pytestmark = pytest.mark.filterwarnings("ignore::cyxnode.prepare.datasets.notes.DataWarning")
+
+
+def saved(path, cells, delimiter=";"):
+    """Write the cells of a text such as "1.200|950" as the column `a`, beside a target."""
+    rows = [f"{cell}{delimiter}{row % 2}\n" for row, cell in enumerate(cells.split("|"))]
+    path.write_text("".join([f"a{delimiter}y\n", *rows]), encoding="utf-8")
+    return str(path)
+
+
+def doubts(columns):
+    return [note for note in columns.notes if " and not as " in note]
+
+
+@pytest.mark.parametrize(
+    ("delimiter", "cells", "numbers", "is_told"),
+    [
+        (",", "7.948|10.880|-999", [7.948, 10.88, -999], True),
+        (",", "1.125|2.250|100", [1.125, 2.25, 100], True),
+        (",", "1.234|950|2.345", [1.234, 950, 2.345], True),
+        (",", "1.125|2.250|0", [1.125, 2.25, 0], False),
+        (",", "1.125|2.25|100", [1.125, 2.25, 100], False),
+        (",", "1.125|2.375|5", [1.125, 2.375, 5], False),
+        (",", "1.500|2.000", [1.5, 2], False),
+        (",", "1.250|12000", [1.25, 12000], False),
+        ("\t", "123.375|110.620|120", [123.375, 110.62, 120], True),
+        (";", "16.585|13.790|5", [16585, 13790, 5], True),
+        (";", "1.200|950", [1200, 950], True),
+        (";", "16.585|13.790", [16.585, 13.79], True),
+        (",", "$3.459|$3.450|$4", [3459, 3450, 4], True),
+        (";", "1.200|1.200.000|950", [1200, 1_200_000, 950], False),
+    ],
+)
+def test_plain_decimals_stay_and_a_guess_is_told(tmp_path, delimiter, cells, numbers, is_told):
+    columns = load(saved(tmp_path / "table.csv", cells, delimiter))
+    assert columns["a"].tolist() == pytest.approx(numbers)
+    assert len(doubts(columns)) == is_told
+
+
+def test_the_option_that_a_note_names_gives_the_other_reading(tmp_path):
+    for delimiter, locale, number in ((",", "de", 1200), (";", "en", 1.2)):
+        path = saved(tmp_path / "table.csv", "1.200|950", delimiter)
+        assert f"not as {number}; if that is wrong, add ?locale={locale} " in doubts(load(path))[0]
+        columns = load(f"{path}?locale={locale}")
+        assert (columns["a"][0], doubts(columns)) == (pytest.approx(number), [])
+
+
+LATER_FILES = [
+    (",", "0.125|2.250|100", "1.125|2.250|100", [1.125, 2.25, 100]),
+    (";", "0.125|2.250|100", "1.125|2.250|100", [1.125, 2.25, 100]),
+    (";", "1.234|2.345", "1.200|2.300", [1.2, 2.3]),
+    (";", "950|1.200|2.345", "1.234|2.345", [1234, 2345]),
+    ("\t", "1.200,5|3,5", "1.234|2.345", [1234, 2345]),
+    (";", "1,5|2,5", "1,234|2,345", [1.234, 2.345]),
+    (";", "1,200.5|2.5", "1,234|2,345", [1234, 2345]),
+    (";", "1.5|2.5", "1,5|1.200", [1.5, 1200]),
+    (",", "$5|$7", "5|7", [5, 7]),
+]
+
+
+def job_with_validation(train, validation, **settings):
+    return job_of(nn.Linear(1, 2), train, target="y", validation=validation, **settings)
+
+
+@pytest.mark.parametrize(("delimiter", "first", "later", "numbers"), LATER_FILES)
+def test_later_files_are_read_as_the_training_file(tmp_path, delimiter, first, later, numbers):
+    train = saved(tmp_path / "train.csv", first, delimiter)
+    other = saved(tmp_path / "test.csv", later, delimiter)
+    expected = pytest.approx(numbers, rel=1e-5)
+    assert load(tmp_path)["a"][-len(numbers) :].tolist() == expected
+    assert training_data(job_with_validation(train, other)).held_out["x"][:, 0].tolist() == expected
+    data = training_data(job_with_validation(train, other, auto_preprocess=True))
+    (column,) = data.preprocessing.columns
+    assert (data.held_out["x"][:, 0] * column.scale + column.mean).tolist() == expected
+    assert load_raw(other, data.preprocessing)["a"].tolist() == expected
+    assert load_like(other, load(train, target="y"), with_target=False)["a"].tolist() == expected
+
+
+@pytest.mark.parametrize(("first", "later"), [("5%|7%", "5|7"), ("5|7", "5%|7%"), ("5 kg|7 kg", "5 lb|7 lb")])
+def test_a_later_file_with_another_unit_is_refused(tmp_path, first, later):
+    train, other = saved(tmp_path / "train.csv", first), saved(tmp_path / "test.csv", later)
+    message = "test.csv: column 'a' has '5.*' in line 2, but the training data has numbers with"
+    with pytest.raises(LocalError, match=message):
+        load(tmp_path)
+    for preprocesses in (False, True):
+        with pytest.raises(LocalError, match=message):
+            training_data(job_with_validation(train, other, auto_preprocess=preprocesses))
+
+
+def test_a_model_that_learnt_plain_decimals_gets_decimals_with_a_note(tmp_path):
+    train = load(saved(tmp_path / "train.csv", "0.5|10.5|20.5", ","))
+    preprocessing = fit_table([train], "y", None, (), False).preprocessing
+    columns = load_raw(saved(tmp_path / "new.csv", "1.125|2.250|5"), preprocessing)
+    assert (columns["a"].tolist(), len(doubts(columns))) == ([1.125, 2.25, 5], 1)
+
+
+def test_a_validation_file_is_not_read_for_a_prediction(tmp_path, monkeypatch):
+    path = saved(tmp_path / "train.csv", "1|2")
+    monkeypatch.setattr(job_data, "load_named", lambda *_, **__: is_read_for_prediction())
+    assert [load_like(path, load(path, target="y"), with_target=flag) for flag in (True, False)] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("cells", "option", "numbers", "is_told"),
+    [
+        (["1.000", "1.061"], "", [1, 1.061], True),
+        (["1.061", "2.345"], "", [1.061, 2.345], True),
+        ([950, "1.061"], "", [950, 1.061], True),
+        (["1.000", "1.061", 950], "?locale=de", [1000, 1061, 950], False),
+        (["1.061", "12,5"], "", [1061, 12.5], False),
+        (["1.061", 0.5], "", [1.061, 0.5], False),
+        ([1.061, 2.345, 950], "", [1.061, 2.345, 950], False),
+        ([1.061, 2.345], "?locale=de", [1.061, 2.345], False),
+    ],
+)
+def test_only_the_texts_of_a_workbook_have_two_readings(tmp_path, cells, option, numbers, is_told):
+    workbook = Workbook()
+    for row in ([], [None, "y", "a"], *([None, number % 2, cell] for number, cell in enumerate(cells))):
+        workbook.active.append(row)
+    workbook.save(tmp_path / "table.xlsx")
+    columns = load(f"{tmp_path}/table.xlsx{option}")
+    assert columns["a"].tolist() == pytest.approx(numbers)
+    assert len(doubts(columns)) == is_told
+
+
+def first_day(columns):
+    return date.fromordinal(date(1970, 1, 1).toordinal() + int(days_in(columns, "a", date_format(columns, "a"))[0]))
+
+
+@pytest.mark.parametrize(("option", "month"), [("", 4), ("?locale=de", 4), ("?locale=en_US", 3)])
+@pytest.mark.parametrize("cells", ["03.04.2024|05.06.2024", "3.4.24|5.6.24", "03.04.2024 10:00|05.06.2024 11:00"])
+def test_a_locale_overrules_dates_with_points(tmp_path, cells, option, month):
+    assert first_day(load(saved(tmp_path / "table.csv", cells) + option)).month == month
+
+
+def test_dates_with_points_begin_with_the_day_beside_american_dates(tmp_path):
+    (tmp_path / "table.csv").write_text("a,b\n03.04.2024,12/25/2024\n05.06.2024,12/26/2024\n")
+    assert first_day(load(tmp_path / "table.csv")) == date(2024, 4, 3)
+
+
+def test_a_locale_applies_to_the_texts_of_json(tmp_path):
+    rows = [{"a": "03/04/2024", "price": "1.200", "stored": 1.234}, {"a": "05/06/2024", "price": "950", "stored": 2.0}]
+    (tmp_path / "table.jsonl").write_text("\n".join(map(json.dumps, rows)))
+    assert "add ?locale=de" in doubts(load(tmp_path / "table.jsonl"))[0]
+    columns = load(f"{tmp_path}/table.jsonl?locale=de")
+    assert (columns["price"][0], columns["stored"][0], first_day(columns).month) == (1200, pytest.approx(1.234), 4)
+
+
+@pytest.mark.parametrize(
+    ("name", "option"),
+    [
+        ("a.jsonl?rows=1", "rows"),
+        ("a.json?encoding=cp1250&header=2", "header"),
+        ("a.md?format=table", "format"),
+        ("a.csv?format=text", "format"),
+        ("a.txt?format=text&rows=1", "rows"),
+        ("a.xlsx?separator=;", "separator"),
+        ("a.xlsx?encoding=cp1250", "encoding"),
+        ("a.parquet?locale=de", "locale"),
+        ("a.npz?columns=B", "columns"),
+    ],
+)
+def test_an_option_that_a_format_does_not_use_is_refused(tmp_path, name, option):
+    (tmp_path / name.partition("?")[0]).write_text('{"text": "a"}\n')
+    for read in (load, lambda path: load_tokens(path, object(), 8, None)):
+        with pytest.raises(LocalError, match=f"to which {option}=.* does not apply.*remove {option}="):
+            read(f"{tmp_path}/{name}")
