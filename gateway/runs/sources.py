@@ -30,7 +30,8 @@ DATA_SETTINGS = ("data", "validation", "dataset_uri")
 _FILE_ID = re.compile(r"file-[0-9a-f]+")
 _REVISION = re.compile(r"\w[\w.+-]*(/\w[\w.+-]*)*")
 _JSON_START = re.compile(r'(\s*(```|#|//).*\n)*\s*(\[\s*)?\{\s*"')  # Comments do not make records a plain text.
-_SNIFFED_BYTES = 4_096
+_JSON_LINE = re.compile(r'^([\[{]|"([^"\\\n]|\\.)*"\r?$)', re.MULTILINE)  # Bad lines above it may be skipped.
+_SNIFFED_BYTES = 32_768
 _LINK_LOCK = Lock()  # A preview and a capture may link the same upload concurrently.
 
 
@@ -112,7 +113,9 @@ def upload_suffix(file: File, files: Files, spec: JobSpec) -> str:
     suffix = data_suffix(file.filename)
     if isinstance(spec, GraphSpec):
         suffix = suffix or "".join(re.findall(r"\.[A-Za-z]{1,10}\Z", file.filename))
-    elif not suffix or (suffix not in JSON_SUFFIXES and _begins_with_json(files.path(file))):
+    elif not suffix and _holds_table(files.path(file)):
+        suffix = ".csv"
+    elif not suffix or (suffix not in JSON_SUFFIXES and _JSON_START.match(_first_text(files.path(file)))):
         suffix = ".jsonl"  # OpenAI's API takes JSON lines under any name.
     return suffix
 
@@ -127,7 +130,14 @@ def _link_data(file: File, files: Files, spec: JobSpec) -> Path:
     return link
 
 
-def _begins_with_json(path: Path) -> bool:
+def _holds_table(path: Path) -> bool:
+    from ...prepare.readers.text_formats import holds_table  # It imports NumPy, which only training needs.
+
+    text = _first_text(path)
+    return "\0" not in text and not _JSON_LINE.search(text) and holds_table(text.splitlines(keepends=True))
+
+
+def _first_text(path: Path) -> str:
     with path.open("rb") as file:
         head = file.read(_SNIFFED_BYTES)
-    return bool(_JSON_START.match(head.decode(json.detect_encoding(head), "replace")))
+    return head.decode(json.detect_encoding(head), "replace")

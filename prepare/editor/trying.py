@@ -20,6 +20,7 @@ from ..datasets.export import escape_formula
 from ..datasets.notes import summarize_names
 from ..datasets.number_formats import NumberFormat
 from ..datasets.preprocessing import ColumnEncoding, Preprocessing, categories_in, recorded_preprocessing
+from ..datasets.table_columns import reading_as_trained
 from ..graphs.modules import build_model
 from ..graphs.reader import parse_graph
 from ..jobs.fitting import tensors_of
@@ -63,7 +64,8 @@ def try_model(definition: str, weights: Path, source: Mapping[str, str] | str) -
     given_cells = {}
     first_cells = {}
     if isinstance(source, str) and preprocessing.columns:
-        with opened(source) as content:
+        numbers = [column.name for column in preprocessing.columns if not (column.categories or column.date)]
+        with opened(source) as content, reading_as_trained(dict.fromkeys(numbers)):  # It must keep the same rows.
             if columns.rows * len(table_cells(content, 1)) > _REPEATED_CELLS_MAX:
                 first_cells = table_cells(content, _PREDICTIONS_SHOWN)
                 notes.append(

@@ -19,7 +19,7 @@ from ..datasets.eval_cases import (
 )
 from ..datasets.problem_groups import ProblemGroup, add_to_groups
 from ..readers.chat_forms import REASONING_KEYS, ConversationError, parse_conversation
-from ..readers.chat_records import read_records
+from ..readers.chat_records import learnt_records
 from ..readers.opening import opened
 from ..readers.record import ChatRecord
 from ..readers.record_decoding import decoded_record
@@ -110,7 +110,7 @@ def read_pool(source: Any, spec: FinetuneSpec) -> CasePool:
         add_to_groups(skipped, error)
 
     with opened(source) as content:
-        for record in rules.checked(read_records(content, reject), name, asks=True):
+        for record in rules.checked(learnt_records(content, rules.roles, reject), name, asks=True):
             try:
                 samples[record.validation].add(case_of(record, rules))
                 rows += 1

@@ -14,7 +14,7 @@ from ...executor.limits import EXAMPLES_MAX
 from ...protocol.errors import LocalError
 from ..datasets.problem_groups import valid_unicode
 from ..jobs.preview import Runs, decoded_runs
-from ..readers.chat_records import read_records
+from ..readers.chat_records import learnt_records
 from ..readers.chat_template import Example
 from ..readers.chats import RecordEncoder
 from ..readers.load import has_records
@@ -106,7 +106,7 @@ class _Scan:
         self._report.table = table_head(content, rules)
         self._report.holds_values = source_kind(content) == "values"
         on_bad_line = self._encoder.reject if rules.skips_invalid else self._report.add_problem
-        for record in rules.checked(read_records(content, on_bad_line), self._source, asks=True):
+        for record in rules.checked(learnt_records(content, rules.roles, on_bad_line), self._source, asks=True):
             try:
                 examples = self._encoder.encode(record)
             except LocalError as error:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -12,10 +13,13 @@ from ...protocol.errors import LocalError, LocatedError
 from ..datasets.notes import summarize_names
 from .arrow_records import arrow_records, ipc_records, parquet_records, with_class_names
 from .chat_exports import exported_conversation
+from .chat_forms import RECORD_COLUMNS
 from .json_records import json_records
+from .layout_options import LayoutOptions, options_of
 from .parts import SPLIT_FIX, part_of, splits_of
 from .record import ChatRecord as ChatRecord
 from .record import OnBadLine, numbered, refuse_line
+from .role_guesses import layout_roles
 from .sources import (
     ARROW_SUFFIXES,
     CSV_SUFFIXES,
@@ -27,10 +31,12 @@ from .sources import (
 )
 from .split_files import SplitFiles, split_files
 from .suffixes import file_of, name_suffix
+from .table_rows import open_table
 from .text import encoding_notes
 from .text_records import table_records, text_sections
 
 _DATASET_BATCH_ROWS = 256
+_TABLE_AS_TEXT = "it looks like a table, but is learnt as plain text; to learn from its columns, give them roles"
 _FILE_READERS: dict[str, Callable[[Path, OnBadLine], Iterator[ChatRecord]]] = {
     **dict.fromkeys(JSON_SUFFIXES, json_records),
     **dict.fromkeys((*CSV_SUFFIXES, *EXCEL_SUFFIXES), table_records),
@@ -43,6 +49,31 @@ _FILE_READERS: dict[str, Callable[[Path, OnBadLine], Iterator[ChatRecord]]] = {
 def read_records(source: Any, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatRecord]:
     """Yield the records of a source as it stores them, except for chat exports. Raises LocalError."""
     return map(exported_conversation, _stored_records(source, on_bad_line))
+
+
+def learnt_records(source: Any, roles: Collection[str], on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
+    """Yield the records that a language model learns. `roles` lists the columns to which the user has given one."""
+    if not is_learnt_as_text(source, roles) or format_suffix(source) in DOCUMENT_SUFFIXES:
+        return read_records(source, on_bad_line)
+    records = _file_records(Path(source), ".txt", on_bad_line)
+    return (replace(record, source_notes=(*record.source_notes, _TABLE_AS_TEXT)) for record in records)
+
+
+def is_learnt_as_text(source: Any, roles: Collection[str]) -> bool:
+    """Return whether a source is a document. Logs and dialogues look like tables, so a `.txt` file needs more.
+
+    It is a table only if its options, the roles or the names in its header say so.
+    """
+    if not isinstance(source, str | Path):
+        return False
+    if format_suffix(source) in DOCUMENT_SUFFIXES:
+        return True
+    options = options_of(source)
+    if name_suffix(source) != ".txt" or options != LayoutOptions(encoding=options.encoding) or set(roles) - {"text"}:
+        return False
+    with suppress(LocalError), open_table(Path(source), RECORD_COLUMNS, is_text=True) as table:
+        return not layout_roles(dict.fromkeys(table.layout.names, ""))
+    return True
 
 
 def _stored_records(source: Any, on_bad_line: OnBadLine) -> Iterator[ChatRecord]:

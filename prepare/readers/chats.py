@@ -32,12 +32,12 @@ from .chat_forms import ConversationError
 from .chat_forms import Message as Message
 from .chat_keys import KeyCollector
 from .chat_masks import PREFERENCE_FIX
-from .chat_records import ChatRecord, read_records
+from .chat_records import ChatRecord, is_learnt_as_text, learnt_records
 from .chat_template import ChatEncoder, Example
 from .chat_template import ChatTokenizer as ChatTokenizer
 from .record_decoding import decoded_record
 from .row_rules import NO_RULES, RowRules, null_cell_error
-from .sources import DOCUMENT_SUFFIXES, format_suffix, source_label
+from .sources import source_label
 
 
 class RecordEncoder:
@@ -147,10 +147,10 @@ def chat_tokens(
     places = array("q")
     keys = KeyCollector()
     # The windows of a text file count as separate rows, so that some can be held out for validation.
-    is_document = format_suffix(name) in DOCUMENT_SUFFIXES
+    is_document = is_learnt_as_text(name, rules.roles)
     validation_rows = 0
     with tempfile.TemporaryFile(dir=folder(), buffering=0) as file:
-        for count, record in enumerate(rules.checked(read_records(source, encoder.reject), name), 1):
+        for count, record in enumerate(rules.checked(learnt_records(source, rules.roles, encoder.reject), name), 1):
             examples = encoder.encode(record)
             keys.add(examples, encoder.changes.content, is_document=is_document)
             for example in examples:

@@ -28,7 +28,7 @@ from ...protocol.errors import LocatedError
 from .layout_cells import Row
 from .layout_options import SPACES, WIDE_SPACES, options_of
 from .layout_separator import find_separator, sample_rows, split_at_spaces
-from .suffixes import name_suffix
+from .suffixes import CSV_SUFFIXES, name_suffix
 from .text import open_text
 
 _UNQUOTED_DELIMITERS = "\t|"
@@ -61,8 +61,13 @@ def split_csv(
             if hint:
                 next(lines)
                 del head[0]
-            default = "\t" if name_suffix(path) == ".tsv" else ","
-            delimiter = options_of(path).separator or (hint and hint[1]) or find_separator(head, is_text) or default
+            suffix = name_suffix(path)
+            delimiter = (
+                options_of(path).separator
+                or (hint and hint[1])
+                or find_separator(head, is_text, is_csv=suffix in CSV_SUFFIXES)
+                or ("\t" if suffix == ".tsv" else ",")
+            )
             if delimiter in (SPACES, WIDE_SPACES):
                 yield delimiter, _spaced_rows(lines, delimiter)
                 return
@@ -193,7 +198,7 @@ class _Splitter:
             except csv.Error:
                 rows = self._malformed_rows()
             else:
-                if len(cells) == self._width and len(lines.record) == 1 and cells[0].strip():  # The usual case.
+                if len(cells) == self._width > 0 and len(lines.record) == 1 and cells[0].strip():  # The usual case.
                     yield lines.first_number, cells, ""
                     continue
                 rows = self._well_formed_rows(cells)

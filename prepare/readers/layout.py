@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from unicodedata import normalize
 
 from ...executor.limits import COLUMNS_MAX
@@ -13,6 +13,7 @@ from ...protocol.errors import LocalError
 from ..datasets.notes import summarize_names
 from .layout_cells import Pattern, Row, cell_at, filled_places, kind_of, pattern_of
 from .layout_header import Head, find_head
+from .layout_keeping import Keeping, keeping_for
 from .layout_names import distinct_names, joined_names
 from .layout_options import SPACES, LayoutOptions
 
@@ -33,6 +34,7 @@ class Layout:
     places: tuple[int, ...]  # The index of each named column in a row.
     width: int  # The number of cells in a row, including empty columns.
     pattern: Pattern
+    keeping: Keeping
     label_words_max: int  # The most words in a sampled cell of the first column.
     notes: tuple[str, ...]
 
@@ -82,8 +84,7 @@ def find_layout(
     header = [rows[index] for index in head.header]
     if options.header and not header:
         raise LocalError(f"has no header in {word} {options.header[0]}", fix=f"give a {word} that is not empty")
-    top_rows = [cells for _, cells, _ in rows[: head.first_example] if any(kind_of(cell) == "word" for cell in cells)]
-    top_keys = set(map(tuple, top_rows))
+    top_keys = set(map(tuple, _top_rows(rows, head)))
     examples = [row for row in rows[head.first_example :] if tuple(row[1]) not in top_keys]
     pattern = pattern_of(examples)
     full_rows = [cells for _, cells, _ in examples if pattern.is_wide(cells)]
@@ -119,17 +120,21 @@ def find_layout(
         names, notes = [f"column_{number}" for number in range(1, len(places) + 1)], []
     if not head.is_certain:
         notes.append(_doubt(rows[head.header.start], word, has_header=bool(header)))
+    keeping = keeping_for(dict(zip(names, places, strict=True)), pattern, full_rows, expected_names, is_text)
+    kept = (index for index in range(head.header.stop, head.first_example) if keeping.keeps(rows[index][1]))
+    head = replace(head, first_example=next(kept, head.first_example))
     has_empty_end = separator and places[-1] < usual_length <= max(len(cells), places[-1] + 2)
     return Layout(
         options=options,
         separator=separator,
         head=head,
         header_lines=range(header[0][0], header[-1][0] + 1) if header else range(0),
-        top_rows=tuple(top_rows),
+        top_rows=_top_rows(rows, head),
         names=tuple(names),
         places=tuple(places),
         width=min(usual_length, COLUMNS_MAX + 1) if has_empty_end else places[-1] + 1,
         pattern=pattern,
+        keeping=keeping,
         label_words_max=max((len(cell_at(row, places[0]).split()) for row in full_rows), default=0),
         notes=tuple(notes),
     )
@@ -143,6 +148,10 @@ def clean_cells(cells: Sequence[str]) -> Sequence[str]:
     if text.isascii():
         return [cell.strip() for cell in cells] if " " in text or "\t" in text else cells
     return [normalize("NFC", cell.strip()) for cell in cells]
+
+
+def _top_rows(rows: Sequence[Row], head: Head) -> tuple[list[str], ...]:
+    return tuple(cells for _, cells, _ in rows[: head.first_example] if "word" in map(kind_of, cells))
 
 
 def _has_row_names(rows: Sequence[Sequence[str]], separator: str) -> bool:

@@ -46,6 +46,7 @@ class Body:
     def __init__(self, layout: Layout, findings: Findings, is_text: bool) -> None:
         self._layout = layout
         self._pattern = layout.pattern
+        self._keeps = layout.keeping.keeps
         self._findings = findings
         self._is_text = is_text
         self._totals = Totals(layout.pattern)
@@ -132,6 +133,8 @@ class Body:
         reason: Reason | None = None
         if _keys(cells) in self._top_keys and len(self._layout.places) > 1:
             reason = "repeated"
+        elif self._keeps(cells):
+            reason = None
         elif self._is_heading(cells):
             reason = "between"
         elif is_last or (self._misses < _MISSES_MAX and self._may_be_total(cells)):
@@ -155,7 +158,7 @@ class Body:
     def _without_leading_total(self, rows: list[Row]) -> list[Row]:
         """Leave out a table's first row if it sums up those below it, as in the tables of statistical offices."""
         is_top, self._is_first_batch = self._is_first_batch, False
-        if not is_top or len(rows) < 3 or not self._pattern.numbers:
+        if not is_top or len(rows) < 3 or not self._pattern.numbers or self._keeps(rows[0][1]):
             return rows
         label = label_of(rows[0][1])
         is_category = bool(label) and any(label in map(str.strip, row[1]) for row in rows[1:])
@@ -200,11 +203,14 @@ class Body:
 
     def _heads_another_table(self, cells: Sequence[str]) -> bool:
         values, words = self._pattern.count(cells)
-        return words > 1 and not values and not any(map(is_value, cells)) and _keys(cells) not in self._top_keys
+        has_names = words > 1 and not values and not any(map(is_value, cells))
+        return has_names and _keys(cells) not in self._top_keys and not self._keeps(cells)
 
     def _is_unusual(self, cells: Sequence[str]) -> bool:
         if len(self._layout.places) == 1:
             return cells[0].strip() == "```" and any(top[0].startswith("```") for top in self._layout.top_rows)
+        if self._keeps(cells):
+            return False
         is_misshapen = len(cells) != self._layout.width and not self._layout.is_workbook
         return is_misshapen or not self._pattern.is_wide(cells) or self._pattern.count(cells)[1] > 0
 

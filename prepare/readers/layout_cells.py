@@ -17,8 +17,9 @@ Row = tuple[int, list[str], str]
 """The line in which a row begins, its cells, and a note if its quotes are doubtful."""
 Kind = Literal["gap", "number", "date", "word"]
 _VALUE_MAX_CHARS = 40
-_PLAIN_NUMBER = re.compile(r"[-+]?(\d+[.,]?\d*|[.,]\d+)(e[-+]?\d+)?", re.IGNORECASE)
+_PLAIN_NUMBER = re.compile(r"[-+]?(\d+([.,]\d*)?|[.,]\d+)(e[-+]?\d+)?", re.IGNORECASE)
 _DATE_OR_TIME = re.compile(r"\d{1,4}[-/.:] ?\d[-+\d/.:, TZ]*( ?[AP]M)?|\d\d?[- ][A-Za-z]{3}[- ]\d{2,4}")
+_RULE = re.compile(r":?[-=]{3,}:?")
 _COMMENT = re.compile(r"(#+|%|//)(\s|$)|```|@(relation|attribute|data|inputs?|outputs?)\b", re.IGNORECASE)
 
 
@@ -52,6 +53,11 @@ def is_plain_number(cell: str) -> bool:
 def is_comment(text: str) -> bool:
     """Return whether a line or a first cell begins as a comment or a code fence does."""
     return _COMMENT.match(text.lstrip()) is not None
+
+
+def is_rule(cells: Sequence[str]) -> bool:
+    """Return whether a row only draws a line, as below the header of a Markdown table."""
+    return all(_RULE.fullmatch(cells[place].strip()) for place in filled_places(cells))
 
 
 def filled_places(cells: Sequence[str]) -> list[int]:

@@ -27,6 +27,7 @@ from .layout_cells import (
     is_comment,
     is_double_spaced,
     is_plain_number,
+    is_rule,
     is_value,
     kind_of,
     pattern_of,
@@ -37,7 +38,8 @@ _ROWS_ABOVE_MAX = 150
 _EXTRA_HEADER_ROWS_MAX = 2
 _DESCRIPTIONS_MAX = 12
 _NAME_MAX_CHARS = 60
-_RULE = re.compile(r":?[-=]{3,}:?")
+_CATEGORY_ROWS_MIN = 4  # A column holds categories if each of its texts fills this many rows on average.
+_RECURRING_PER_RARE_CELL = 5  # A long example may well have one rare category.
 _BRACKETED = re.compile(r"[(\[][^\"'()\[\]]{1,24}[)\]]")
 _UNIT = re.compile(r"(in )?(1[ ,.]?000 )?([%‰°$€£¥].{0,6}|[kcm]?[gml][²³23]?|EUR|USD|GBP|CHF|\w{1,4}/\w{1,3}[²³]?)")
 _YEAR = re.compile(r"(19|20)\d\d")
@@ -200,7 +202,8 @@ class _Sample:
     def _resembles_examples(self, index: int) -> bool:
         """Return whether a row without plain numbers is like the rows below it.
 
-        One word that recurs is not enough, since a column "smoker" may hold "smoker" and "non-smoker".
+        One word that recurs is not enough, since a column "smoker" may hold "smoker" and "non-smoker". A word that
+        is none of its column's few categories is a name.
         """
         cells = self._cells(index)
         places = filled_places(cells)
@@ -211,6 +214,9 @@ class _Sample:
             return any(is_value(cells[place]) for place in places) and len(self.rows) > index + 1
         others = [place for place in places if not self._recurs(index, place)]
         if len(places) < 2 or len(others) == len(places) or len(self.rows) < index + 5:
+            return False
+        rare_count = sum(_CATEGORY_ROWS_MIN * len(set(below[place])) <= len(below[place]) for place in others)
+        if _RECURRING_PER_RARE_CELL * rare_count > len(places) - len(others):
             return False
         return 2 * len(others) < len(places) or all(_is_like(cells[place], below[place]) for place in others)
 
@@ -223,12 +229,14 @@ class _Sample:
         values, words = self.pattern.count(cells)
         labels = [place for place in self.pattern.labels if cell_at(cells, place)]
         lacks_labels = bool(self.pattern.labels) and not labels
-        if all(map(_RULE.fullmatch, texts)) or (lacks_labels and len(texts) > 1 and self._has_only_years(index)):
+        if is_rule(cells) or (lacks_labels and len(texts) > 1 and self._has_only_years(index)):
             return True
         if values or any(self._recurs(index, place) for place in self.pattern.values if cell_at(cells, place)):
             return False
         if not words:
-            has_dashes = set(texts) == {"-"} and any(cell_at(cells, place) for place in self.pattern.values)
+            has_dashes = (
+                set(texts) == {"-"} and not labels and any(cell_at(cells, place) for place in self.pattern.values)
+            )
             return has_dashes or (len(texts) > 1 and all(map(_BRACKETED.fullmatch, texts)))
         has_units = any(_BRACKETED.fullmatch(text) or _UNIT.fullmatch(text) for text in texts)
         if len(texts) == 1 and filled_places(cells)[0] == filled_places(self._cells(header))[0]:

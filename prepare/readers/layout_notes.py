@@ -20,7 +20,7 @@ _LEFT_OUT: dict[Reason, str] = {
 }
 _KEPT: dict[Reason, str] = {
     "short": "cells are missing at the end of {}, and count as empty",
-    "doubtful": "{} is read as an example, since it is not the sum of the others; if it is a total, remove it",
+    "doubtful": "{} is read as an example; if it is a total, remove it",
 }
 _RANGES_SHOWN = 3
 _TEXT_MAX_CHARS = 40

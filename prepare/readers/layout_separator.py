@@ -8,7 +8,8 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 
-from .layout_cells import Row, filled_places, is_comment, is_plain_number, is_value
+from .chat_forms import RECORD_COLUMNS
+from .layout_cells import Row, filled_places, is_comment, is_plain_number, is_value, pattern_of
 from .layout_options import SPACES, WIDE_SPACES
 
 _DELIMITERS = ",;\t|"
@@ -17,6 +18,7 @@ _SPACED_CELLS = {
     WIDE_SPACES: re.compile(r'"([^"]*)"(?!\S)|(\S+(?: \S+)*)'),
 }
 _ALIGNED_NUMBERS = re.compile(r"\d\.? {2,}[-.]?\d")
+_SHORT_NAME = re.compile(r"[^\s=]{0,40}( [^\s=]{1,20}){0,3}")
 _COLUMN_NAME = re.compile(r"[a-z_]+|Text|TEXT")
 
 
@@ -42,10 +44,11 @@ def sample_rows(lines: Sequence[str], separator: str, first_line: int = 1) -> li
     return [row for row in rows if any(map(str.strip, row[1]))]
 
 
-def find_separator(lines: Sequence[str], is_text: bool) -> str | None:
+def find_separator(lines: Sequence[str], is_text: bool, *, is_csv: bool = False) -> str | None:
     """Return the separator that splits most lines into equally many cells, or None if there is one column.
 
-    With `is_text`, cells are texts, which may contain any delimiter.
+    With `is_text`, cells are texts, which may contain any delimiter. `is_csv` says that the file is named as one with a
+    delimiter, so single spaces are more likely part of its cells.
     """
     lines = [line for line in lines if not is_comment(line)] if is_comment("".join(lines[:1])) else lines
     records = {mark: [cells for _, cells, _ in sample_rows(lines, mark)] for mark in _DELIMITERS}
@@ -67,8 +70,10 @@ def find_separator(lines: Sequence[str], is_text: bool) -> str | None:
     is_usual = mark is not None and 2 * counts[mark] >= len(widths[mark])
     if mark == "\t" and _has_doubled_tabs(records[mark]):
         return SPACES
-    if (not is_usual or _has_aligned_numbers(records[str(mark)])) and (spaces := _aligning_spaces(lines)):
+    if (not is_usual or _has_aligned_numbers(records[str(mark)])) and (spaces := _aligning_spaces(lines, is_csv)):
         return spaces
+    if mark and first_mark is None and _is_punctuation(lines, mark):
+        return None
     return mark if is_usual or (mark and not is_text) else first_mark
 
 
@@ -93,6 +98,20 @@ def _names_one_column(lines: Sequence[str], is_text: bool) -> bool:
     return len(lines) > 1 and all(is_value(line) for line in lines[1:] if line.strip()) and bool(lines[1].strip())
 
 
+def _is_punctuation(lines: Sequence[str], mark: str) -> bool:
+    """Return whether the lines below a first line of one cell are texts with `mark`, and no table below its title.
+
+    A table has a column of values, a blank line above it, or a header: short names with no space after the mark.
+    """
+    rows = sample_rows(lines, mark)
+    first_number = next(number for number, cells, _ in rows if len(cells) > 1)
+    if mark == "\t" or pattern_of(rows).values or not all(map(str.strip, lines[:first_number])):
+        return False
+    cells = [cell.rstrip() for cell in next(csv.reader(lines[first_number - 1 : first_number], delimiter=mark))]
+    has_known_name = any(cell.strip(' "').lower() in RECORD_COLUMNS for cell in cells)
+    return not has_known_name and not all(_SHORT_NAME.fullmatch(cell) and cell[:1] != " " for cell in cells)
+
+
 def _has_decimal_commas(records: Sequence[Sequence[str]]) -> bool:
     return any(len(cells) > 1 for cells in records) and all(is_plain_number(",".join(row)) for row in records[1:])
 
@@ -111,7 +130,7 @@ def _has_doubled_tabs(records: Sequence[Sequence[str]]) -> bool:
     return has_single_words and len(fills) == 1 and len(ends) > 1 and len(set(map(len, records))) > 1
 
 
-def _aligning_spaces(lines: Sequence[str]) -> str | None:
+def _aligning_spaces(lines: Sequence[str], is_csv: bool) -> str | None:
     """Return the kind of spaces that splits the lines into equally many cells, of which many are numbers."""
     counts = dict[str, int]()
     for separator in _SPACED_CELLS:
@@ -119,7 +138,11 @@ def _aligning_spaces(lines: Sequence[str]) -> str | None:
         width, count = _usual_width(list(map(len, records)))
         cells = [cell for cells in records if len(cells) == width for cell in cells]
         has_gaps = 2 * sum("  " in line.strip() for line in lines) > len(records)
-        is_one_column = len(filled_places(records[0] if records else ())) == 1 and width < 4 and not has_gaps
+        first_width = len(filled_places(records[0] if records else ()))
+        is_one_column = first_width == 1 and width < 4 and not has_gaps
+        if is_csv and not has_gaps and '"' not in "".join(lines[:1]):
+            has_words = not all(is_value(cell) for cells in records[1:] if len(cells) == width for cell in cells)
+            is_one_column |= has_words and (width == 2 or first_width != width)
         share = 0.2 if has_gaps else 0.4
         if count >= max(2, 0.7 * len(records)) and sum(map(is_value, cells)) > share * len(cells) and not is_one_column:
             counts[separator] = count

@@ -6,6 +6,7 @@ import re
 from collections import deque
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
+from decimal import Decimal
 
 import numpy as np
 
@@ -28,6 +29,8 @@ _LABEL_WORDS_MAX = 6
 _LABEL_COLUMNS = 3  # Further right, a label is looked for only in rows that stand out anyway.
 _COLUMNS_MAX = 24  # The columns that are added up.
 _WINDOW_ROWS = 2_048  # The rows that are kept to be added up. Earlier ones are assumed to be like them.
+_MEAN_DIGITS_MIN = 3  # A mean with fewer significant digits, such as 3 or 2000, is also an ordinary value.
+_SUM_DIGITS_MIN = 4  # The same for the sums of a row whose label does not call it a total.
 _GROUPS_MAX = 64  # The earlier totals from which a subtotal may count.
 
 
@@ -92,10 +95,8 @@ class Totals:
         readings = {index: numbers for index, numbers in readings.items() if numbers}
         label = label_of(cells)
         other_labels = [cell_at(cells, place) for place in self._pattern.labels if cell_at(cells, place) != label]
-        if label and readings:
-            is_among_values = any(cell_at(cells, place) == label for place in self._pattern.values)
-            if is_among_values or (is_last and is_bare_label(label) and other_labels and not any(other_labels)):
-                return True
+        if label and readings and any(cell_at(cells, place) == label for place in self._pattern.values):
+            return True
         readings = {index: numbers for index, numbers in readings.items() if any(numbers)}
         if not readings:
             return False
@@ -103,19 +104,24 @@ class Totals:
         is_bare = is_bare_label(label)
         is_mean = is_bare and not set(_MEAN_WORDS.split()).isdisjoint(label.lower().translate(_PUNCTUATION).split())
         if is_mean:
-            means = ((numbers, sums[index]) for index, numbers in readings.items())
-            return is_last and all(row[2] > 2 and _is_near(numbers, row[:2] / row[2], 0.005) for numbers, row in means)
+            are_means = all(_is_mean(numbers, sums[index].tolist()) for index, numbers in readings.items())
+            return is_last and are_means and _digit_count(readings.values()) >= _MEAN_DIGITS_MIN
+        is_largest = any(max(map(abs, numbers)) > self._largest[index] for index, numbers in readings.items())
+        if is_last and is_bare and is_largest and other_labels and not any(other_labels):
+            return True
         is_marked = bool(label) or not all(other_labels) or not cells[0].strip()
         differences = (sums - start for start in (0, *reversed(self._group_starts)))
-        return any(self._adds_up(readings, difference.tolist(), is_bare, is_marked) for difference in differences)
+        return any(self._adds_up(readings, difference.tolist(), label, is_marked) for difference in differences)
 
     def _adds_up(
-        self, readings: dict[int, tuple[float, ...]], sums: list[list[float]], is_bare: bool, is_marked: bool
+        self, readings: dict[int, tuple[float, ...]], sums: list[list[float]], label: str, is_marked: bool
     ) -> bool:
         """Return whether a row's numbers equal the sums so well that chance does not explain it.
 
         The less its labels say, the more the numbers must show: 1, 2, 3 is no sum, and neither is a repeated year.
         """
+        is_bare = is_bare_label(label)
+        matching_readings = list[tuple[float, ...]]()
         matches = list[tuple[float, bool]]()  # For each matching column: its addends, and whether it has many digits.
         for index, numbers in readings.items():
             low, high, _, addends, estimated = sums[index]
@@ -127,11 +133,14 @@ class Totals:
                 is_match &= is_bare or addends < 2 or abs(size - self._largest[index]) > 0.01 * size
             if is_match:
                 matches.append((addends, size >= 100 or size % 1 > 0))
+                matching_readings.append(numbers)
         strong_count = sum(is_precise and addends >= (3 if is_marked else 5) for addends, is_precise in matches)
         is_complete = len(matches) == len(readings)
         if is_bare:
             has_sum = any(addends > 1 or is_precise for addends, is_precise in matches)
             return strong_count > 0 or len(matches) > 1 or (has_sum and 2 * len(matches) >= len(readings))
+        if _digit_count(matching_readings) < _SUM_DIGITS_MIN and not (label and (strong_count or len(matches) > 1)):
+            return False
         if not is_marked:
             return strong_count > 1 or (strong_count > 0 and is_complete)
         if strong_count:
@@ -156,6 +165,22 @@ class Totals:
 
 def _is_near(numbers: Sequence[float], targets: Iterable[float], tolerance: float) -> bool:
     return any(abs(number - target) <= tolerance * abs(target) for target in targets for number in numbers)
+
+
+def _is_mean(numbers: Sequence[float], sums: Sequence[float]) -> bool:
+    """Return whether a cell shows the mean of a column, to its last digit."""
+    low, high, count, _, estimated = sums
+    for number in numbers if count > 2 else ():
+        decimals = len(repr(number).partition(".")[2].rstrip("0"))
+        tolerance = 0.5 * 10.0**-decimals + (0.005 if estimated else 1e-9) * abs(number)
+        if min(abs(number - low / count), abs(number - high / count)) <= tolerance:
+            return True
+    return False
+
+
+def _digit_count(readings: Iterable[Sequence[float]]) -> int:
+    """Return the number of significant digits in some cells. 1200 has two."""
+    return sum(len(Decimal(repr(numbers[0])).normalize().as_tuple().digits) for numbers in readings)
 
 
 def _readings(cell: str) -> tuple[float, ...]:

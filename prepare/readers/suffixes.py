@@ -19,13 +19,23 @@ RECORD_SUFFIXES = (*TEXT_SUFFIXES, *EXCEL_SUFFIXES, ".parquet", *ARROW_SUFFIXES)
 _COMPRESSED_SUFFIXES = (".gz", ".bz2", ".xz", ".zst", ".zip")
 SHEET_QUERY = "?sheet="
 OPTION_NAMES = ("sheet", "header", "rows", "columns", "separator", "encoding", "locale", "format")
-_WITH_OPTIONS = re.compile(rf"(.+?)(\?(?:{'|'.join(OPTION_NAMES)})=[^/\\]*)", re.DOTALL)
+_OPTIONS_START = re.compile(rf"\?(?:{'|'.join(OPTION_NAMES)})=")
+_NAME_MAX_CHARS = 255
 
 
 def split_sheet(source: str | Path) -> tuple[str, str]:
-    """Split a path or an upload's id before its options, such as `?sheet=NAME`. Other sources end with ""."""
-    match = _WITH_OPTIONS.fullmatch(str(source))
-    return (match[1], match[2]) if match else (str(source), "")
+    """Split a path or an upload's id before its options, such as `?sheet=NAME`. Other sources end with "".
+
+    A download may be called `export?format=csv.csv`, so the longest name of an existing file counts.
+    """
+    text = str(source)
+    name_start = max(text.rfind("/"), text.rfind("\\")) + 1
+    ends = [match.start() for match in _OPTIONS_START.finditer(text, max(name_start, 1))]
+    if not ends:
+        return text, ""
+    longer_ends = (end for end in (len(text), *reversed(ends[1:])) if end - name_start <= _NAME_MAX_CHARS)
+    end = next((end for end in longer_ends if os.path.isfile(os.path.expanduser(text[:end]))), ends[0])
+    return text[:end], text[end:]
 
 
 def file_of(path: str | Path) -> Path:

@@ -10,7 +10,7 @@ from functools import lru_cache
 from pathlib import Path
 
 from ...protocol.errors import LocalError
-from .layout_cells import cell_at, filled_places, pattern_of
+from .layout_cells import cell_at, pattern_of
 from .layout_header import find_head
 from .layout_options import SPACES, WIDE_SPACES, LayoutOptions, options_of
 from .layout_separator import find_separator, sample_rows
@@ -65,10 +65,11 @@ def holds_table(lines: Sequence[str]) -> bool:
         word_columns = ({cell_at(cells, place) for cells in records} for place in pattern.labels - pattern.values)
         return all(len(texts) > 1 for texts in word_columns) or "  " in lines[-1].strip()
     is_punctuation = separator in ",;" and all(line.count(f"{separator} ") == line.count(separator) for line in lines)
-    texts = [cells[place] for cells in records for place in filled_places(cells)]
-    has_short_cells = sum(len(text.split()) for text in texts) <= 3 * len(texts)
+    columns = [[cell_at(cells, place) for cells in records] for place in range(width)]
+    has_short_cells = all(len(" ".join(column).split()) <= 3 * len(column) for column in columns)
     if pattern.values and (has_short_cells or len(pattern.values) > 1):
         return True
     names = [cell.strip() for index in head.header for cell in rows[index][1] if cell.strip()]
     has_names = len(names) >= width - 1 and len(names) > 1 and all(map(_NAME.fullmatch, names))
+    has_names = has_names and names[0] not in columns[0]  # In a dialogue, it is the first speaker.
     return not is_punctuation and (has_names or (has_short_cells and width > 2))
