@@ -27,7 +27,7 @@ from ...executor.limits import CHAT_RECORD_MAX_CHARS, CSV_RECORD_MAX_CHARS
 from ...protocol.errors import LocatedError
 from .layout_cells import Row
 from .layout_options import SPACES, WIDE_SPACES, options_of
-from .layout_separator import find_separator, sample_rows, split_at_spaces
+from .layout_separator import find_separator, is_padded, sample_rows, split_at_spaces
 from .suffixes import CSV_SUFFIXES, name_suffix
 from .text import open_text
 
@@ -38,6 +38,7 @@ _ONE_COLUMN_LINES_MIN = 12  # Fewer lines do not show that a column has one text
 _DELIMITER_LINE = re.compile(r'"?sep=(?:([^"\r\n])["\s,;]*\Z)?', re.IGNORECASE)  # Excel's hint
 _STRAY_QUOTE = "a quote does not enclose its cell, and is read as part of the text"
 _JOINED_LINES = "quotes join several lines that look like rows into one row; if they are rows, remove those quotes"
+_AFTER_PADDING = "the text after the commas that fill up the line is left out"
 _QUOTE_FIX = 'remove the quote, or enclose the cell in quotes and write each quote in it as ""'
 
 
@@ -82,7 +83,8 @@ def split_csv(
             head = head[lines.first_number - first_number :]
             header = next((line for line in head if line.strip(f"{delimiter} \t\r\n")), "")
             has_spaced_header = f"{delimiter} " in "".join(header.split('"')[::2])  # outside its quotes
-            yield delimiter, chain(rows_above, _Splitter(lines, delimiter, has_spaced_header, is_text).rows())
+            rows = chain(rows_above, _Splitter(lines, delimiter, has_spaced_header, is_text).rows())
+            yield delimiter, _without_padding(rows) if delimiter != "," and is_padded(head) else rows
     finally:
         if is_text:
             csv.field_size_limit(previous_limit)
@@ -95,6 +97,13 @@ def _spaced_rows(lines: _Lines, separator: str) -> Iterator[Row]:
         if any(map(str.strip, cells := split_at_spaces(line, separator))):
             yield lines.first_number, cells, ""
         lines.begin_record()
+
+
+def _without_padding(rows: Iterator[Row]) -> Iterator[Row]:
+    for number, cells, note in rows:
+        cell, _, rest = cells[-1].rstrip(", ").partition(",,")
+        if cell.strip() or any(map(str.strip, cells[:-1])):
+            yield number, [*cells[:-1], cell], note or (_AFTER_PADDING if rest else "")
 
 
 def _filled_width(cells: Sequence[str]) -> int:

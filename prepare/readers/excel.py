@@ -20,6 +20,7 @@ from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError, LocatedError
 from ..datasets.notes import summarize_names
 from .archives import open_archive
+from .excel_merges import MERGES_MAX, Merges, vertical_merges
 from .layout_cells import Row
 from .layout_options import LayoutOptions, options_of
 from .layout_sheets import SHEET_SAMPLE_ROWS, choose_sheet
@@ -51,10 +52,10 @@ def list_sheets(path: Path) -> Sheets:
 
 
 @contextmanager
-def open_sheet(path: Path, *, is_text: bool) -> Iterator[tuple[Iterator[Row], LayoutOptions, tuple[str, ...]]]:
-    """Yield the filled rows of the sheet with the table, the path's options, and notes. Raises LocalError.
+def open_sheet(path: Path, *, is_text: bool) -> Iterator[tuple[Iterator[Row], Merges, LayoutOptions, tuple[str, ...]]]:
+    """Yield the filled rows of the sheet with the table, its merged cells, the path's options, and notes.
 
-    With `is_text`, numbers keep their leading zeros, decimal places and percent signs.
+    Raises LocalError. With `is_text`, numbers keep their leading zeros, decimal places and percent signs.
     """
     with _open_workbook(path) as workbook:
         options = _options(workbook, path)
@@ -67,7 +68,11 @@ def open_sheet(path: Path, *, is_text: bool) -> Iterator[tuple[Iterator[Row], La
         if others and options.sheet is None:
             choice = f"to read another, add {SHEET_QUERY}NAME to the file's name"
             notes.append(f"the sheet {sheet.title!r} is read; left out: {summarize_names(others, 12)}; {choice}")
-        yield chain([first_row], rows), options, tuple(notes)
+        with _reporting_damage(path), sheet._get_source() as sheet_xml:  # A read-only sheet does not list its merges.
+            merges = vertical_merges(sheet_xml)
+        if merges is None:
+            notes.append(f"over {MERGES_MAX:,} cells are merged, so each value is read in its first row only")
+        yield chain([first_row], rows), merges or {}, options, tuple(notes)
 
 
 def _options(workbook: Any, path: Path) -> LayoutOptions:

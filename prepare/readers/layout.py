@@ -172,7 +172,7 @@ def _column_names(cells: Sequence[str], places: Sequence[int], has_index: bool) 
         ]
     )
     new_names = [repr(name) for name, cell in zip(names, cells, strict=True) if name != cell]
-    note = f"columns without a name of their own are called {summarize_names(new_names)}"
+    note = f"columns whose name is missing or repeated are called {summarize_names(new_names)}"
     return names, [note] if new_names else []
 
 

@@ -189,7 +189,7 @@ class Body:
         }
         end = next((index for index in sorted(apart) if self._heads_another_table(rows[index][1])), len(rows))
         start = end
-        while start and self._is_unusual(rows[start - 1][1]):
+        while start and self._is_unusual(rows[start - 1][1]) and not self._has_known_cells(rows, start - 1):
             start -= 1
         sparse_count = sum(len(filled_places(cells)) == 1 for _, cells, _ in rows[:start])
         has_sparse_rows = len(self._layout.places) > 1 and sparse_count > start / 10
@@ -200,6 +200,16 @@ class Body:
             if self._opens_footer(rows[index][1], is_apart, has_sparse_rows):
                 return index
         return end
+
+    def _has_known_cells(self, rows: Sequence[Row], index: int) -> bool:
+        """Return whether a row has the table's width and only categories of the examples above it."""
+        cells = rows[index][1]
+        if len(cells) != self._layout.width or self._pattern.count(cells)[1]:
+            return False
+        examples = [other for _, other, _ in rows[:index] if self._pattern.is_wide(other)]
+        return all(
+            any(cell_at(other, place) == cells[place].strip() for other in examples) for place in filled_places(cells)
+        )
 
     def _heads_another_table(self, cells: Sequence[str]) -> bool:
         values, words = self._pattern.count(cells)

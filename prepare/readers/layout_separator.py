@@ -57,6 +57,10 @@ def find_separator(lines: Sequence[str], is_text: bool, *, is_csv: bool = False)
     if first_mark is None and lines and _names_one_column(lines, is_text):
         return ";" if _has_decimal_commas(records[","]) else None
     counts = {mark: _usual_width(widths[mark])[1] for mark in _DELIMITERS}
+    if is_padded(lines) and 2 * counts[";"] > len(widths[";"]):
+        header = next((line for line in lines if re.search(r";|,[^,\s]", line)), "")
+        if ";" in header:
+            return ";"
     best_count = max(counts.values())
     first_widths = widths[first_mark] if first_mark else []
     whole_widths = first_widths[:-1] if len(first_widths) > 2 else first_widths  # The sample may end within a row.
@@ -75,6 +79,14 @@ def find_separator(lines: Sequence[str], is_text: bool, *, is_csv: bool = False)
     if mark and first_mark is None and _is_punctuation(lines, mark):
         return None
     return mark if is_usual or (mark and not is_text) else first_mark
+
+
+def is_padded(lines: Sequence[str]) -> bool:
+    """Return whether a spreadsheet has taken commas for the separator, and filled up the lines with them."""
+    lines = [line.rstrip() for line in lines if line.strip()]
+    if len(lines) < 2 or not lines[0].endswith(","):
+        return False
+    return sum(line.count(",") == lines[0].count(",") or line.endswith(",") for line in lines) >= 0.9 * len(lines)
 
 
 def _usual_width(widths: Sequence[int]) -> tuple[int, int]:

@@ -20,6 +20,7 @@ _VALUE = re.compile(r"[^\d\s]{0,4}\s?[-+]?\d[\d\s.,:/'T-]*[^\d\s]{0,4}")  # such
 _PROMPT_ROLES = ("prompt", "messages", "rejected")
 _SAMPLED_ROWS = 200
 _CATEGORY_WORDS_MAX = 3  # on average
+_NUMBER_COLUMNS_MIN = 3  # So many columns of numbers or dates outweigh a short text, as in a bank's export.
 _NUMBERS_MIN_SHARE = 0.8  # The other cells may be markers for gaps.
 
 
@@ -54,7 +55,9 @@ def table_kind(rows: Sequence[Mapping[str, Any]]) -> TableKind:
     words_per_row = sum(map(_word_count, free_texts)) / max(len(rows), 1)
     if value_count >= max(words_per_row, 2):
         return "values"
-    return "texts" if words_per_row > 2 * value_count else "unclear"
+    if words_per_row > 2 * value_count:
+        return "texts"
+    return "values" if sum(map(_are_numbers, texts.values())) >= _NUMBER_COLUMNS_MIN else "unclear"
 
 
 def _are_numbers(cells: Sequence[str]) -> bool:

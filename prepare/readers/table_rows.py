@@ -13,6 +13,7 @@ from ...protocol.errors import LocalError, LocatedError
 from ..datasets.class_checks import header_key, repeats_header
 from .csv_splitting import split_csv
 from .excel import open_sheet
+from .excel_merges import with_merged_values
 from .layout import Layout, choose_head, find_layout, row_word
 from .layout_body import Body
 from .layout_cells import Row, kind_of, may_repeat
@@ -47,9 +48,9 @@ def open_table(path: Path, expected_names: Collection[str] = (), *, is_text: boo
     with ExitStack() as stack:
         if name_suffix(path) in EXCEL_SUFFIXES:
             separator = ""
-            rows, options, notes = stack.enter_context(open_sheet(path, is_text=is_text))
+            rows, merges, options, notes = stack.enter_context(open_sheet(path, is_text=is_text))
         else:
-            options, notes = options_of(path), ()
+            merges, options, notes = {}, options_of(path), ()
             if options.sheet is not None:
                 raise LocalError("is not an Excel file, so it has no sheets", field=str(path), fix="remove sheet=")
 
@@ -77,7 +78,9 @@ def open_table(path: Path, expected_names: Collection[str] = (), *, is_text: boo
                 notes += (f"line {row[0]}: {row[2]}",)
 
         def batches() -> Iterator[list[Row]]:
-            yield from Body(layout, findings, is_text).batches(chain(sample[head.first_example :], rows))
+            body_rows = chain(sample[head.first_example :], rows)
+            body = Body(layout, findings, is_text)
+            yield from body.batches(with_merged_values(body_rows, merges) if merges else body_rows)
             if errors:
                 raise errors[0]
 

@@ -47,3 +47,8 @@ def test_notes_on_unknown_categories_are_told_from_the_others(predict, monkeypat
     monkeypatch.setattr(trying, "_REPEATED_CELLS_MAX", 1)
     trial = predict(INPUTS | {"town": ["Ulm", "Rom", "Ulm"]})
     assert len(trial.notes) == 2 and trial.category_notes == [note for note in trial.notes if "'Rom'" in note] != []
+
+
+def test_a_row_that_looks_like_a_total_keeps_its_id(predict):
+    trial = predict({"key": list("abcd"), "size": [1021, 35, 1056, 4], "town": ["Ulm", "Bonn", "", "Ulm"]})
+    assert [row.id for row in trial.predictions] == list("abcd")

@@ -1,9 +1,11 @@
 """Tests that a regular file loses a row or its header only on strong evidence."""
 
 import pytest
+from openpyxl import Workbook
 
 from cyxnode.prepare.datasets.preprocessed import fit_table
 from cyxnode.prepare.jobs.predictions import load_raw
+from cyxnode.prepare.readers import excel_merges
 from cyxnode.prepare.readers.chat_records import learnt_records, read_records
 from cyxnode.prepare.readers.csv_records import open_csv
 from cyxnode.prepare.readers.layout_cells import is_plain_number
@@ -45,6 +47,7 @@ REGULAR_TABLES = {
     "two round sums": ["x,y", "10,20", "20,40", "30,60", "15,30", "25,50", "100,200"],
     "a rating near the mean": ["quality,built", "Good,2012", "Poor,2002", "Good,2015", "Average,2017"],
     "a rating that is the mean": ["quality,stars", "Good,5", "Poor,1", "Fair,3", "Average,3"],
+    "a rating with a gap": ["quality,built", "Poor,1998", "Average,2011", "Good,2003", "Good,1990", "Average,"],
     "dashes first": ["name,a,b", "-,-,-", "bob,1.5,2", "ann,2.5,7", "cy,4,1"],
     "classes as names": ["smoker,married,sex", *["smoker,single,m", "no,married,f", "no,single,f"] * 6],
     "letters as names": ["x,y,label", *["x,y,p", "z,n,e", "y,y,p"] * 6],
@@ -170,3 +173,43 @@ def test_an_existing_file_may_have_an_option_in_its_name(tmp_path, name):
 
 def test_a_long_run_of_digits_is_examined_once():
     assert not is_plain_number("1" * 1_000_000 + "x")  # Backtracking would take hours.
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ["a;b,,,", "1;4,1,,", "2;7,,,", "3;0,5,,"],
+        ["a;b,", "1;4,1", "2;7,", ",", "3;0,5"],
+        ["a\tb,,", "1\t4,1,", "2\t7,,", "3\t0,5,"],
+        ["Title,,", "a;b,,", "1;4,1,", "2;7,,", "3;0,5,"],
+    ],
+)
+def test_commas_that_fill_up_the_lines_of_another_separator_are_left_out(tmp_path, lines):
+    assert table_lines(write(tmp_path, lines)) == ["a,b", "1,4,1", "2,7", "3,0,5"]
+
+
+def test_text_after_such_commas_is_left_out_with_a_note(tmp_path):
+    columns = load(write(tmp_path, ["a;b,,,", "1;4,5,,", "2;7,5,,checked", "3;0,5,,"]))
+    assert columns["b"].tolist() == [4.5, 7.5, 0.5] and any("after the commas" in note for note in columns.notes)
+
+
+def test_semicolons_in_the_cells_of_a_file_with_an_empty_last_column_separate_nothing(tmp_path):
+    assert table_lines(write(tmp_path, ["id,tags,", "1,a;b,", "2,c;d,", "3,e;f,"]))[:2] == ["id,tags", "1,a;b"]
+
+
+def test_a_text_keeps_the_comma_at_its_end(tmp_path):
+    assert record_lines(write(tmp_path, ["q;a", "Hi;Dear Ann,", "Ho;Dear Bo,"]))[1:] == ["Hi,Dear Ann,", "Ho,Dear Bo,"]
+
+
+@pytest.mark.parametrize("chunk_bytes", [7, 1 << 20])
+def test_a_merged_cell_belongs_to_each_row_that_it_spans(tmp_path, monkeypatch, chunk_bytes):
+    monkeypatch.setattr(excel_merges, "_CHUNK_BYTES", chunk_bytes)
+    workbook = Workbook()
+    rows = [["fan", "x", 1, 5], [None, "y", 2], [None, "z", 9, 6], ["tv", None, 4, 7], [None, None, 3, 8]]
+    for row in [["item", "kind", "sales"], [None, None, "net", "tax"], *rows, [None, "x", 5, 2]]:
+        workbook.active.append(row)
+    for cells in ("A1:A2", "B1:B2", "C1:D1", "A3:A5", "D3:D4", "A6:B7"):
+        workbook.active.merge_cells(cells)
+    workbook.save(path := tmp_path / "table.xlsx")
+    lines = ["item,kind,sales net,sales tax", "fan,x,1,5", "fan,y,2,5", "fan,z,9,6", "tv,,4,7", "tv,,3,8", ",x,5,2"]
+    assert table_lines(path) == record_lines(path) == lines

@@ -24,6 +24,11 @@ TABLES = {
         "values",
         {"name": texts("Braund{}, Mr. Owen Harris"), "sex": CLASSES} | dict.fromkeys("abcd", NUMBERS),
     ),
+    "payments": (
+        "values",
+        {"purpose": texts("Card payment FE/{} at the corner shop"), "day": texts("01.02.20{:02}")}
+        | {"amount": texts("-{},50"), "balance": NUMBERS, "currency": ["EUR"] * 40},
+    ),
     "a known layout": ("texts", {"question": texts("{}+2=?"), "answer": NUMBERS, "level": NUMBERS, "topic": CLASSES}),
     "other names": ("texts", {"Nr": ROWS, "Anfrage": texts("Wo bleibt Paket {}?"), "Text": texts("Es kommt am {}.")}),
     "reviews": ("texts", {"stars": NUMBERS, "shop": CLASSES, "review": texts("I ordered {} of them, and all broke.")}),

@@ -1,0 +1,53 @@
+"""Gives the value of a merged cell to each row that it spans. A workbook stores it in the first row only."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import IO
+
+from .layout_cells import Row, cell_at
+
+Merges = Mapping[int, Sequence[tuple[int, int]]]  # For a first row: each merged cell's column index and last row.
+MERGES_MAX = 500_000
+_MERGE = re.compile(rb"mergeCell\s+ref=[\"']([A-Z]{1,3})(\d{1,7}):[A-Z]{1,3}(\d{1,7})[\"']")
+_CHUNK_BYTES = 1 << 20
+_OVERLAP_BYTES = 128
+
+
+def vertical_merges(sheet_xml: IO[bytes]) -> Merges | None:
+    """Return the merged cells that span several rows, or None if there are too many.
+
+    They are listed after the rows. Searching the bytes takes a small part of the time that parsing them would.
+    """
+    from openpyxl.utils import column_index_from_string
+
+    merges = dict[int, list[tuple[int, int]]]()
+    count = 0
+    rest = b""
+    while chunk := sheet_xml.read(_CHUNK_BYTES):
+        text = rest + chunk
+        end = 0
+        for match in _MERGE.finditer(text):
+            end = match.end()
+            if (last_row := int(match[3])) > (first_row := int(match[2])):
+                merges.setdefault(first_row, []).append((column_index_from_string(match[1].decode()) - 1, last_row))
+                count += 1
+        if count > MERGES_MAX:
+            return None
+        rest = text[max(end, len(text) - _OVERLAP_BYTES) :]
+    return merges
+
+
+def with_merged_values(rows: Iterator[Row], merges: Merges) -> Iterator[Row]:
+    """Yield the rows with the values of the merged cells that begin in one of them."""
+    open_merges = dict[int, tuple[int, str]]()  # For a column: the last row, and the value.
+    for number, cells, note in rows:
+        if open_merges := {place: merge for place, merge in open_merges.items() if merge[0] >= number}:
+            cells = cells + [""] * (max(open_merges) + 1 - len(cells))
+            for place, (_, text) in open_merges.items():
+                cells[place] = text
+        for place, last_row in merges.get(number, ()):
+            if cell_at(cells, place):
+                open_merges[place] = last_row, cells[place]
+        yield number, cells, note
