@@ -50,5 +50,5 @@ def test_notes_on_unknown_categories_are_told_from_the_others(predict, monkeypat
 
 
 def test_a_row_that_looks_like_a_total_keeps_its_id(predict):
-    trial = predict({"key": list("abcd"), "size": [1021, 35, 1056, 4], "town": ["Ulm", "Bonn", "", "Ulm"]})
+    trial = predict({"key": list("abcd"), "size": [121, 135, 104, 360], "town": ["Ulm", "Bonn", "Ulm", "Total"]})
     assert [row.id for row in trial.predictions] == list("abcd")

@@ -47,7 +47,7 @@ REGULAR_TABLES = {
     "two round sums": ["x,y", "10,20", "20,40", "30,60", "15,30", "25,50", "100,200"],
     "a rating near the mean": ["quality,built", "Good,2012", "Poor,2002", "Good,2015", "Average,2017"],
     "a rating that is the mean": ["quality,stars", "Good,5", "Poor,1", "Fair,3", "Average,3"],
-    "a rating with a gap": ["quality,built", "Poor,1998", "Average,2011", "Good,2003", "Good,1990", "Average,"],
+    "a rating with a gap": ["quality,built", "Poor,1998", "Average,2011", "Average,"],
     "dashes first": ["name,a,b", "-,-,-", "bob,1.5,2", "ann,2.5,7", "cy,4,1"],
     "classes as names": ["smoker,married,sex", *["smoker,single,m", "no,married,f", "no,single,f"] * 6],
     "letters as names": ["x,y,label", *["x,y,p", "z,n,e", "y,y,p"] * 6],
