@@ -6,7 +6,7 @@ import re
 from functools import lru_cache
 from typing import NamedTuple
 
-from .cell_values import is_missing_number, plain_digits, split_number
+from .cell_values import is_missing_number, plain_digits, split_number, split_scale
 from .locales import is_currency
 
 WHOLE_MAX_CHARS = 18  # Longer integers may not fit in 64 bits.
@@ -27,6 +27,7 @@ class NumberKind(NamedTuple):
     digit_count: int = 0  # of an integer without separators, up to 5, and 0 for zero
     ends_with_zero: bool = False
     is_zero: bool = False
+    is_abbreviated: bool = False  # like 1.2M
 
 
 def is_flag(unit: str) -> bool:
@@ -55,6 +56,12 @@ def number_kind(cell: str) -> NumberKind | None:
 
 @lru_cache(maxsize=4_096)
 def _kind_of(cell: str) -> NumberKind | None:
+    text, factor = split_scale(cell)
+    if factor > 1:
+        kind = _kind_of(text) if split_number(text) else None
+        if kind is None or kind.is_abbreviated or (kind.unit and not is_currency(kind.unit)):
+            return None
+        return kind._replace(is_abbreviated=True, is_whole=False, digit_count=0)
     parts = split_number(cell)
     if parts is None:
         return NumberKind(decimal_mark="." if "." in cell else "") if _is_python_number(cell) else None

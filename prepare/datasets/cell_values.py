@@ -96,6 +96,17 @@ def split_number(text: str) -> tuple[str, str] | None:
     return ("-" if signs in ("-", "()") else "") + match[4], unit
 
 
+def split_scale(text: str) -> tuple[str, int]:
+    """Split an abbreviated number such as "$1.2M" into "$1.2" and 1,000,000. Any other text has the factor 1.
+
+    A single letter after a space is a unit instead, as in "273.15 K".
+    """
+    match = re.fullmatch(r"(.*\d)([kKMB]| ?[bB]n)(\)?)", text.strip())
+    if match is None:
+        return text, 1
+    return match[1] + match[3], 1_000 ** (1 + "kmb".index(match[2].strip()[0].lower()))
+
+
 def plain_digits(digits: str, decimal_mark: str) -> str | None:
     """Return signed digits as Python writes them, or None if their separators do not fit the decimal mark."""
     group = "[.' ]" if decimal_mark == "," else "[,' ]"
@@ -107,16 +118,18 @@ def plain_digits(digits: str, decimal_mark: str) -> str | None:
     return re.sub(group, "", digits).replace(",", ".")
 
 
-def number_of(cell: object, decimal_mark: str = "", units: Sequence[str] = ()) -> float:
+def number_of(cell: object, decimal_mark: str = "", units: Sequence[str] = (), is_abbreviated: bool = False) -> float:
     """Return a cell's number, or NaN if it is missing. Raises ValueError for other text.
 
     `decimal_mark` decides what has two readings. Without it, 1.200 is read as in Python, and 1,200 is refused. `units`
-    are those that the cell may have. A percentage becomes a fraction, as in a spreadsheet.
+    are those that the cell may have. A percentage becomes a fraction, as in a spreadsheet. `is_abbreviated` allows
+    numbers such as 1.2M.
     """
     if not isinstance(cell, str):
         text = category_of(cell).lower()
         return math.nan if is_missing_number(text) else float({"true": "1", "false": "0"}.get(text, text))
-    digits, unit = split_number(cell) or ("", "")
+    text, factor = split_scale(cell) if is_abbreviated else (cell, 1)
+    digits, unit = split_number(text) or ("", "")
     if not decimal_mark and re.fullmatch(r"-?[1-9]\d{0,2},\d{3}", digits):
         raise ValueError(f"the comma in {cell!r} may begin the decimals or separate thousands")
     marks = ",." if decimal_mark == "," else ".,"
@@ -124,7 +137,7 @@ def number_of(cell: object, decimal_mark: str = "", units: Sequence[str] = ()) -
         if plain := plain_digits(digits, mark):
             if "%" in units and not unit and float(plain):
                 raise ValueError(f"{cell!r} lacks the percent sign that its column has")
-            return float(plain) / (100 if unit == "%" else 1)
+            return float(plain) * factor / (100 if unit == "%" else 1)
     if is_gap_marker(cell):
         return math.nan
     return float({"true": "1", "false": "0"}.get(cell.strip().lower(), cell))

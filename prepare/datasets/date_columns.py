@@ -18,7 +18,7 @@ from .cell_values import is_gap_marker
 from .class_checks import first_date
 from .date_values import days_of, english_date
 from .locales import date_words
-from .table_columns import date_order_of
+from .table_columns import date_order_of, takes_options
 
 _CYCLES = {1.0: "time of day", 7.0: "weekday", 365.2425: "time of year"}  # by their period in days
 _COVERED_SHARE = 0.9  # A model cannot learn a cycle of which it has seen only a part.
@@ -28,6 +28,7 @@ _PLANNED_YEARS = 10  # A column whose dates all lie further ahead is from the la
 _SAMPLED_CELLS = 200
 _NUMERIC_DATE = re.compile(r"(\d\d?)([-/.]) ?(\d\d?)\2 ?(\d\d(?:\d\d)?)\b")
 _DOTTED_TIME = re.compile(r"([01]?\d|2[0-3])\.[0-5]\d\.[0-5]\d")
+_PERIOD = re.compile(r"(19|20)\d\d[- ]?([qt][1-4]|m(0?[1-9]|1[0-2]))|[qt][1-4][-/ ](19|20)\d\d", re.IGNORECASE)
 _MAY_BE_DATE = re.compile(r"\d\D+\d\d|\d\d\D+\d|\b(19|20)\d\d\b|\d ?[ap]\.?m\b", re.IGNORECASE)
 _BIRTH_NAME = re.compile(r"birth|born|\bdob\b|geb(urt|oren|oorte)|naissance|nacimiento|nasci", re.IGNORECASE)
 
@@ -58,6 +59,8 @@ def are_dates(cells: Collection[str]) -> bool:
         return True
     texts = list(cells)
     sample = [text for text in texts[:: len(texts) // _SAMPLED_CELLS + 1] if not is_gap_marker(text)]
+    if sample and all(_PERIOD.fullmatch(text.strip()) or is_gap_marker(text) for text in texts):
+        return True
     if not sample or not all(len(text) < 80 and _MAY_BE_DATE.search(text) for text in sample):
         return False
     if all(map(_DOTTED_TIME.fullmatch, sample)):
@@ -148,7 +151,7 @@ def _chosen_order(columns: Columns, name: str, encodings: Mapping[str, DateEncod
     place = f" ({columns.place(int(rows[0]))})" if len(rows) else ""
     choices = " or ".join(f"the {_ORDER_NAMES[order]}" for order in orders)
     message = f"column {name!r} is ambiguous, since {cell!r} may have {choices} first{place}"
-    choice = "; or add ?locale=en_GB (day first) or ?locale=en_US to the file's name" if columns.in_lines else ""
+    choice = "; or add ?locale=en_GB (day first) or ?locale=en_US to the file's name" if takes_options(columns) else ""
     raise columns.refusal(message, f"write its dates like 2024-01-31{choice}")
 
 

@@ -74,7 +74,9 @@ def days_of(cell: object, order: str, words: Mapping[str, str] | None = None, la
 
 
 def date_of(text: str, order: str, last_year: int) -> date:
-    """Return the date in a lower-case text. A month stands for its first day. Raises ValueError."""
+    """Return the date in a lower-case text. A month or a quarter stands for its first day. Raises ValueError."""
+    if period := re.fullmatch(r"(\d{4})[- ]?([mqt])(\d\d?)", re.sub(r"^([qt]\d)[-/ ](\d{4})$", r"\2\1", text)):
+        return date(int(period[1]), int(period[3]) if period[2] == "m" else 3 * int(period[3]) - 2, 1)
     month_names = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"]
     fillers = ("mon", "tue", "wed", "thu", "fri", "sat", "sun", "st", "nd", "rd", "th", "at")
     months = [str(month_names.index(word[:3]) + 1) for word in re.findall(r"[a-z]+", text) if word[:3] not in fillers]

@@ -13,6 +13,7 @@ from ...executor.data.tensors import Array
 from .notes import summarize_names
 
 SAMPLED_ROWS = 2_000
+_NAMES_SHOWN = 8
 _ROWS_MIN = 20
 _ROWS_PER_VALUE_MIN = 5  # A column whose values are nearly all distinct maps to any target.
 _EXCEPTIONS_MAX = 0.02  # the share of rows that may break a rule, as typing errors do
@@ -42,11 +43,16 @@ def find_leaks(columns: Mapping[str, Array], target_name: str, unordered: Collec
     return [[name] for name in names] + ([group] if group else [])
 
 
-def leak_note(names: list[str], target: str) -> str:
-    """Describe one result of `find_leaks`."""
-    subject = summarize_names(list(map(repr, names)), 8) + (" together give" if len(names) > 1 else " gives")
-    advice = "leave out what is not known at the time of a prediction"
-    return f"{subject} the target {target!r} away, so a good score will mean little; {advice}"
+def leak_notes(leaks: list[list[str]], target: str) -> list[str]:
+    """Describe the result of `find_leaks`, with one note for all inputs that give the target away alone."""
+    single_names = [group[0] for group in leaks if len(group) == 1]
+    subjects = [(single_names, "each give" if len(single_names) > 1 else "gives")] if single_names else []
+    subjects += [(group, "together give") for group in leaks if len(group) > 1]
+    advice = "so a good score will mean little; leave out what is not known at the time of a prediction"
+    return [
+        f"{summarize_names(list(map(repr, names)), _NAMES_SHOWN)} {verb} the target {target!r} away, {advice}"
+        for names, verb in subjects
+    ]
 
 
 def _gives_away(values: Array, is_ordered: bool, target: Array, is_target_ordered: bool) -> bool:

@@ -24,7 +24,7 @@ import msgspec
 
 from ...protocol.errors import LocalError
 from .cell_numbers import NumberKind, is_flag, number_kind
-from .cell_values import is_gap_marker, is_missing_number, number_of, split_number
+from .cell_values import is_gap_marker, is_missing_number, number_of, split_number, split_scale
 from .locales import decimal_mark_of, is_currency
 from .notes import summarize_names
 
@@ -32,6 +32,7 @@ _KINDS_MAX = 256
 _CODES_MAX = 10
 _OTHER_MARK = {".": ",", ",": "."}
 _MARK_NAMES = {".": "point", ",": "comma"}
+_DASHES = frozenset("-–—―−－")
 _MANY_CELLS = 50  # Among so many decimals without final zeros, some would have fewer than three places.
 
 
@@ -40,10 +41,11 @@ class NumberFormat(msgspec.Struct, frozen=True):
 
     decimal_mark: Literal["", ".", ","] = ""
     units: tuple[str, ...] = ()  # one currency, percent sign or measure, and any statistical flags
+    is_abbreviated: bool = False  # whether K, M and B stand for thousands, millions and billions
 
     def number(self, cell: str) -> float:
         """Return a cell's number, or NaN for a gap. Raises ValueError."""
-        return number_of(cell, self.decimal_mark, self.units)
+        return number_of(cell, self.decimal_mark, self.units, self.is_abbreviated)
 
     @property
     def unit(self) -> str:
@@ -94,6 +96,7 @@ class NumberReading:
     is_whole: bool
     gaps: tuple[str, ...]
     notes: list[str]
+    first_dash: str = ""  # the first gap that may mean zero, with its place
 
     def values(self, cells: Collection[str]) -> list[float]:
         """Return the cells' numbers, which are exact as `int` in a column of integers."""
@@ -162,6 +165,18 @@ class NumberEvidence:
         return self._first(lambda kind: kind.unclear_mark == "." and not kind.unit and not kind.ends_with_zero)
 
     @property
+    def first_abbreviation(self) -> Cell | None:
+        """The first cell such as `1.2M` or `12B`."""
+        return self._first(lambda kind: kind.is_abbreviated)
+
+    @property
+    def has_abbreviated_numbers(self) -> bool:
+        """Whether a cell such as `1.2M` or `$50K` shows that the letters are factors. `10K` and `12B` may be codes."""
+        return any(
+            kind.is_abbreviated and (kind.unit or kind.decimal_mark or kind.unclear_mark) for kind in self.numbers
+        )
+
+    @property
     def are_amounts(self) -> bool:
         """Whether the column has money or percentages, and no text."""
         return self.first_text is None and self.has_amounts
@@ -187,12 +202,17 @@ class NumberEvidence:
         mark, notes = self._decimal_mark(name, file)
         is_whole = all(kind.is_whole or kind.unclear_mark == _OTHER_MARK[mark or "."] for kind in self.numbers)
         is_displayed = any(kind.unit or kind.is_grouped or kind.unclear_mark == "," for kind in self.numbers)
-        number_format = NumberFormat("," if mark == "," else "." if mark and is_displayed else "", units)
+        is_abbreviated = self.first_abbreviation is not None
+        number_format = NumberFormat(
+            "," if mark == "," else "." if mark and is_displayed else "", units, is_abbreviated
+        )
+        dash = next((cell for gap, cell in self.gaps.items() if gap.strip() in _DASHES), None)
         return NumberReading(
             number_format,
-            is_whole and not self.gaps and "%" not in units,
+            is_whole and not self.gaps and "%" not in units and not is_abbreviated,
             tuple(self.gaps),
             notes + self._notes(name, number_format),
+            f"{dash.text!r} in {file.locate(dash)}" if dash else "",
         )
 
     def _first(self, test: Callable[[NumberKind], object]) -> Cell | None:
@@ -261,12 +281,12 @@ class NumberEvidence:
             if groups is not None:
                 mark = _OTHER_MARK[separator] if groups else separator
                 units = [kind.unit for kind in self.numbers]
-                number, other_number = (number_of(cell.text, each, units) for each in (mark, _OTHER_MARK[mark]))
+                number, other_number = (number_of(cell.text, each, units, True) for each in (mark, _OTHER_MARK[mark]))
                 note = f"{quote}, which is read as {number:g} and not as {other_number:g}"
                 if file.takes_options:
                     note += f"; if that is wrong, add ?locale={'de' if mark == '.' else 'en'} to the file's name"
                 return mark, [note] if is_doubtful else []
-        plain, _ = split_number(cell.text) or (cell.text, "")
+        plain, _ = split_number(split_scale(cell.text)[0]) or (cell.text, "")
         fix = f"write {plain}0 if it is, and {plain.replace(separator, '')} in all such cells if it is not"
         if file.takes_options:
             fix += "; or add ?locale=de (decimal comma) or ?locale=en (decimal point) to the file's name"
@@ -299,12 +319,24 @@ class NumberEvidence:
         notes = []
         if words := [repr(gap) for gap in self.gaps if not is_missing_number(gap) and any(map(str.isalpha, gap))]:
             notes.append(f"column {name!r} has numbers, so {summarize_names(words)} counts as an empty cell")
-        cell = self._first(lambda kind: kind.unit and kind.unit != "%" and not is_currency(kind.unit))
+        cell = self._first(
+            lambda kind: kind.is_abbreviated or (kind.unit not in ("", "%") and not is_currency(kind.unit))
+        )
         if cell is not None:
             notes.append(
-                f"column {name!r} is read as numbers, such as {cell.text!r} as {number_format.number(cell.text):g}"
+                f"column {name!r} is read as numbers, such as {cell.text!r} as {number_format.number(cell.text):.12g}"
             )
         return notes
+
+
+def dash_note(readings: Mapping[str, NumberReading]) -> list[str]:
+    """Return one note on all columns with a dash among their numbers, which statistical offices write for zero."""
+    names = [name for name, reading in readings.items() if reading.first_dash]
+    if not names:
+        return []
+    likewise = f", and likewise {summarize_names(list(map(repr, names[1:])), 8)}" if names[1:] else ""
+    quote = f"column {names[0]!r} has {readings[names[0]].first_dash}{likewise}"
+    return [f"{quote}; a dash is read as a missing number, so if it means zero, write 0 in these cells"]
 
 
 def common_decimal_mark(columns: Iterable[NumberEvidence]) -> str:

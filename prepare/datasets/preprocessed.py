@@ -14,7 +14,7 @@ from ...executor.data.tensors import Array, as_numeric
 from .cell_values import category_of
 from .class_spellings import merged_spellings
 from .date_columns import are_dates, days_in
-from .leaks import SAMPLED_ROWS, find_leaks, leak_note
+from .leaks import SAMPLED_ROWS, find_leaks, leak_notes
 from .notes import summarize_names
 from .preprocessing import (
     ColumnEncoding,
@@ -28,8 +28,6 @@ from .preprocessing import (
 )
 from .table_columns import check_same_units
 from .targets import check_classes, input_names
-
-_LEAKS_SHOWN = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +63,7 @@ def fit_table(
     leaking_names = tuple(name for group in leaks for name in group)
     preprocessing = Preprocessing(target=target_encoding, columns=encodings, leaks=leaking_names or UNSET)
     notes += spelling_notes + table_notes(encodings, kept_parts)
-    return FittedTable(preprocessing, kept_parts, notes, [leak_note(group, target) for group in leaks[:_LEAKS_SHOWN]])
+    return FittedTable(preprocessing, kept_parts, notes, leak_notes(leaks, target))
 
 
 def holds_dates(columns: Columns, name: str, categorical: Collection[str]) -> bool:

@@ -19,6 +19,7 @@ class TableColumns(Columns):
 
     number_formats: Mapping[str, NumberFormat] = field(default_factory=dict)  # Plain numbers need none.
     date_order: str = ""  # The order of day, month and year for dates that do not show theirs, if the file tells it.
+    takes_options: bool = False  # Whether the user can give a locale after the source's name.
 
 
 def number_formats_of(columns: Columns) -> Mapping[str, NumberFormat]:
@@ -34,6 +35,11 @@ def formats_for_later_files(train: Columns, names: Iterable[str]) -> TrainedForm
 def date_order_of(columns: Columns) -> str:
     """Return the order of day, month and year that a table's file suggests, or ""."""
     return columns.date_order if isinstance(columns, TableColumns) else ""
+
+
+def takes_options(columns: Columns) -> bool:
+    """Return whether advice may ask for a locale after the source's name."""
+    return isinstance(columns, TableColumns) and columns.takes_options
 
 
 def check_same_units(first: Columns, other: Columns) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from ..datasets.cell_values import category_of, is_gap_marker, is_missing_number
 from ..datasets.date_columns import are_dates
@@ -16,29 +16,42 @@ from .table_cells import ARRAY_CELL
 
 _CLASS_NAMES = ("label", "labels", "survived", "churn", "diagnosis", "species", "class")
 _TARGET_NAMES = ("target", *_CLASS_NAMES, "outcome", "price", "y")
-_ID_NAME = re.compile(r"(?i:(.*[ _.])?id|index|rownames|unnamed: 0)|.*[a-z]I[dD]")
+_ID_NAME = re.compile(r"(?i:(.*[ _.])?id|id[ _.].*|index|rownames|unnamed: 0)|.*[a-z]I[dD]")
+_SERIAL_NAME = re.compile(
+    r"(?i:(.*[\W_])?(n[or°º]|number|code)\.?|.*nummer|(c[oó]digo|codice|c[oó]d|nr|n[°º]|№|код|номер)([\W_].*)?)"
+    r"|.*[a-z](N[or]|Number|Code)"
+)
+"""Matches names such as "Order No." and "Código Venda", which mean an id only above mostly distinct whole numbers."""
+_YEAR = re.compile(r"(19|20)\d\d")
 _ENDING = re.compile(r"\d([A-Z]+)$")
 _DIGITS = re.compile(r"[-+−]?[\d.,'’\s]*\d[.,]?(e[-+]?\d+)?", re.IGNORECASE)
 _NUMBERED_CLASSES_MAX = 10
+_UNREADABLE_CATEGORIES_MAX = 30  # More values of unreadable numbers are measurements, and no categories.
 _RECURRING_SHARE = 0.8
 _WORDS_AMONG_NUMBERS_MAX = 3
 _CATEGORY_WORDS_MAX = 3  # on average
 
 
-def guess_roles(cells: Mapping[str, Sequence[str]]) -> dict[str, ColumnRole]:
-    """Return each column's role. The target has a usual name, or holds classes at the table's edge, or is the last."""
+def guess_roles(cells: Mapping[str, Sequence[str]], unreadable_names: Collection[str] = ()) -> dict[str, ColumnRole]:
+    """Return each column's role. The target has a usual name, or holds classes at the table's edge, or is the last.
+
+    `unreadable_names` are columns that the reader refuses as numbers. They hold categories, or are not used.
+    """
     values = {name: _values(column) for name, column in cells.items()}
     roles = {name: _input_role(name, column) for name, column in values.items()}
+    for name in unreadable_names:
+        roles[name] = "category" if _have_few_classes(values[name], _UNREADABLE_CATEGORIES_MAX) else ""
     arrays = [name for name in cells if values[name][:1] == [ARRAY_CELL]]
-    names = [name for name in cells if roles[name] and not are_dates(values[name]) and not _ID_NAME.fullmatch(name)]
+    names = [name for name in cells if roles[name] and not are_dates(values[name]) and not _are_ids(name, values[name])]
     candidates = [name for word in _TARGET_NAMES for name in cells if name.lower() == word]
+    candidates = [name for name in candidates if roles[name] or name not in unreadable_names]
     candidates += [name for name in names[-1:] if _last_word(name) in _TARGET_NAMES]
     candidates += [name for name in names[-1:] if roles[name] == "category" or len(set(values[name])) == 2]
     candidates += [name for name in names[:1] if roles[name] == "category"] + names[-1:]
     if arrays:
         roles = {name: "input" if name == arrays[0] else "" for name in cells}
     for target in candidates[:1]:
-        roles[target] = "class" if _are_classes(target, values[target]) else "number"
+        roles[target] = "class" if target in unreadable_names or _are_classes(target, values[target]) else "number"
     return roles
 
 
@@ -49,7 +62,22 @@ def _last_word(name: str) -> str:
 
 def unused_reason(name: str, cells: Sequence[str]) -> str:
     """Return why a model cannot learn from a column, or "" if it can."""
-    return _unused_reason(name, _values(cells))
+    values = _values(cells)
+    reason = _unused_reason(name, values)
+    return "mostly empty" if reason == "identifier" and 2 * len(values) < len(cells) else reason
+
+
+def look_like_numbers(cells: Sequence[str]) -> bool:
+    """Return whether nearly all cells are numbers or gaps, though the reader may still refuse the column."""
+    return _are_numbers(_values(cells))
+
+
+def _are_ids(name: str, values: Sequence[str]) -> bool:
+    if name.lower() == "unnamed: 0" and all(map(_YEAR.fullmatch, values)):
+        return False
+    if _SERIAL_NAME.fullmatch(name) and all(map(str.isdecimal, values)) and 2 * len(set(values)) > len(values):
+        return True
+    return _ID_NAME.fullmatch(name) is not None
 
 
 def _unused_reason(name: str, values: Sequence[str]) -> str:
@@ -58,7 +86,7 @@ def _unused_reason(name: str, values: Sequence[str]) -> str:
         return "images or lists, which must be the only input"
     if distinct_count < 2:
         return "constant" if values else "empty"
-    if _ID_NAME.fullmatch(name):
+    if _are_ids(name, values):
         return "" if _recur(values) else "identifier"
     if _are_numbers(values) or are_dates(values) or _have_few_classes(values, CATEGORIES_MAX):
         return ""
@@ -107,7 +135,8 @@ def _are_numbers(values: Sequence[str]) -> bool:
     texts = [value for value in values if value not in numbers and not is_gap_marker(value)]
     if not are_dates(texts):
         texts = [text for text in texts if not is_quantity(text)]
-    return len(texts) <= 0.1 * len(values) and not _are_codes(values) and not are_dates(displayed_values)
+    are_codes = not evidence.has_abbreviated_numbers and _are_codes(values)
+    return len(texts) <= 0.1 * len(values) and not are_codes and not are_dates(displayed_values)
 
 
 def _recur(values: Sequence[str]) -> bool:
@@ -132,7 +161,7 @@ def _have_few_classes(values: Sequence[str], limit: int) -> bool:
 def _input_role(name: str, values: Sequence[str]) -> ColumnRole:
     if _unused_reason(name, values):
         return ""
-    is_quantity_or_date = not _ID_NAME.fullmatch(name) and (_are_numbers(values) or are_dates(values))
+    is_quantity_or_date = not _are_ids(name, values) and (_are_numbers(values) or are_dates(values))
     return "input" if is_quantity_or_date else "category"
 
 

@@ -23,12 +23,13 @@ from ..datasets.preprocessing import gaps_in
 from ..datasets.problem_groups import valid_unicode
 from ..datasets.targets import select_columns
 from ..readers.excel import list_sheets
+from ..readers.labels import UnreadableNumbers
 from ..readers.load import ReadOptions, pieces
 from ..readers.opening import opened
 from ..readers.raw_tables import load_raw_table
 from ..readers.sources import EXCEL_SUFFIXES, SHEET_QUERY, format_suffix
 from ..spec import GraphSpec
-from .column_guesses import guess_roles, mixed_column_notes, unused_reason
+from .column_guesses import guess_roles, look_like_numbers, mixed_column_notes, unused_reason
 from .reports import ColumnRole, GraphData
 from .table_cells import table_cells
 
@@ -40,6 +41,7 @@ _CELL_MAX_CHARS = 80
 _IMAGE_SIDE = 64  # Larger images, and images of different sizes, are resized to this.
 _BYTE_TOKENS = 257
 _SUGGESTED_STEPS = 400
+_SKIPPED_SHARE_MAX = 0.02  # If more rows lack the guessed target, the user decides about them.
 
 
 def describe_data(spec: GraphSpec) -> GraphData:
@@ -63,29 +65,78 @@ def describe_data(spec: GraphSpec) -> GraphData:
                 and are_dates(cells[name])
                 and (problem := _date_problem(content, name))
             }
-            if cells and not (spec.target or spec.inputs):
-                usable_cells = {name: column for name, column in cells.items() if name not in date_problems}
-                report.guessed_settings = _settings_of(guess_roles(usable_cells))
-            spec = spec.updated(report.guessed_settings)
             report.columns = list(cells)
-            report.roles = [_role_of(name, spec) for name in cells]
             report.rows = [list(row) for row in islice(zip(*cells.values(), strict=True), _ROWS_SHOWN)]
-            if cells and not spec.target:
-                raise LocalError("no column is the target", fix="choose the column that the model should predict")
-            columns = _read(content, spec, report)
+            usable_cells = {name: column for name, column in cells.items() if name not in date_problems}
+            if cells and not (spec.target or spec.inputs):
+                columns, number_problems = _read_with_guessed_roles(content, spec, report, usable_cells)
+                spec = spec.updated(report.guessed_settings)
+            else:
+                columns = _read(content, spec, report)
+                unused_names = [name for name in usable_cells if not _role_of(name, spec)]
+                number_problems = _number_problems(
+                    content, [name for name in unused_names if look_like_numbers(cells[name])]
+                )
             # The page offers the other sheets itself.
             report.notes = [valid_unicode(note) for note in columns.notes if SHEET_QUERY not in note]
-            report.notes += _unused_notes(
-                {name: cells[name] for name in cells if not _role_of(name, spec)}, date_problems
-            )
+            report.notes += _unreadable_note(number_problems, spec)
+            readable_cells = {name: column for name, column in cells.items() if name not in number_problems}
+            unused_cells = {name: column for name, column in readable_cells.items() if not _role_of(name, spec)}
+            report.notes += _unused_notes(unused_cells, date_problems)
             if "inputs" in report.guessed_settings:
-                report.notes += mixed_column_notes(cells)
+                report.notes += mixed_column_notes(readable_cells)
             _add_shapes(report, columns, spec)
     except LocalError as error:
         is_inner_file = Path(str(spec.dataset_uri)) in Path(error.field).parents
         place = f"{Path(error.field).name}: " if is_inner_file else ""
         report.problem = valid_unicode(f"{place}{error.message} (fix: {error.fix})")
     return report
+
+
+def _read_with_guessed_roles(
+    content: Any, spec: GraphSpec, report: GraphData, cells: Mapping[str, list[str]]
+) -> tuple[Columns, dict[str, str]]:
+    """Return a table, and the problems of the columns that got another role because they cannot be read as numbers.
+
+    Only the reader sees every row, so the roles are guessed again after its refusal. Each round settles a column.
+    """
+    problems: dict[str, str] = {}
+    report.guessed_settings = _settings_of(guess_roles(cells))
+    while True:
+        try:
+            return _read(content, spec.updated(report.guessed_settings), report), problems
+        except UnreadableNumbers as error:
+            new_problems = {name: error.problems[name] for name in cells if name in error.problems.keys() - problems}
+            problems |= new_problems
+            settings = _settings_of(guess_roles(cells, problems))
+            if not new_problems or "inputs" not in settings:
+                raise
+            report.guessed_settings = settings
+
+
+def _number_problems(content: Any, names: list[str]) -> dict[str, str]:
+    """Return the problems of those unused columns that the reader would refuse as numbers."""
+    with suppress(LocalError):  # Any other fault is reported when the column is chosen.
+        try:
+            if names:
+                next(pieces(content, ReadOptions(keep=names)), None)
+        except UnreadableNumbers as error:
+            return error.problems
+    return {}
+
+
+def _unreadable_note(problems: Mapping[str, str], spec: GraphSpec) -> list[str]:
+    """Return one note on all columns that cannot be read as numbers, which quotes a cell of the first."""
+    if not problems:
+        return []
+    unused_names = [name for name in problems if not _role_of(name, spec)]
+    category_names = [name for name in problems if _role_of(name, spec)]
+    groups = [
+        f"{outcome} (not readable as numbers): {summarize_names(list(map(repr, names)), _UNUSED_SHOWN)}"
+        for outcome, names in (("not used", unused_names), ("used as categories", category_names))
+        if names
+    ]
+    return [valid_unicode("; ".join([*groups, problems[(unused_names or category_names)[0]]]))]
 
 
 def _date_problem(content: Any, name: str) -> str:
@@ -136,6 +187,9 @@ def _role_of(name: str, spec: GraphSpec, has_text: bool = False) -> ColumnRole:
 
 
 def _read(content: Any, spec: GraphSpec, report: GraphData) -> Columns:
+    report.roles = [_role_of(name, spec) for name in report.columns]
+    if report.columns and not spec.target:
+        raise LocalError("no column is the target", fix="choose the column that the model should predict")
     options: dict[str, Any] = {
         "keep": [*spec.inputs, spec.target] if spec.inputs else None,
         "categorical": spec.categorical or (),
@@ -159,11 +213,15 @@ def _add_shapes(report: GraphData, columns: Columns, spec: GraphSpec) -> None:
     selection = (target, spec.value("inputs"), spec.categorical or ())
     if target in columns and is_scalar_table(columns):
         report.rows_without_target = int(gaps_in(columns, target).sum())
+        are_few = 0 < report.rows_without_target <= _SKIPPED_SHARE_MAX * columns.rows
+        if are_few and "target" in report.guessed_settings and "skip_invalid" not in spec.given():
+            report.guessed_settings["skip_invalid"] = True
+            spec = spec.updated({"skip_invalid": True})
         train, validation, notes = split_distinct(columns, spec.value("validation"), target, spec.value("inputs"))
         parts = [train] if validation is None else [train, validation]
         table = fit_table(parts, *selection, spec.value("skip_invalid"))
         report.notes += [*table.notes, *notes]
-        report.preparation_notes = table.notes
+        report.preparation_notes = [note for note in table.notes if not note.startswith("left out ")]
         report.warnings = table.leak_notes
         examples = table.preprocessing.examples(table.parts[0].take(slice(1)))
     else:

@@ -154,5 +154,6 @@ def _number(column: ColumnEncoding, cell: str) -> Array:
         return np.array([number_format.number(cell)])
     except ValueError:
         example = f"1234{number_format.decimal_mark or '.'}5 {number_format.unit}".strip()
-        fix = f"write a number like {example}, or leave it empty"
+        form = "a percentage with its sign, like 5%" if number_format.unit == "%" else f"a number like {example}"
+        fix = f"write {form}, or leave it empty"
         raise LocalError(f"column {column.name!r} has {cell[:40]!r}", field="row", fix=fix) from None

@@ -28,6 +28,7 @@ from ..datasets.number_formats import (
     NumberFormat,
     NumberReading,
     common_decimal_mark,
+    dash_note,
 )
 from ..datasets.table_columns import TableColumns, trained_formats
 from .arrow_records import features_of
@@ -117,6 +118,7 @@ class ArrowSource:
                 notes.append(f"column {name!r} holds numbers as text, and is read as numbers")
                 notes += number_readings[name].notes
             values.setdefault(name, {label: number for number, label in enumerate(classes.get(name, ()))})
+        notes += dash_note(number_readings)
         readers = {name: self._image_reader(name, reading) for name in names if is_image(kinds[name])}
         size = next((reader.resized for reader in readers.values()), None)
         locale = options_of(self.source).locale
@@ -188,15 +190,15 @@ class ArrowSource:
             takes_options=name_suffix(self.source) in JSON_SUFFIXES,
             decimal_mark=lambda: common_decimal_mark(evidence_by_column.values()),
         )
-        return {
-            name: read_as_numbers(
-                name,
+        columns = {
+            name: (
                 evidence,
                 texts_by_column[name],
                 replace(file.for_column(name, trained, evidence_by_column), locate=partial(self._row_of_cell, name)),
             )
             for name, evidence in evidence_by_column.items()
         }
+        return read_as_numbers(columns)
 
     def _row_of_cell(self, name: str, cell: Cell) -> str:
         return self._row_of(name, cell.text)

@@ -16,6 +16,7 @@ from .chat_exports import exported_conversation
 from .chat_forms import RECORD_COLUMNS
 from .json_records import json_records
 from .layout_options import LayoutOptions, options_of
+from .option_checks import check_options
 from .parts import SPLIT_FIX, part_of, splits_of
 from .record import ChatRecord as ChatRecord
 from .record import OnBadLine, numbered, refuse_line
@@ -169,6 +170,7 @@ def _folder_records(folder: Path, files: SplitFiles, on_bad_line: OnBadLine) -> 
 
 
 def _file_records(path: Path, suffix: str, on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
+    check_options(path)
     if read := _FILE_READERS.get(suffix):
         records = read(path, on_bad_line)
         notes = encoding_notes(path)

@@ -36,11 +36,12 @@ from ..datasets.number_formats import (
     NumberReading,
     TrainedFormats,
     common_decimal_mark,
+    dash_note,
 )
 from ..datasets.table_columns import TableColumns, trained_formats
 from .csv_records import CsvFile, open_csv
 from .excel_cell_types import text_positions
-from .labels import are_quantities, read_as_numbers, spelling_note
+from .labels import NumberColumn, are_quantities, read_as_numbers, spelling_note
 from .values import Classes, class_names
 
 _NUMBER_SAMPLE_SIZE = 100  # The distinct numbers sampled per column, to compare with its count of distinct texts.
@@ -76,7 +77,9 @@ def csv_pieces(
     if mixed_columns:
         _scan(file, mixed_columns)  # their numbers are class names too
     classes = {column.name: column.number_classes() for column in columns if column.is_text}
-    notes = (*file.notes, *quote_notes, *(note for column in columns for note in column.notes()))
+    place_word = _place_word(file)
+    notes = (*file.notes, *quote_notes, *(note for column in columns for note in column.notes(place_word)))
+    notes += tuple(dash_note({column.name: column.reading for column in columns if column.reading}))
     notes += tuple(note for name in classes if name not in categorical for note in date_note(name, classes[name]))
     date_order = conventions.date_order()
     for lines, cells_by_column in file.pieces([column.place for column in columns]):
@@ -87,11 +90,16 @@ def csv_pieces(
             str(path),
             classes,
             places,
-            in_lines=True,
+            in_lines=not file.is_workbook,
             notes=notes,
             number_formats=formats,
             date_order=date_order,
+            takes_options=True,
         )
+
+
+def _place_word(file: CsvFile) -> str:
+    return "row" if file.is_workbook else "line"
 
 
 def _scan(file: CsvFile, columns: Sequence[_Column]) -> list[str]:
@@ -125,6 +133,7 @@ class _Conventions:
         delimiter = "" if file.is_workbook else file.delimiter
         evidence = FileEvidence(
             str(file.path),
+            locate=lambda cell: f"{_place_word(file)} {cell.line}",
             delimiter=delimiter,
             locale=file.locale,
             is_workbook=file.is_workbook,
@@ -133,13 +142,15 @@ class _Conventions:
         columns = [column for column in self.columns if not column.is_text]
         evidence_by_column = {column.name: column.evidence for column in columns}
         stored_names = self._stored_number_names(columns) if file.is_workbook else set()
-        formats = {}
+        number_columns = dict[str, NumberColumn]()
         for column in columns:
             column_file = evidence.for_column(column.name, trained, evidence_by_column)
             column_file = replace(column_file, is_stored_number=column.name in stored_names)
-            column.reading = read_as_numbers(
-                column.name, column.evidence, [*column.number_sample, *column.texts], column_file
-            )
+            number_columns[column.name] = column.evidence, [*column.number_sample, *column.texts], column_file
+        readings = read_as_numbers(number_columns)
+        formats = {}
+        for column in columns:
+            column.reading = readings[column.name]
             # Between semicolons, even a decimal point could be taken for a separator of thousands.
             if column.reading.format != NumberFormat() or (delimiter == ";" and self.decimal_mark == "."):
                 formats[column.name] = column.reading.format
@@ -282,10 +293,10 @@ class _Column:
         self.labels = {label: number for number, label in enumerate(labels)}
         return labels
 
-    def notes(self) -> list[str]:
+    def notes(self, place_word: str) -> list[str]:
         """Return a note on classes that are spelt in several ways, or those on how the numbers are read."""
         if self.reading is None:
-            return spelling_note(self.name, self.texts, lambda text: f"line {self.texts[text]}")
+            return spelling_note(self.name, self.texts, lambda text: f"{place_word} {self.texts[text]}")
         return self.reading.notes
 
     def values(self, cells: Sequence[str]) -> Array:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from unicodedata import normalize
 
 from ...protocol.errors import LocalError
@@ -11,6 +11,7 @@ from ..datasets.cell_values import is_missing_number
 from ..datasets.date_columns import are_dates
 from ..datasets.notes import summarize_names
 from ..datasets.number_formats import FileEvidence, NumberEvidence, NumberReading
+from .values import LEAVE_OUT
 
 PLAIN_NUMBER = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)(e[-+]?\d+)?", re.IGNORECASE)
 _QUANTITY = re.compile(
@@ -27,6 +28,19 @@ _SPELLINGS_SHOWN = 6
 Locator = Callable[[str], str]  # from a text to the first line or row that has it
 
 
+NumberColumn = tuple[NumberEvidence, Collection[str], FileEvidence]  # The texts are some of its distinct cells.
+
+
+class UnreadableNumbers(LocalError):
+    """A table has columns of numbers that cannot be read. The message is about the first of them."""
+
+    def __init__(
+        self, message: str, *, field: str = "", fix: str = "", problems: Mapping[str, str] | None = None
+    ) -> None:
+        super().__init__(message, field=field, fix=fix)
+        self.problems = dict(problems or {})  # each such column's message and fix
+
+
 def is_quantity(text: str) -> bool:
     """Return whether a text is a number, possibly with a unit, a bound or separators."""
     return len(text) <= _QUANTITY_MAX_CHARS and _QUANTITY.fullmatch(text.strip()) is not None
@@ -41,12 +55,31 @@ def are_quantities(texts: Collection[str]) -> bool:
     return any(map(PLAIN_NUMBER.fullmatch, quantities)) or not are_dates(quantities)  # 04.03.2024 looks like a number.
 
 
-def read_as_numbers(name: str, evidence: NumberEvidence, texts: Collection[str], file: FileEvidence) -> NumberReading:
-    """Return how a column that is mostly numbers is read. Raises LocalError for a cell that prevents that.
+def read_as_numbers(columns: Mapping[str, NumberColumn]) -> dict[str, NumberReading]:
+    """Return how a table's columns that are mostly numbers are read. Raises UnreadableNumbers."""
+    readings = {}
+    errors = {}
+    for name, column in columns.items():
+        try:
+            readings[name] = _number_reading(name, *column)
+        except LocalError as error:
+            if error.field != column[2].source:  # The fault lies in an option, and not in the column.
+                raise
+            errors[name] = error
+    if not errors:
+        return readings
+    first = next(iter(errors.values()))
+    problems = {name: f"{error.message} (fix: {error.fix})" for name, error in errors.items()}
+    is_needed = any(file.follows_training for _, _, file in columns.values())
+    fix = first.fix if is_needed else f"{first.fix}; or {LEAVE_OUT}"
+    raise UnreadableNumbers(first.message, field=first.field, fix=fix, problems=problems)
 
-    `texts` are some of its distinct cells.
-    """
+
+def _number_reading(name: str, evidence: NumberEvidence, texts: Collection[str], file: FileEvidence) -> NumberReading:
     cell = evidence.first_text
+    was_abbreviated = file.trained_format is not None and file.trained_format.is_abbreviated
+    if cell is None and not (evidence.has_abbreviated_numbers or was_abbreviated):
+        cell = evidence.first_abbreviation
     if cell is None and {text.lower() for text in texts} == {"1", "x", "2"}:  # the results of matches
         cell = next(iter(evidence.gaps.values()))
     if cell is None:

@@ -10,6 +10,7 @@ from sklearn import datasets
 
 from cyxnode.executor.data.columns import Columns
 from cyxnode.prepare.datasets.date_values import days_of
+from cyxnode.prepare.datasets.notes import DataWarning
 from cyxnode.prepare.datasets.preprocessing import RECORD, recorded_preprocessing
 from cyxnode.prepare.editor import trying
 from cyxnode.prepare.editor.column_guesses import guess_roles
@@ -266,8 +267,8 @@ def test_codes_can_be_the_target_and_abbreviated_numbers_are_not_dropped(tmp_pat
     codes = [f"{2000 + row % 9}{'PASS' if row % 2 else 'FAIL'}" for row in range(300)]
     assert described(tmp_path, {"noise": NOISE, "code": codes}).roles == ["input", "class"]
     views = [f"{row / 10}{'KM'[row % 2]}" for row in range(300)]
-    report = describe_data(GraphSpec(dataset_uri=saved(tmp_path, {"noise": NOISE, "views": views})))
-    assert "column 'views' has numbers" in report.problem
+    with pytest.warns(DataWarning, match="'views' is read as numbers"):
+        assert described(tmp_path, {"noise": NOISE, "views": views}).roles == ["input", "number"]
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ from cyxnode.prepare.datasets.table_columns import is_read_for_prediction
 from cyxnode.prepare.jobs import data as job_data
 from cyxnode.prepare.jobs.data import load_like, training_data
 from cyxnode.prepare.jobs.predictions import load_raw
+from cyxnode.prepare.readers.chat_records import read_records
 from cyxnode.prepare.readers.load import load, load_tokens
 from cyxnode.protocol.errors import LocalError
 from support.training.data_jobs import job_of
@@ -181,6 +182,6 @@ def test_a_locale_applies_to_the_texts_of_json(tmp_path):
 )
 def test_an_option_that_a_format_does_not_use_is_refused(tmp_path, name, option):
     (tmp_path / name.partition("?")[0]).write_text('{"text": "a"}\n')
-    for read in (load, lambda path: load_tokens(path, object(), 8, None)):
+    for read in (load, lambda path: load_tokens(path, object(), 8, None), lambda path: list(read_records(path))):
         with pytest.raises(LocalError, match=f"to which {option}=.* does not apply.*remove {option}="):
             read(f"{tmp_path}/{name}")
