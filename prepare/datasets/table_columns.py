@@ -69,8 +69,3 @@ def trained_formats() -> TrainedFormats:
 def is_read_for_prediction() -> bool:
     """Return whether the table being read gets one prediction for each row. A validation file does not."""
     return _TRAINED_FORMATS.get(None) is not None
-
-
-def is_read_for_predictions() -> bool:
-    """Return whether the caller is within `reading_as_trained`, which a model without numbers gives no formats."""
-    return _TRAINED_FORMATS.get(None) is not None

@@ -90,7 +90,7 @@ def csv_pieces(
             str(path),
             classes,
             places,
-            in_lines=not file.is_workbook,
+            in_lines=True,
             notes=notes,
             number_formats=formats,
             date_order=date_order,

@@ -11,7 +11,7 @@ from itertools import islice
 from operator import itemgetter
 
 from ..datasets.class_checks import header_key
-from ..datasets.table_columns import is_read_for_predictions
+from ..datasets.table_columns import is_read_for_prediction
 from .layout import Layout
 from .layout_cells import (
     Row,
@@ -147,7 +147,7 @@ class Body:
             return None
         if is_bare_label(label) and self._misses < _MISSES_MAX:
             self._kept_labels.add(label)
-        if ends_table and self._pattern.numbers and is_bare_label(label) and not is_read_for_predictions():
+        if ends_table and self._pattern.numbers and is_bare_label(label) and not is_read_for_prediction():
             self._findings.add("doubtful", row)
         self._totals.add([row])
         return self._fitted(row, is_last=is_last)

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from statistics import median
 
 from ..datasets.class_checks import header_key
-from ..datasets.table_columns import is_read_for_predictions, trained_formats
+from ..datasets.table_columns import is_read_for_prediction, trained_formats
 from .layout_cells import Pattern, cell_at, is_rule, kind_of
 
 _LABEL_WORDS_MAX = 3  # A column whose cells usually have more words holds sentences.
@@ -46,7 +46,7 @@ def keeping_for(
     if not is_text:
         number_places = {place for name, place in places_by_name.items() if name in trained_formats()}
         value_places = (pattern.values - pattern.numbers) | (number_places or pattern.numbers)
-        return Keeping(places, False, value_places if is_read_for_predictions() else None)
+        return Keeping(places, False, value_places if is_read_for_prediction() else None)
     has_expected_name = not set(map(header_key, expected_names)).isdisjoint(map(header_key, places_by_name))
     word_counts = ([len(cell_at(cells, place).split()) for cells in records] or [0] for place in places)
     holds_texts = has_expected_name or any(median(counts) > _LABEL_WORDS_MAX for counts in word_counts)
