@@ -16,9 +16,10 @@ A cancellation leads to VOIDING from each open state, and a winner that starts l
 
 Without a viable bid, the announce is repeated every second. That usually lasts a minute, but only seconds if nodes
 decline for reasons that waiting cannot change (see `declines.py`). Bidding closes 0.3 s after the first bid, or once
-all invited nodes have responded. A large pool gets up to 1.5 s for the counterbids that `worker/bidding/open_auctions.py`
-explains. A bid wins only if the chain confirms its node's track record and stake. If a cheaper bid has come to nothing,
-it may have kept other nodes silent, and the buyer reopens the bidding before it pays more (see `reopening.py`).
+all invited nodes have responded. A large pool gets up to 1.5 s for the counterbids that
+`worker/bidding/open_auctions.py` explains. A bid wins only if the chain confirms its node's track record and stake. If
+a cheaper bid has come to nothing, it may have kept other nodes silent, and the buyer reopens the bidding before it pays
+more (see `reopening.py`).
 
 For example, three of four invited nodes bid for a small job, and the fourth stays silent. The buyer puts no value on
 time. Bids rank by `ranking.cost`, which doubles a newcomer's price, and adds half for a node that has been paid
