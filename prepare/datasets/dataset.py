@@ -25,9 +25,10 @@ from ...protocol.envelope.cid import CHUNK_BYTES, cid_of_leaves, leaf_of
 from ...protocol.errors import ExecutionFailed, LocalError
 from .cell_values import is_missing
 from .manifest import Column, Manifest, decode_manifest, encode_manifest
+from .number_formats import NumberFormat
 from .problem_groups import valid_unicode
 from .statistics import RunningMoments
-from .table_columns import TableColumns, check_same_units, date_order_of, number_formats_of
+from .table_columns import TableColumns, check_same_units, date_order_of, merged_formats
 
 MANIFEST = "manifest.json"
 
@@ -58,6 +59,7 @@ def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
     size = 0
     validation_rows = 0
     notes = dict[str, None]()
+    number_formats = dict[str, NumberFormat]()
     for piece in pieces:
         if first is None:
             first = piece
@@ -66,6 +68,7 @@ def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
         notes |= dict.fromkeys(valid_unicode(shortened(note, NOTE_MAX_CHARS)) for note in piece.notes)
         check_same_schema(first, piece)
         check_same_units(first, piece)
+        number_formats = merged_formats(number_formats, first, piece)
         if dict(piece.classes) != dict(first.classes):
             raise piece.refusal(
                 "has text labels that first appear late in the data", "convert them to class indices first"
@@ -89,7 +92,7 @@ def _write(folder: Path, pieces: Iterable[Columns]) -> Manifest:
             _cid(folder / _column_filename(index)),
             moments[name].statistics(),
             first.classes.get(name, ()),
-            number_formats_of(first).get(name, UNSET),
+            number_formats.get(name, UNSET),
         )
         for index, (name, array) in enumerate(first.items())
     ]

@@ -73,6 +73,15 @@ def are_dates(cells: Collection[str]) -> bool:
     return any(_days(sample, DateEncoding(order, words=words)) is not None for order in ("time", *_ORDER_NAMES))
 
 
+def may_be_date(cell: str) -> bool:
+    """Return whether a single cell can belong to a column of dates, in any known language."""
+    if are_dates([cell]):
+        return True
+    if len(cell) >= 80 or not _MAY_BE_DATE.search(cell):
+        return False
+    return bool(first_date([english_date(cell, date_words([cell])).replace(". ", "/")]))
+
+
 def has_unclear_dates(cells: Iterable[str], separators: str = "-/.") -> bool:
     """Return whether one of a column's first cells is a date such as 03/04/2024, whose order may be unclear."""
     return any(match and match[2] in separators for match in map(_NUMERIC_DATE.match, islice(cells, _SAMPLED_CELLS)))

@@ -18,7 +18,8 @@ from ...executor.data.tensors import TYPES, Array, bytes_of_array, type_name
 from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX, LOADED_MAX_BYTES
 from ...protocol.errors import LocalError
 from .notes import summarize_names
-from .table_columns import check_same_units
+from .number_formats import NumberFormat
+from .table_columns import TableColumns, check_same_units, merged_formats
 
 _Layout = tuple[tuple[str, tuple[int, ...]], ...]  # type and shape of one example, for each column
 
@@ -103,6 +104,7 @@ class Spool:
         self._classes: dict[str, _ClassIndex] = {}
         self._places: list[Array] = []
         self._notes: dict[str, None] = {}
+        self._number_formats: dict[str, NumberFormat] = {}
         self.rows = 0
         self._validation_rows = 0
 
@@ -136,6 +138,7 @@ class Spool:
                 f"column {min(mismatched_names)!r} has both text and numbers", "give it values of one type"
             )
         check_same_units(first, piece)
+        self._number_formats = merged_formats(self._number_formats, first, piece)
         layout = tuple((type_name(piece[name]), piece[name].shape[1:]) for name in first)
         if layout not in self._layouts:
             self._widen(first, layout)
@@ -187,8 +190,11 @@ class Spool:
             for name, numbers in self._classes.items()
             if numbers.validation_only
         ]
+        first = self._first
+        if isinstance(first, TableColumns):
+            first = replace(first, number_formats=self._number_formats)
         return replace(
-            self._first,
+            first,
             arrays=arrays,
             classes={name: labels for name, (labels, _) in classes.items()},
             places=np.concatenate(self._places) if len(self._places) == len(self._pieces) else None,

@@ -47,6 +47,12 @@ class NumberFormat(msgspec.Struct, frozen=True):
         """Return a cell's number, or NaN for a gap. Raises ValueError."""
         return number_of(cell, self.decimal_mark, self.units, self.is_abbreviated)
 
+    def merged(self, later: NumberFormat) -> NumberFormat:
+        """Return a format that also reads the cells of a later file. The earlier decimal mark and unit prevail."""
+        units = (*self.units, *(unit for unit in later.units if is_flag(unit) or not self.unit))
+        is_abbreviated = self.is_abbreviated or later.is_abbreviated
+        return NumberFormat(self.decimal_mark or later.decimal_mark, tuple(dict.fromkeys(units)), is_abbreviated)
+
     @property
     def unit(self) -> str:
         """The unit that is no flag, or ""."""
@@ -74,6 +80,7 @@ class FileEvidence:
     takes_options: bool = True  # whether the user can name a locale after the source's name
     is_workbook: bool = False
     is_stored_number: bool = False  # whether the column's `unclear_point` is a workbook's number, and not a text
+    find_stored_number: Callable[[], Cell | None] = lambda: None  # Returns a workbook's first number such as 1.061.
     decimal_mark: Callable[[], str] = str  # Returns the mark of the other columns, which may take another reading.
     trained_format: NumberFormat | None = None  # None if the training data had plain numbers
     follows_training: bool = False  # whether the column held numbers in training data that was read earlier
@@ -200,6 +207,8 @@ class NumberEvidence:
         """Return how a column without text is read. Raises LocalError if it has two readings or mixes units."""
         units = self._units(name, file)
         mark, notes = self._decimal_mark(name, file)
+        if mark == "," and self.unclear_point and (stored_cell := file.find_stored_number()):
+            raise self._stored_number_error(name, file, stored_cell)
         is_whole = all(kind.is_whole or kind.unclear_mark == _OTHER_MARK[mark or "."] for kind in self.numbers)
         is_displayed = any(kind.unit or kind.is_grouped or kind.unclear_mark == "," for kind in self.numbers)
         is_abbreviated = self.first_abbreviation is not None
@@ -217,6 +226,14 @@ class NumberEvidence:
 
     def _first(self, test: Callable[[NumberKind], object]) -> Cell | None:
         return next((cell for kind, cell in self.numbers.items() if test(kind)), None)
+
+    def _stored_number_error(self, name: str, file: FileEvidence, stored_cell: Cell) -> LocalError:
+        text_cell = self._first(lambda kind: kind.decimal_mark == ",") or self._first(lambda kind: kind.unclear_mark)
+        message = f"column {name!r} has the number {stored_cell.text} in {file.locate(stored_cell)}"
+        if text_cell is not None:
+            message += f" and the text {text_cell.text!r} in {file.locate(text_cell)}"
+        message += ", so a point would begin the decimals in some cells and separate thousands in others"
+        return LocalError(message, field=file.source, fix="convert the column's texts to numbers in the spreadsheet")
 
     def _units(self, name: str, file: FileEvidence) -> tuple[str, ...]:
         units = tuple(dict.fromkeys(kind.unit for kind in self.numbers if kind.unit))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -11,6 +11,7 @@ from ...executor.data.columns import Columns
 from .number_formats import NumberFormat, TrainedFormats
 
 _TRAINED_FORMATS = ContextVar[TrainedFormats]("trained_formats")
+_TRAINED_DATES = ContextVar[Collection[str]]("trained_dates")
 
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
@@ -25,6 +26,17 @@ class TableColumns(Columns):
 def number_formats_of(columns: Columns) -> Mapping[str, NumberFormat]:
     """Return the formats of the columns that do not have plain numbers."""
     return columns.number_formats if isinstance(columns, TableColumns) else {}
+
+
+def merged_formats(formats: Mapping[str, NumberFormat], first: Columns, piece: Columns) -> dict[str, NumberFormat]:
+    """Return the formats that read both the earlier pieces of a dataset and another one."""
+    merged = dict(formats)
+    for name, later in number_formats_of(piece).items():
+        has_fractions = piece is not first and name in first and first[name].dtype.kind == "f"
+        is_unlike = has_fractions and later.decimal_mark == ","  # It would turn the first piece's 1.125 into 1125.
+        addition = NumberFormat("", later.units, later.is_abbreviated) if is_unlike else later
+        merged[name] = merged.get(name, addition).merged(addition)
+    return merged
 
 
 def formats_for_later_files(train: Columns, names: Iterable[str]) -> TrainedFormats:
@@ -52,18 +64,28 @@ def check_same_units(first: Columns, other: Columns) -> None:
 
 
 @contextmanager
-def reading_as_trained(formats: TrainedFormats) -> Iterator[None]:
-    """Read tables for a prediction: these columns hold numbers, and their formats settle what has two readings."""
+def reading_as_trained(formats: TrainedFormats, date_names: Collection[str] = ()) -> Iterator[None]:
+    """Read tables for a prediction: these columns hold numbers, and their formats settle what has two readings.
+
+    `date_names` lists the columns that the model reads as dates.
+    """
     token = _TRAINED_FORMATS.set(formats)
+    dates_token = _TRAINED_DATES.set(date_names)
     try:
         yield
     finally:
         _TRAINED_FORMATS.reset(token)
+        _TRAINED_DATES.reset(dates_token)
 
 
 def trained_formats() -> TrainedFormats:
     """Return the formats of `reading_as_trained`, or nothing if the table is not read for a prediction."""
     return _TRAINED_FORMATS.get({})
+
+
+def trained_date_names() -> Collection[str]:
+    """Return the date columns of `reading_as_trained`, or nothing if the table is not read for a prediction."""
+    return _TRAINED_DATES.get(())
 
 
 def is_read_for_prediction() -> bool:

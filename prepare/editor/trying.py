@@ -65,7 +65,8 @@ def try_model(definition: str, weights: Path, source: Mapping[str, str] | str) -
     first_cells = {}
     if isinstance(source, str) and preprocessing.columns:
         numbers = [column.name for column in preprocessing.columns if not (column.categories or column.date)]
-        with opened(source) as content, reading_as_trained(dict.fromkeys(numbers)):  # It must keep the same rows.
+        dates = [column.name for column in preprocessing.columns if column.date]
+        with opened(source) as content, reading_as_trained(dict.fromkeys(numbers), dates):  # This keeps the same rows.
             if columns.rows * len(table_cells(content, 1)) > _REPEATED_CELLS_MAX:
                 first_cells = table_cells(content, _PREDICTIONS_SHOWN)
                 notes.append(

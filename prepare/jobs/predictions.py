@@ -119,7 +119,7 @@ def load_raw(source: Any, preprocessing: Preprocessing) -> Columns:
     categorical = [column.name for column in preprocessing.columns if column.categories or column.date]
     image_shape = preprocessing.image_shape
     formats = {column.name: column.number or None for column in preprocessing.columns if column.name not in categorical}
-    with reading_as_trained(formats):
+    with reading_as_trained(formats, [column.name for column in preprocessing.columns if column.date]):
         columns = load_named(source, keep=names, categorical=categorical, size=image_shape and image_shape[1:])
     return columns if "x" in columns and not preprocessing.columns else select_columns(columns, None, names)
 

@@ -12,7 +12,7 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import chain, islice
 from pathlib import Path
 
@@ -30,6 +30,7 @@ from ..datasets.date_columns import has_unclear_dates, may_begin_with_year, show
 from ..datasets.locales import date_order_in
 from ..datasets.notes import summarize_names
 from ..datasets.number_formats import (
+    Cell,
     FileEvidence,
     NumberEvidence,
     NumberFormat,
@@ -40,13 +41,14 @@ from ..datasets.number_formats import (
 )
 from ..datasets.table_columns import TableColumns, trained_formats
 from .csv_records import CsvFile, open_csv
-from .excel_cell_types import text_positions
+from .excel_cell_types import number_positions
 from .labels import NumberColumn, are_quantities, read_as_numbers, spelling_note
 from .values import Classes, class_names
 
 _NUMBER_SAMPLE_SIZE = 100  # The distinct numbers sampled per column, to compare with its count of distinct texts.
 _DISPLAYED_SAMPLE_SIZE = 1_000
 _SAMPLED_PIECES = 2
+_UNCLEAR_POINT = re.compile(r"-?[1-9]\d{0,2}\.\d{3}")
 _BARE_NUMBER = re.compile(r"[-+−－]?(\d*[.,．]?\d*(e[-+−]?\d+)?|nan|inf|infinity)", re.IGNORECASE)
 
 
@@ -145,7 +147,11 @@ class _Conventions:
         number_columns = dict[str, NumberColumn]()
         for column in columns:
             column_file = evidence.for_column(column.name, trained, evidence_by_column)
-            column_file = replace(column_file, is_stored_number=column.name in stored_names)
+            column_file = replace(
+                column_file,
+                is_stored_number=column.name in stored_names,
+                find_stored_number=partial(self._first_stored_number, column),
+            )
             number_columns[column.name] = column.evidence, [*column.number_sample, *column.texts], column_file
         readings = read_as_numbers(number_columns)
         formats = {}
@@ -163,8 +169,21 @@ class _Conventions:
             for column in columns
             if (cell := column.evidence.unclear_point) and column.evidence.decimal_marks != {"."}
         }
-        texts = text_positions(self.file.path, set(positions.values()))
-        return {name for name, position in positions.items() if position not in texts}
+        numbers = number_positions(self.file.path, set(positions.values()))
+        return {name for name, position in positions.items() if position in numbers}
+
+    def _first_stored_number(self, column: _Column) -> Cell | None:
+        """Return a workbook's first stored number in a column that a decimal comma would make 1,000 times larger."""
+        if not self.file.is_workbook:
+            return None
+        cells = {
+            (line, self.file.layout.places[column.place]): Cell(text, line)
+            for lines, (texts,) in self.file.pieces([column.place])
+            for line, text in zip(lines, texts, strict=True)
+            if _UNCLEAR_POINT.fullmatch(text)
+        }
+        positions = number_positions(self.file.path, cells)
+        return cells[min(positions)] if positions else None
 
     @cached_property
     def decimal_mark(self) -> str:

@@ -13,8 +13,8 @@ from .suffixes import file_of
 Position = tuple[int, int]  # a row, counted from 1, and a column, counted from 0
 
 
-def text_positions(path: Path, positions: Collection[Position]) -> set[Position]:
-    """Return those of some positions that hold text, in a workbook that has already been read without an error."""
+def number_positions(path: Path, positions: Collection[Position]) -> set[Position]:
+    """Return those of some positions that store a float, in a workbook that has already been read without an error."""
     if not positions:
         return set()
     from openpyxl import load_workbook
@@ -31,5 +31,5 @@ def text_positions(path: Path, positions: Collection[Position]) -> set[Position]
             (number, column)
             for number, row in enumerate(rows, 1)
             for column in columns
-            if (number, column) in positions and isinstance(row[column], str)
+            if (number, column) in positions and isinstance(row[column], float)
         }

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
+from operator import attrgetter
 from typing import IO
 
 from .layout_cells import Row, cell_at
@@ -39,15 +41,32 @@ def vertical_merges(sheet_xml: IO[bytes]) -> Merges | None:
     return merges
 
 
-def with_merged_values(rows: Iterator[Row], merges: Merges) -> Iterator[Row]:
-    """Yield the rows with the values of the merged cells that begin in one of them."""
-    open_merges = dict[int, tuple[int, str]]()  # For a column: the last row, and the value.
-    for number, cells, note in rows:
-        if open_merges := {place: merge for place, merge in open_merges.items() if merge[0] >= number}:
-            cells = cells + [""] * (max(open_merges) + 1 - len(cells))
-            for place, (_, text) in open_merges.items():
-                cells[place] = text
-        for place, last_row in merges.get(number, ()):
-            if cell_at(cells, place):
-                open_merges[place] = last_row, cells[place]
-        yield number, cells, note
+class MergedCells:
+    """Repeats the values of merged cells, and remembers where it did."""
+
+    def __init__(self, merges: Merges) -> None:
+        self._merges = merges
+        self._repeated_rows = dict[int, list[range]]()  # For each column, in ascending order.
+        self.filled_places = set[int]()
+
+    def fill(self, rows: Iterator[Row]) -> Iterator[Row]:
+        """Yield the rows with the values of the merged cells that begin in one of them."""
+        open_merges = dict[int, tuple[int, str]]()  # For a column: the last row, and the value.
+        for number, cells, note in rows:
+            if open_merges := {place: merge for place, merge in open_merges.items() if merge[0] >= number}:
+                cells = cells + [""] * (max(open_merges) + 1 - len(cells))
+                for place, (_, text) in open_merges.items():
+                    cells[place] = text
+                self.filled_places.update(open_merges)
+            for place, last_row in self._merges.get(number, ()):
+                if cell_at(cells, place):
+                    open_merges[place] = last_row, cells[place]
+                    self._repeated_rows.setdefault(place, []).append(range(number + 1, last_row + 1))
+            yield number, cells, note
+
+    def is_repeated(self, row_number: int, place: int) -> bool:
+        """Return whether `fill` has given a cell the value of an earlier row."""
+        spans = self._repeated_rows.get(place)
+        if not spans:
+            return False
+        return row_number in spans[bisect_right(spans, row_number, key=attrgetter("start")) - 1]

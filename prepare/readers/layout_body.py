@@ -6,7 +6,7 @@ Rows are handled in batches. A few set operations find the rows of a batch that 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from operator import itemgetter
 
@@ -44,13 +44,16 @@ _FOOTNOTE = re.compile(
 class Body:
     """Filters the rows below a header, and records what it leaves out in `findings`."""
 
-    def __init__(self, layout: Layout, findings: Findings, is_text: bool) -> None:
+    def __init__(
+        self, layout: Layout, findings: Findings, is_text: bool, is_repeated: Callable[[int, int], bool]
+    ) -> None:
         self._layout = layout
         self._pattern = layout.pattern
         self._keeps = layout.keeping.keeps
         self._findings = findings
         self._is_text = is_text
-        self._totals = Totals(layout.pattern)
+        self._is_repeated = is_repeated
+        self._totals = Totals(layout.pattern, is_repeated)
         self._misses = 0
         self._kept_labels = set[str]()  # The texts that look like the labels of totals, but are those of examples.
         self._first_place = layout.places[0]
@@ -165,7 +168,7 @@ class Body:
         is_category = bool(label) and any(label in map(str.strip, row[1]) for row in rows[1:])
         if is_category or (not label and len(self._pattern.numbers) < 2):
             return rows
-        totals = Totals(self._pattern)
+        totals = Totals(self._pattern, self._is_repeated)
         totals.add([row for row in rows[1:] if not label_of(row[1])])
         is_total = totals.is_total(rows[0][1])
         if is_total or is_bare_label(label):
@@ -177,7 +180,12 @@ class Body:
         if len(cells) < self._layout.width and len(self._layout.places) > 1 and is_comment(cells[0]):
             return not self._is_text or len(cells) == 1
         places = filled_places(cells)
-        if self._is_text or len(places) > 1 or len(self._layout.places) < 3 or kind_of(cells[places[0]]) != "word":
+        if (
+            self._is_text
+            or len(places) > 1
+            or len(self._layout.places) < 3
+            or self._pattern.kind_at(cells, places[0]) != "word"
+        ):
             return False
         is_among_values = places[0] == self._first_place and places[0] in self._pattern.values
         return is_among_values or (len(cells) == 1 and not self._layout.is_workbook)

@@ -11,7 +11,7 @@ from itertools import accumulate, pairwise
 from typing import Literal
 
 from ..datasets.cell_numbers import possible_numbers
-from ..datasets.cell_values import is_missing_number
+from ..datasets.cell_values import is_missing_number, split_scale
 
 Row = tuple[int, list[str], str]
 """The line in which a row begins, its cells, and a note if its quotes are doubtful."""
@@ -43,6 +43,12 @@ def _short_kind(cell: str) -> Kind:
 def is_value(cell: str) -> bool:
     """Return whether a cell is a number, a date or a time."""
     return kind_of(cell) in ("number", "date")
+
+
+def is_abbreviation(cell: str) -> bool:
+    """Return whether a cell can be an abbreviated number, such as 1.2M or 900K."""
+    is_candidate = len(cell) <= _VALUE_MAX_CHARS and split_scale(cell)[1] > 1
+    return is_candidate and bool(possible_numbers(cell, is_abbreviated=True))
 
 
 def is_plain_number(cell: str) -> bool:
@@ -98,6 +104,11 @@ class Pattern:
     values: frozenset[int]  # The columns of numbers or dates.
     numbers: frozenset[int]
     labels: frozenset[int]  # The columns that are mostly filled, and not with numbers.
+    abbreviated: frozenset[int]  # The columns with numbers such as 1.2M, among which 900K is no code.
+
+    def kind_at(self, cells: Sequence[str], place: int) -> Kind:
+        """Return what a row's cell holds, given its column."""
+        return _kind_in_column(cell_at(cells, place), place in self.abbreviated)
 
     def is_wide(self, cells: Sequence[str]) -> bool:
         """Return whether a row fills more than half as many cells as usual."""
@@ -105,8 +116,12 @@ class Pattern:
 
     def count(self, cells: Sequence[str]) -> tuple[int, int]:
         """Return how many values and how many words a row has in the columns of values."""
-        kinds = Counter(kind_of(cell_at(cells, place)) for place in self.values)
+        kinds = Counter(self.kind_at(cells, place) for place in self.values)
         return kinds["number"] + kinds["date"], kinds["word"]
+
+
+def _kind_in_column(cell: str, is_abbreviated: bool) -> Kind:
+    return "number" if is_abbreviated and is_abbreviation(cell) else kind_of(cell)
 
 
 def pattern_of(rows: Sequence[Row]) -> Pattern:
@@ -118,11 +133,14 @@ def pattern_of(rows: Sequence[Row]) -> Pattern:
     start = min(len(wide_rows) - 1, max(1, len(wide_rows) // 4))
     top_rows = {tuple(cells) for cells in wide_rows[:start] if not any(map(is_value, cells))}  # They may recur.
     body = [cells for cells in wide_rows[start:] if tuple(cells) not in top_rows] or wide_rows[start:]
+    abbreviated = frozenset(
+        place for cells in wide_rows for place, cell in enumerate(cells) if is_abbreviation(cell) and is_value(cell)
+    )
     columns = dict[int, Counter[Kind]]()
     codes = Counter[int]()  # Among codes such as "PC 17", those without letters are no numbers either.
     for cells in body:
         for place in filled_places(cells):
-            kind = kind_of(cells[place])
+            kind = _kind_in_column(cells[place], place in abbreviated)
             columns.setdefault(place, Counter())[kind] += 1
             codes[place] += kind == "word" and cells[place].strip()[-1].isdigit()
     for cells in wide_rows[:start]:  # A column with many gaps may have its only values there.
@@ -136,4 +154,4 @@ def pattern_of(rows: Sequence[Row]) -> Pattern:
     )
     numbers = frozenset(place for place in values if columns[place]["number"] > columns[place]["date"])
     labels = frozenset(place for place in columns.keys() - numbers if columns[place].total() >= 0.6 * len(body))
-    return Pattern(fill, values, numbers, labels)
+    return Pattern(fill, values, numbers, labels, abbreviated)

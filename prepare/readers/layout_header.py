@@ -247,7 +247,7 @@ class _Sample:
     def _descriptions_end(self, start: int) -> int:
         """Return the end of a block below the header that gives each column's code, unit and source, or `start`."""
         block = range(start, min(start + _DESCRIPTIONS_MAX, len(self.rows) - _DESCRIPTIONS_MAX))
-        kinds = {index: {kind_of(cell_at(self._cells(index), at)) for at in self.pattern.values} for index in block}
+        kinds = {index: {self.pattern.kind_at(self._cells(index), at) for at in self.pattern.values} for index in block}
         described = [index for index in block if "word" in kinds[index] and "number" not in kinds[index]]
         if len(described) < 2 or described[0] != start or 3 * len(described) < described[-1] - start:
             return start

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from ...protocol.causes import shortened
+from ..datasets.notes import summarize_names
 from .layout_cells import Row
 
 Reason = Literal["above", "units", "repeated", "between", "totals", "below", "beside", "short", "doubtful"]
@@ -39,6 +40,7 @@ class Findings:
     def __init__(self, row_word: str) -> None:
         self._row_word = row_word
         self._rows = dict[Reason, _Rows]()
+        self.merged_names = list[str]()  # The columns in which merged cells were repeated.
 
     def add(self, reason: Reason, row: Row) -> None:
         """Record a row. Rows of one reason must come in order."""
@@ -60,6 +62,9 @@ class Findings:
         elif header_lines and "above" in self._rows:
             clauses.insert(0, f"{self._row_word} {header_lines[0]} is read as the header")
         doubts = [text.format(self._listing(reason)) for reason, text in _KEPT.items() if reason in self._rows]
+        if self.merged_names:
+            names = summarize_names(list(map(repr, self.merged_names)), 8)
+            doubts.append(f"merged cells in {names} give their value to each row that they span")
         return tuple(filter(None, ("; ".join(clauses), *doubts)))
 
     def _listing(self, reason: Reason) -> str:

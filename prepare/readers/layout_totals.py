@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from decimal import Decimal
 
@@ -66,7 +66,9 @@ def _is_label(text: str) -> bool:
 class Totals:
     """The sums of a table's examples so far. Numbers are parsed only when a row is to be compared with them."""
 
-    def __init__(self, pattern: Pattern) -> None:
+    def __init__(self, pattern: Pattern, is_repeated: Callable[[int, int], bool]) -> None:
+        """`is_repeated` tells from a line and a column whether a cell repeats a merged one, which counts once."""
+        self._is_repeated = is_repeated
         self._pattern = pattern
         self._places = sorted(pattern.numbers)[-_COLUMNS_MAX:]
         self._recent_rows = deque[Row](maxlen=_WINDOW_ROWS)
@@ -154,7 +156,8 @@ class Totals:
             sums = np.zeros_like(self._sums)
             scale = self._new_count / len(self._recent_rows)
             for index, place in enumerate(self._places):
-                low, high = _extreme_readings(cell_at(cells, place) for _, cells, _ in self._recent_rows)
+                records = (cells for line, cells, _ in self._recent_rows if not self._is_repeated(line, place))
+                low, high = _extreme_readings(cell_at(cells, place) for cells in records)
                 sums[index] = sum(low), sum(high), len(low), sum(map(bool, low)), scale > 1
                 self._largest[index] = max(self._largest[index], max(map(abs, high), default=0))
             self._sums = self._sums + scale * sums
@@ -187,7 +190,8 @@ def _readings(cell: str) -> tuple[float, ...]:
     if cell[-4:-3] != ".":
         with suppress(ValueError):
             return (number,) if abs(number := float(cell)) < 1e100 else ()
-    return tuple(number for number in possible_numbers(cell) if abs(number) < 1e100) if 0 < len(cell) < 40 else ()
+    numbers = possible_numbers(cell, is_abbreviated=True) if 0 < len(cell) < 40 else ()
+    return tuple(number for number in numbers if abs(number) < 1e100)
 
 
 def _extreme_readings(cells: Iterable[str]) -> tuple[list[float], list[float]]:

@@ -13,7 +13,7 @@ from ...protocol.errors import LocalError, LocatedError
 from ..datasets.class_checks import header_key, repeats_header
 from .csv_splitting import split_csv
 from .excel import open_sheet
-from .excel_merges import with_merged_values
+from .excel_merges import MergedCells
 from .layout import Layout, choose_head, find_layout, row_word
 from .layout_body import Body
 from .layout_cells import Row, kind_of, may_repeat
@@ -79,8 +79,11 @@ def open_table(path: Path, expected_names: Collection[str] = (), *, is_text: boo
 
         def batches() -> Iterator[list[Row]]:
             body_rows = chain(sample[head.first_example :], rows)
-            body = Body(layout, findings, is_text)
-            yield from body.batches(with_merged_values(body_rows, merges) if merges else body_rows)
+            merged_cells = MergedCells(merges)
+            body = Body(layout, findings, is_text, merged_cells.is_repeated)
+            yield from body.batches(merged_cells.fill(body_rows) if merges else body_rows)
+            columns = zip(layout.names, layout.places, strict=True)
+            findings.merged_names = [name for name, place in columns if name and place in merged_cells.filled_places]
             if errors:
                 raise errors[0]
 
