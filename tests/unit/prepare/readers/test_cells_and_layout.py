@@ -123,9 +123,9 @@ def test_a_later_decimal_comma_does_not_change_the_reading_of_the_first_shard(tm
     assert columns["v"].tolist() == [number]
 
 
-def test_a_first_row_with_a_french_date_and_gaps_gets_a_prediction(tmp_path):
-    months = ["janvier", "février", "mars", "avril", "mai", "juin", "juillet", "août"]
-    lines = [f"{name} 2025,{1000 + 37 * n},{n * 5 % 7},{n % 2}" for n, name in enumerate(months)]
+def test_a_first_row_with_a_dutch_date_and_gaps_gets_a_prediction(tmp_path):
+    months = ["januari", "februari", "maart", "april", "mei", "juni", "juli", "oktober"]
+    lines = [f"4 {name} 2025,{1000 + 37 * n},{n * 5 % 7},{n % 2}" for n, name in enumerate(months)]
     preprocessing = preprocessing_of(write(tmp_path / "train.csv", ["month,a,b,y", *lines]))
-    path = write(tmp_path / "new.csv", ["month,a,b,y", "décembre 2024,nd,nd,nd", *lines])
+    path = write(tmp_path / "new.csv", ["month,a,b,y", "4 maart 2024,nd,nd,nd", *lines])
     assert len(preprocessing.inputs(load_raw(path, preprocessing))) == 9
