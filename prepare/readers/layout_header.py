@@ -234,10 +234,9 @@ class _Sample:
         if values or any(self._recurs(index, place) for place in self.pattern.values if cell_at(cells, place)):
             return False
         if not words:
-            has_dashes = (
-                set(texts) == {"-"} and not labels and any(cell_at(cells, place) for place in self.pattern.values)
-            )
-            return has_dashes or (len(texts) > 1 and all(map(_BRACKETED.fullmatch, texts)))
+            are_signs = all(text == "-" or _UNIT.fullmatch(text) for text in texts)
+            has_signs = are_signs and not labels and any(cell_at(cells, place) for place in self.pattern.values)
+            return has_signs or (len(texts) > 1 and all(map(_BRACKETED.fullmatch, texts)))
         has_units = any(_BRACKETED.fullmatch(text) or _UNIT.fullmatch(text) for text in texts)
         if len(texts) == 1 and filled_places(cells)[0] == filled_places(self._cells(header))[0]:
             return has_units  # Otherwise it is the heading of a section.

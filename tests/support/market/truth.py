@@ -39,6 +39,7 @@ PROGRESS_TOLERANCE = 0.001
 
 class Fact(StrEnum):
     ADVANCES = "the job advances"
+    JUROR_VERIFIES = "a juror verifies a claim"
     STANDS_STILL = "the job has not advanced for a while"
     NO_CONTRACT = "the job has no open contract"
     CONTRACT_OPEN = "the job's contract is open"
@@ -161,6 +162,10 @@ class Witness:
         elif self.standstill_s > STEP_OVERDUE_S:
             self._held_at_s[Fact.STANDS_STILL] = self._now_s
         self._work = work
+        nodes = [peer.node for peer in scene.world.peers if peer.node is not None]
+        verifications = [each for node in nodes for each in node.juror.verifications.values()]
+        if any(not verification.done.is_set() for verification in verifications):
+            self._held_at_s[Fact.JUROR_VERIFIES] = self._now_s
         self._computed_steps[self._now_s] = scene.computed_steps
         self._held_at_s |= dict.fromkeys(self._facts(), self._now_s)
 
@@ -277,6 +282,7 @@ class Witness:
             answer.state in BUSY_STATES
             and not (blockers or answer.is_blocked or is_chain_just_back)
             and not self._was_true_within(Fact.ADVANCES, STANDSTILL_S)
+            and not self._was_true_within(Fact.JUROR_VERIFIES, 1)  # Nothing is paid until the verdict.
         ):
             self._record(f"a job that stands still is shown as {answer.state}, without a blocker", answer)
         is_justified = any(self._was_true_within(fact, stale_s) for fact in STATE_FACTS.get(answer.state, ()))

@@ -80,6 +80,8 @@ SURROUNDINGS = {
     "units": ([HEADER, ["", "people", "EUR"], *ROWS], "the units or descriptions in line 2"),
     "units in brackets": ([HEADER, ["(name)", "(count)", "(€)"], *ROWS], "units or descriptions in line 2"),
     "dashes for units": ([HEADER, ["", "-", "-"], *ROWS], "units or descriptions in line 2"),
+    "signs for units": ([HEADER, ["", "-", "$"], *ROWS], "units or descriptions in line 2"),
+    "a percent sign for a unit": ([HEADER, ["", "%", "€"], *ROWS], "units or descriptions in line 2"),
     "years below the names": ([HEADER, ["", "2021", "2021"], *ROWS], "units or descriptions in line 2"),
     "a rule": ([HEADER, ["---", "---", "---"], *ROWS], "units or descriptions in line 2"),
     "pages": ([["Sales"], HEADER, *ROWS[:5], [], ["Sales"], HEADER, *ROWS[5:]], "repeated header in lines 9-10"),
