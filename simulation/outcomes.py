@@ -43,6 +43,7 @@ CAUSES = {
     Reason.MEMORY.name: "other programs held the providers' memory",
     CauseCode.NO_CHAIN: "the founder was off",
     CauseCode.WORKER_LEFT: "its worker left, and no other took the job",
+    Reason.DRAINING.name: "the providers were paused or out of order",
 }
 """The causes of incomplete jobs, by a code that their buyer gets. The first match counts."""
 PROMISED_SHARE = 1 - (15 / 16) ** 2

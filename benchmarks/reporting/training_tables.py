@@ -156,6 +156,12 @@ TABLES = {
             "{:.3f}",
         ),
     ],
+    "table": [
+        Figure("CPU time for a million rows", "tables", "plain_cpu_s", "{:.1f} s"),
+        Figure("That time against release 0.7.0", "tables", "slowdown", TIMES, at_most=1.2),
+        Figure("Peak memory", "tables", "plain_peak_mb", "{:.0f} MB"),
+        Figure("CPU time with displayed numbers", "tables", "displayed_cpu_s", "{:.1f} s"),
+    ],
     "training": [
         Figure("CNN", "training", "cnn float32/ratio", TIMES, at_most=1.05),
         Figure("ResNet-18", "training", "resnet18 float32/ratio", TIMES, at_most=1.05),

@@ -59,6 +59,13 @@ def test_a_worker_is_told_directly_of_a_cancellation_shortly_before_the_chain_go
     assert run.violations == []
 
 
+def test_a_follower_that_first_reads_its_contract_during_an_outage_notices_that_its_worker_is_off():
+    plan = replace(HOSTILE_GROUP, seed=229, peers=2, requesters=3, cheaters=0.0)
+    run = run_plan(replace(plan, machine_faults=0.7, founder_sleeps=True))
+    assert {"cancelled", "founder off", "down"} <= {event[1] for event in run.trace.events}
+    assert run.violations == []
+
+
 def test_a_blocker_that_is_wrongly_said_to_end_with_time_is_a_lie(monkeypatch):
     for cause, declaration in blocker._DECLARATIONS.items():
         monkeypatch.setitem(blocker._DECLARATIONS, cause, replace(declaration, ended_by="time"))

@@ -156,7 +156,7 @@ class Purchase:
                 async with plain_nursery() as nursery:
                     nursery.start_soon(self.link.awake.run)
                     nursery.start_soon(self._end_if_undone)
-                    record_draw(self._records, await self.followed.refresh())
+                    record_draw(self._records, await self._first_read())
                     nursery.start_soon(self._supervise)
                     await self._fetch_result()
                     with trio.move_on_after(CLOSING_TIMEOUT_S):
@@ -170,6 +170,16 @@ class Purchase:
             log.info("purchase failed", job=base58(self.job), cause=str(error))
         finally:
             self.concluded.set()
+
+    async def _first_read(self) -> Contract:
+        """Read the contract. If the chain is off, keep the job's blocker true meanwhile by asking the worker."""
+        with trio.move_on_after(SILENCE_SHOWN_S):
+            return await self.followed.refresh()
+        async with plain_nursery() as nursery:
+            nursery.start_soon(self.status.run)
+            contract = await self.followed.refresh()
+            nursery.cancel_scope.cancel()
+        return contract
 
     async def _end_if_undone(self) -> None:
         await self.followed.undone.wait()
