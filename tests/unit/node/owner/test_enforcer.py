@@ -84,9 +84,11 @@ async def test_a_paused_worker_is_paid_for_its_steps_and_the_job_goes_on_elsewhe
         await trio.sleep(15)
         owner.stops = [StopReason("its owner plays")]
         paused_s = trio.current_time()
-        await trio.sleep(2)
+        with trio.fail_after(2):
+            await laptop.reaches("claimed")
         (first,) = await laptop.contracts()
         units = first.paid_units or first.claim.units
+        await trio.sleep_until(paused_s + 2)
         assert 300 <= units <= 330 and node.offers.slot_status()[0].paused == "its owner plays"
         assert node.offers.slots_awaiting_rules() == {compute.slots[0].name}
         await laptop.reaches("started", 2)
