@@ -199,8 +199,8 @@ class ProviderConfig(PeerConfig):
     instructions: InstructionsChoice = setting(
         "avx2",
         "CPU instruction set for training jobs. `auto` is the fastest that the CPU has, and `up` proposes it "
-        "for a new node. A job that has begun keeps its own.",
-        type=click.Choice(["auto", "default", "avx2", "avx512"]),
+        "for a new node. `avx512-onednn` is for AMD's CPUs. A job that has begun keeps its own.",
+        type=click.Choice(["auto", "default", "avx2", "avx512", "avx512-onednn"]),
         group=Heading.HARDWARE,
     )
     slots: int | None = setting(

@@ -4,12 +4,20 @@ from __future__ import annotations
 
 import os
 import platform
+from collections.abc import Mapping
 from hashlib import sha256
 from pathlib import Path
 
 import torch
 
-from .determinism import BIT_VARIABLES, INSTRUCTIONS, CpuSettings, Instructions, supported_instructions
+from .determinism import (
+    BIT_VARIABLES,
+    INSTRUCTIONS,
+    CpuSettings,
+    Instructions,
+    supported_instructions,
+    uses_onednn_linear,
+)
 from .gpus import driver_version
 
 CPU = torch.device("cpu")
@@ -22,7 +30,7 @@ def describe(device: torch.device) -> dict[str, str]:
         "torch_build": _build_digest(torch.__config__.show()),
         "machine": platform.machine(),
         "threads": str(torch.get_num_threads()),
-        "flags": "deterministic,float32=highest",
+        "flags": _flags(device.type, os.environ),
         "compute": device.type,
     }
     description |= {name.lower(): os.environ.get(name, "") for name in BIT_VARIABLES}
@@ -38,11 +46,17 @@ def describe_instruction_sets(description: dict[str, str]) -> dict[Instructions,
     for name in supported_instructions():
         environment = CpuSettings(name).environment
         changes = {variable.lower(): environment[variable] for variable in BIT_VARIABLES}
+        changes["flags"] = _flags(description["compute"], environment)
         if capability.lower() in INSTRUCTIONS and platform.machine() == "x86_64":
-            changes["torch_build"] = _build_digest(build.replace(f"usage: {capability}", f"usage: {name.upper()}"))
-            changes["cpu_isa"] = name.upper()
+            changes["cpu_isa"] = isa = environment["ATEN_CPU_CAPABILITY"].upper()
+            changes["torch_build"] = _build_digest(build.replace(f"usage: {capability}", f"usage: {isa}"))
         descriptions[name] = {key: changes.get(key, value) for key, value in description.items()}
     return descriptions
+
+
+def _flags(device_type: str, environment: Mapping[str, str]) -> str:
+    has_onednn_linear = device_type == "cpu" and uses_onednn_linear(environment)
+    return "deterministic,float32=highest" + (",linear=onednn" if has_onednn_linear else "")
 
 
 def _build_digest(build: str) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import platform
-from collections.abc import MutableMapping
+from collections.abc import Mapping, MutableMapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cache
@@ -21,18 +21,26 @@ if TYPE_CHECKING:
     import torch
 
 DeviceChoice = Literal["auto", "cpu", "cuda"]
-Instructions = Literal["default", "avx2", "avx512"]
+Instructions = Literal["default", "avx2", "avx512", "avx512-onednn"]
 InstructionsChoice = Literal["auto", Instructions]
 INSTRUCTIONS: dict[Instructions, tuple[str, str]] = {
     "default": ("SSE41", "COMPATIBLE"),
     "avx2": ("AVX2", "AVX2,STRICT"),
     "avx512": ("AVX512_CORE", "AVX512,STRICT"),
+    "avx512-onednn": ("AVX512_CORE", "AVX512,STRICT"),
 }
-"""Each instruction set's name in oneDNN and in MKL. `default` runs on every x86-64 CPU."""
+"""Each instruction set's name in oneDNN and in MKL. `default` runs on every x86-64 CPU.
+
+`avx512-onednn` is `avx512` for AMD's CPUs, with the products of `program/onednn_linear.py`. These round differently, so
+it has a name and a fingerprint of its own, and a job that began with `avx512` keeps that.
+"""
+ONEDNN_VARIABLE = "CYXNODE_ONEDNN_LINEAR"
+_AVX512_FLAGS = {"avx512f", "avx512bw", "avx512dq", "avx512vl"}
 _CPU_FLAGS: dict[Instructions, set[str]] = {
     "default": set(),
     "avx2": {"avx2"},
-    "avx512": {"avx512f", "avx512bw", "avx512dq", "avx512vl"},
+    "avx512": _AVX512_FLAGS,
+    "avx512-onednn": _AVX512_FLAGS | {"sse4a"},  # Only AMD's CPUs have SSE4a.
 }
 
 ENVIRONMENT = {
@@ -91,8 +99,9 @@ class CpuSettings:
     def environment(self) -> dict[str, str]:
         """The environment variables that apply these settings."""
         onednn, mkl = INSTRUCTIONS[self.instructions]
-        isa_variables = {"ATEN_CPU_CAPABILITY": self.instructions, "ONEDNN_MAX_CPU_ISA": onednn, "MKL_CBWR": mkl}
-        return ENVIRONMENT | isa_variables
+        capability, _, library = self.instructions.partition("-")
+        isa_variables = {"ATEN_CPU_CAPABILITY": capability, "ONEDNN_MAX_CPU_ISA": onednn, "MKL_CBWR": mkl}
+        return ENVIRONMENT | isa_variables | {ONEDNN_VARIABLE: "1" if library else ""}
 
     @property
     def other(self) -> CpuSettings:
@@ -117,6 +126,11 @@ def configure_environment(
 ) -> None:
     """Set the variables that affect bitwise results in `environment`, overriding existing values."""
     environment.update(arithmetic.environment)
+
+
+def uses_onednn_linear(environment: Mapping[str, str] = os.environ) -> bool:
+    """Return whether a process with these variables has the instruction set `avx512-onednn`."""
+    return bool(environment.get(ONEDNN_VARIABLE))
 
 
 def pin_torch() -> None:

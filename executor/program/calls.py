@@ -30,6 +30,7 @@ from .gpu_gaps import may_lack_kernel, with_cpu_fallback
 from .host_activations import HostActivations
 from .interruption import INTERRUPTION, Interrupted
 from .labelled_tokens import UploadedBatch, capacity_for, target_nodes
+from .onednn_linear import frozen_linear, onednn_nodes
 from .operations import operations
 from .operators import function_of
 from .peak import Groups
@@ -135,9 +136,11 @@ class _Call:
 
 
 class GraphRunner:
-    """Runs one graph of a document on one device."""
+    """Runs one graph of a document on one device. See `onednn_linear.py` for `uses_onednn`."""
 
-    def __init__(self, document: ProgramDocument, graph: Graph, device: torch.device) -> None:
+    def __init__(
+        self, document: ProgramDocument, graph: Graph, device: torch.device, *, uses_onednn: bool = False
+    ) -> None:
         self._graph = graph
         self._tensor_specs = document.tensors
         self._names = [spec.name for spec in document.tensors]
@@ -150,6 +153,9 @@ class GraphRunner:
         casts = deferred_casts(document, graph, flow)
         frozen = casts | {slot for slot, spec in enumerate(document.tensors) if spec.kind == "fixed"}
         self._converts = bool(casts)
+        self._batch_shapes = 1 + len(document.other_shapes or ())
+        for slot in onednn_nodes(graph, flow, frozen, self._batch_shapes) if uses_onednn else ():
+            self._calls[slot - self._first].function = frozen_linear
         for slot, (node, call) in enumerate(zip(graph.nodes, self._calls, strict=True), self._first):
             if slot in casts and "dtype" not in call.kwargs:
                 call.function = deferred_transpose if node.operation == TRANSPOSE else lambda weight: weight
@@ -168,7 +174,6 @@ class GraphRunner:
         self._casts = casts
         self._inputs_of: dict[range, set[int]] = {}
         self._target_nodes = {} if device.type == "cpu" else target_nodes(document, graph, flow)
-        self._batch_shapes = 1 + len(document.other_shapes or ())
         self._declarations_checked = False
         self._find_last_uses()
 

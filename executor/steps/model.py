@@ -11,6 +11,7 @@ from torch import Tensor
 from torch.autograd.graph import GradientEdge, get_gradient_edge
 
 from ...protocol.errors import LocalError, OrderAtFault
+from ..device.determinism import uses_onednn_linear
 from ..program.backward import backward
 from ..program.calls import GraphRunner
 from ..program.check import LOSS_ITEMS, Program
@@ -51,7 +52,11 @@ class Model:
         self._graphs = {checked.shapes: checked.graph for checked in program.passes}
         self._budget = budget
         self._recomputed = dict[Shapes, RecomputePlan]()
-        self._training = {checked.shapes: GraphRunner(document, checked.graph, device) for checked in program.passes}
+        uses_onednn = device.type == "cpu" and uses_onednn_linear()
+        self._training = {
+            checked.shapes: GraphRunner(document, checked.graph, device, uses_onednn=uses_onednn)
+            for checked in program.passes
+        }
         self._inputs = [column.name for column in program.training.graph.inputs]
         self._evaluation = GraphRunner(document, program.evaluation.graph, device)
         self._fixed = dict(fixed)

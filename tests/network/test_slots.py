@@ -119,7 +119,8 @@ async def test_a_node_takes_the_fastest_instructions_and_can_replay_a_job_of_any
     slots_by_choice = {}
     for plan in (SlotPlan("cpu"), SlotPlan("cpu", instructions=slower)):
         async with open_local_slots(plan) as (slots, runners):
-            slots_by_choice[runners[0].description["aten_cpu_capability"]] = slots.slots[0]
+            (slot,) = slots.slots
+            slots_by_choice[runners[0].capacity.settings_of[slot.fingerprint].instructions] = slot
     assert list(slots_by_choice) == [fastest, slower]
     default_slot, slower_slot = slots_by_choice.values()
     assert default_slot.fingerprint != slower_slot.fingerprint

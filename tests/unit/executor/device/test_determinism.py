@@ -12,6 +12,8 @@ from cyxnode.executor.device import determinism
         ("avx2", "avx2"),
         ("avx2 avx512f", "avx2"),
         ("avx2 avx512f avx512bw avx512dq avx512vl", "avx512"),
+        ("avx2 sse4a", "avx2"),
+        ("avx2 sse4a avx512f avx512bw avx512dq avx512vl", "avx512-onednn"),
         ("", "avx2"),
     ],
 )
