@@ -203,7 +203,9 @@ def _open_scripts(config: ProviderConfig, folder: Path, ports: Ports) -> Abstrac
     if config.judge_only or config.simulated is not None:
         return nullcontext()
     disk_bytes = config.owner.disk_share
-    return open_script_host(folder, ports.members, config.scripts, disk_bytes=disk_bytes, is_on_ray=bool(config.ray))
+    return open_script_host(
+        folder, ports.members, config.scripts, disk_bytes=disk_bytes, is_on_ray=bool(config.ray), store=ports.store
+    )
 
 
 @asynccontextmanager

@@ -145,6 +145,11 @@ class JobFiles:
                 return data if size is None else data[: max(0, size - offset)]
         return None
 
+    def result_bytes(self) -> int:
+        """Return the size of the files that are blobs too, or are about to be. It is 0 until the script has ended."""
+        listing = self._stored_listing() or _Listing()
+        return sum(listing.sizes_by_inode().values()) + listing.archive_bytes
+
     def _stored_listing(self) -> _Listing | None:
         with suppress(FileNotFoundError):
             return msgspec.json.decode((self.folder / _LISTING).read_bytes(), type=_Listing)

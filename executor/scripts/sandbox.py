@@ -8,8 +8,8 @@ import shutil
 import sys
 import sysconfig
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import trio
@@ -21,11 +21,12 @@ from ...common.text import size_text
 from ...protocol.causes import shortened
 from ...protocol.errors import DiskFull, ExecutionFailed, RemoteError, first_error, with_fix
 from ...protocol.messages.scripts import ListedFile
-from ...protocol.ports.machine import Blobs
+from ...protocol.ports.machine import Blobs, Store
 from ...protocol.ports.scripts import CollectedFiles, ScriptLaunch
 from ...protocol.scripts import FileEntry, Manifest, ScriptExit, ScriptResult
 from ...protocol.units import JobId
 from . import limits
+from .disk_room import DiskRoom
 from .job_files import JobFiles
 from .job_log import JobLog
 from .probe import why_sandbox_fails
@@ -40,11 +41,14 @@ _SECRETS = "secrets.json"
 class BubblewrapScripts:
     """Runs script jobs under bubblewrap, and keeps their folders, logs and caches in `folder`.
 
-    `settings` is called for each use, so a change of the hosts or of the disk limit reaches running jobs.
+    `settings` is called for each use, so a change of the hosts or of the disk limit reaches running jobs. The
+    cached blobs of the node's `store` give way to scripts.
     """
 
-    def __init__(self, folder: Path, settings: Callable[[], SandboxSettings]) -> None:
+    def __init__(self, folder: Path, settings: Callable[[], SandboxSettings], store: Store | None = None) -> None:
         self._storage = Storage(folder)
+        self._room = DiskRoom(self._storage, settings, store)
+        self._unpacking = trio.Lock()  # Two folders must not both be given the same room.
         self._settings = settings
         self._logs = dict[JobId, JobLog]()
         self._runs = dict[JobId, ScriptRun]()
@@ -90,19 +94,27 @@ class BubblewrapScripts:
                     f"the script's folder has {size_text(size)}, and scripts may use {size_text(limit_bytes)} here"
                 )
                 raise RemoteError(with_fix(problem, "send fewer files, or ask the node's owner to raise --max-disk"))
-            if not await self._storage.make_room(size):
-                may_wait = trio.current_time() < self._room_deadlines_s.get(job, math.inf)
-                error_type = DiskFull if may_wait else RemoteError
-                self._room_deadlines_s.setdefault(job, trio.current_time() + limits.ROOM_WAIT_S)
-                raise error_type(f"the node has no room for the script's folder of {size_text(size)}")
-            self._room_deadlines_s.pop(job, None)
-            await unpack_files(folder, manifest, blobs, earlier)
+            async with self._unpacking:
+                if not await self._room.make_room_for_folder(folder, size):
+                    may_wait = trio.current_time() < self._room_deadlines_s.get(job, math.inf)
+                    error_type = DiskFull if may_wait else RemoteError
+                    self._room_deadlines_s.setdefault(job, trio.current_time() + limits.ROOM_WAIT_S)
+                    raise error_type(f"the node has no room for the script's folder of {size_text(size)}")
+                self._room_deadlines_s.pop(job, None)
+                await unpack_files(folder, manifest, blobs, earlier)
+
+    def crowding_folders(self, jobs: Collection[JobId], needed_bytes: int) -> dict[JobId, int]:
+        sizes = {job: self._storage.last_sizes.get(self._storage.job_folder(job)) or 0 for job in jobs}
+        limit_bytes = self._settings().disk_bytes
+        is_crowded = limit_bytes is not None and sum(sizes.values()) + needed_bytes > limit_bytes >= needed_bytes
+        return sizes if is_crowded else {}
 
     async def run(self, launch: ScriptLaunch, wait_for_stop: Callable[[], Awaitable[object]]) -> ScriptExit:
         if any(slot.host for slot in launch.slots):
             return ScriptExit(cause="setup", code=1, detail="scripts run only on the node's own machine, not on Ray")
         folder = self._storage.job_folder(launch.job)
-        script_run = self._runs[launch.job] = ScriptRun(launch, self._storage, self._log(launch.job), self._settings)
+        script_run = ScriptRun(launch, self._storage, self._room, self._log(launch.job), self._settings)
+        self._runs[launch.job] = script_run
         script_run.suspend(launch.job in self._suspended_jobs)
         try:
             secrets = json.loads((folder / _SECRETS).read_bytes()) if (folder / _SECRETS).exists() else {}
@@ -131,7 +143,7 @@ class BubblewrapScripts:
 
     async def snapshot(self, job: JobId, blobs: Blobs, *, until_ms: int) -> tuple[FileEntry, ...]:
         async def make_room(size: int) -> None:
-            if not await self._storage.make_room(size):
+            if not await self._room.make_room_on_disk(size):
                 raise DiskFull(f"the node's disk has no room for a copy of a file of {size_text(size)}")
 
         with _disk_errors():
@@ -145,9 +157,16 @@ class BubblewrapScripts:
             if job in self._filling_jobs:
                 await self._storage.wait_for_empty_trash()
                 excess_bytes = limits.DISK_FLOOR_BYTES - shutil.disk_usage(folder).free
-            return await self._files(job).collect(
+            collected = await self._files(job).collect(
                 blobs, self._log(job).note, until_ms=until_ms, excess_bytes=excess_bytes
             )
+            if collected.lacking:  # The folder stays.
+                await self._measure_for_limit()
+            return collected
+
+    async def _measure_for_limit(self) -> None:
+        if self._settings().disk_bytes is not None:
+            await self._storage.measure()
 
     async def list_files(self, job: JobId, regex: str, count_max: int) -> list[ListedFile]:
         with _disk_errors():
@@ -195,6 +214,8 @@ class BubblewrapScripts:
         """Delete expired caches, and what an earlier process has left in the trash, until cancelled."""
         while True:
             self._storage.expire_caches()
+            with suppress(OSError):
+                await self._measure_for_limit()
             await trio.sleep(limits.UPKEEP_INTERVAL_S)
 
     def _log(self, job: JobId) -> JobLog:

@@ -27,6 +27,7 @@ from ..sandbox.sandbox import gpu_files
 from ..sandbox.seccomp import script_program
 from . import limits
 from .disk_growth import DiskUse, GrowthJudge
+from .disk_room import DiskRoom
 from .job_log import JobLog
 from .mounts import bubblewrap, inside_command, package_folders, script_mounts
 from .process import SandboxProcess, memory_file, open_sandbox
@@ -48,10 +49,16 @@ class ScriptRun:
     """Runs a script once. The first cause of its end is the one that is reported."""
 
     def __init__(
-        self, launch: ScriptLaunch, storage: Storage, job_log: JobLog, settings: Callable[[], SandboxSettings]
+        self,
+        launch: ScriptLaunch,
+        storage: Storage,
+        room: DiskRoom,
+        job_log: JobLog,
+        settings: Callable[[], SandboxSettings],
     ) -> None:
         self._launch = launch
         self._storage = storage
+        self._room = room
         self._log = job_log
         self._settings = settings
         self._folder = storage.job_folder(launch.job)
@@ -238,7 +245,7 @@ class ScriptRun:
                     await trio.sleep(limits.QUICK_POLL_S)
 
     async def _check_disk(self, meter: UsageMeter) -> int:
-        """End the job if it grows although there is no room and no idle cache. Return how much it may still write."""
+        """End the job if it grows although there is no room and nothing to evict. Return what it may still write."""
         while True:
             had_free_space = self._storage.free_bytes() >= 0
             sizes = await self._storage.measure()
@@ -255,13 +262,14 @@ class ScriptRun:
             reserve = size_text(script_limits.DISK_RESERVE_BYTES)
             problem = f"the node's disk has less than {reserve} free; write less, or ask its owner to free some space"
             if room_bytes >= 0 and (limit_bytes := self._settings().disk_bytes) is not None:
-                room_bytes = min(room_bytes, limit_bytes - sum(filter(None, sizes.values())) - self._deleted_bytes)
+                room_bytes = min(room_bytes, (self._room.share_left(sizes) or 0) - self._deleted_bytes)
                 capacity_bytes = limit_bytes
                 problem = (
-                    f"scripts may use {size_text(limit_bytes)} of this node's disk, and this one with its cache took "
-                    f"{size_text(folder_bytes + cache_bytes)}; write less, or ask the owner to raise `--max-disk`"
+                    f"scripts may use {size_text(limit_bytes)} of this node's disk, less other jobs' files, and this "
+                    f"one with its cache took {size_text(folder_bytes + cache_bytes)}; write less, fetch earlier "
+                    "results, or ask the owner to raise `--max-disk`"
                 )
-            if room_bytes < 0 and await self._storage.evict_cache():
+            if room_bytes < 0 and await self._room.evict():
                 continue
             if self._growth.is_to_blame(DiskUse(folder_bytes, cache_bytes, meter.written_bytes(), room_bytes)):
                 self.has_filled_disk = folder_bytes + cache_bytes >= limits.FILLED_SHARE * capacity_bytes > 0

@@ -35,6 +35,7 @@ class Storage:
         self.folder = folder.absolute()
         self._cache_users = Counter[Path]()
         self._trash_lock = threading.Lock()
+        self.last_sizes = dict[Path, int | None]()  # of `measure`
 
     def job_folder(self, job: JobId) -> Path:
         return self.folder / "jobs" / job.hex()
@@ -84,13 +85,6 @@ class Storage:
             await self.wait_for_empty_trash()
         return bool(caches)
 
-    async def make_room(self, size: int) -> bool:
-        """Delete idle caches until `size` bytes fit above the reserve, and return whether they do."""
-        while size > max(0, self.free_bytes()):
-            if not await self.evict_cache():
-                return False
-        return True
-
     def free_bytes(self) -> int:
         """Return the free space above the reserve. It is negative if the reserve of space or of inodes is touched."""
         disk = os.statvfs(self.folder)
@@ -106,6 +100,7 @@ class Storage:
             if sizes[folder] is None:
                 await trio.to_thread.run_sync(self._unlock, folder, "u+rX")
                 sizes[folder] = await _disk_usage(folder)
+        self.last_sizes = sizes
         return sizes
 
     def delete(self, *folders: Path) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from ...executor.scripts.sandbox import BubblewrapScripts
 from ...executor.scripts.settings import DEFAULT_HOSTS, SandboxSettings
+from ...protocol.ports.machine import Store
 from ...protocol.ports.members import Members
 from ...scheduler.contract.watcher import NO_JOB
 from ...scheduler.wire.supervision import plain_nursery, supervised
@@ -23,7 +24,13 @@ ON_RAY = "this node sells the machines of a Ray cluster, which cannot run script
 
 @asynccontextmanager
 async def open_script_host(
-    folder: Path, members: Members, config: ScriptConfig, *, disk_bytes: int | None, is_on_ray: bool
+    folder: Path,
+    members: Members,
+    config: ScriptConfig,
+    *,
+    disk_bytes: int | None,
+    is_on_ray: bool,
+    store: Store | None = None,
 ) -> AsyncIterator[ScriptHost]:
     """Yield the consent and the sandbox of the node in `folder`.
 
@@ -34,7 +41,7 @@ async def open_script_host(
     def settings() -> SandboxSettings:
         return SandboxSettings(hosts=(*DEFAULT_HOSTS, *limits.read().hosts), disk_bytes=disk_bytes)
 
-    sandbox = BubblewrapScripts(folder / SCRIPTS_FOLDER, settings)
+    sandbox = BubblewrapScripts(folder / SCRIPTS_FOLDER, settings, store)
     grants = ScriptGrants.of(folder, members)
     consent = OwnerConsent(grants, lambda: limits.read().time_limit_s, ON_RAY if is_on_ray else "")
     async with plain_nursery() as nursery:

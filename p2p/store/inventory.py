@@ -200,11 +200,22 @@ class BlobInventory:
         """Evict blobs while space is overcommitted, as far as that is possible."""
         self._allowance_bytes = -1
         if (free := self.free_bytes()) < 0:
-            for cid in self._evictable():
-                free += self.blobs[cid].bytes - self.blobs[cid].missing_bytes
-                self.drop(cid)
-                if free >= 0:
-                    return
+            self.evict(-free)
+
+    def evict(self, count: int) -> int:
+        """Evict blobs until they add up to `count` bytes, as far as that is possible. Return their size."""
+        freed_bytes = 0
+        for cid in self._evictable():
+            if freed_bytes >= count:
+                break
+            freed_bytes += self.blobs[cid].bytes - self.blobs[cid].missing_bytes
+            self.drop(cid)
+        return freed_bytes
+
+    def excess_bytes(self) -> int:
+        """Evict blobs while the quota is exceeded, and return by how much it still is."""
+        excess_bytes = sum(blob.bytes - blob.missing_bytes for blob in self.blobs.values()) - self.quota_bytes
+        return max(0, excess_bytes - self.evict(excess_bytes)) if excess_bytes > 0 else 0
 
     def make_room(self, count: int, *, reserved_bytes: int = 0, written_bytes: int = 0) -> None:
         """Evict blobs until `count` bytes fit, or raise DiskFull. `count` includes the already `reserved_bytes`.

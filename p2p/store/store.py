@@ -67,6 +67,12 @@ class BlobStore:
     def unused_bytes(self) -> int:
         return self._inventory.free_bytes()
 
+    def evict(self, count: int) -> int:
+        return self._inventory.evict(count)
+
+    def excess_bytes(self) -> int:
+        return self._inventory.excess_bytes()
+
     def keep(self, cid: str, until_ms: int) -> None:
         self._inventory.keep(cid, until_ms)
 

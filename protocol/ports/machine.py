@@ -154,6 +154,12 @@ class Store(Blobs, Protocol):
     def unused_bytes(self) -> int:
         """Return the number of bytes that can be stored without evicting anything."""
 
+    def evict(self, count: int) -> int:
+        """Delete blobs that are only cached until they add up to `count` bytes, and return how many bytes went."""
+
+    def excess_bytes(self) -> int:
+        """Delete cached blobs while the quota is exceeded, and return by how much the others still exceed it."""
+
     @property
     def hub_files(self) -> HubFileCache:
         """The downloads and reservations of hub files."""

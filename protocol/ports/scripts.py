@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -72,6 +72,12 @@ class ScriptSandbox(Protocol):
         """Create a job's folder, unless an earlier call has completed. Raises RemoteError if it never can be.
 
         The files of an `earlier` job are added where the manifest has none, and count as written by the script.
+        """
+
+    def crowding_folders(self, jobs: Collection[JobId], needed_bytes: int) -> dict[JobId, int]:
+        """Return the sizes of these jobs' folders if they keep one of `needed_bytes` out, or else nothing.
+
+        It is cheap, because it uses the last measurement.
         """
 
     async def run(self, launch: ScriptLaunch, wait_for_stop: Callable[[], Awaitable[object]]) -> ScriptExit:

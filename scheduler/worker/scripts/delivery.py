@@ -78,22 +78,27 @@ class Delivery:
         if not self.needs_folder(job):
             self.sandbox.discard(job.__eq__)
 
-    def why_no_room(self, needed_bytes: int = 1) -> str:
-        """Say which results keep the store from having this much room, or return an empty string."""
-        if self.records.data.store.room() >= needed_bytes:
+    def why_no_room(self, needed_bytes: int = 1, folder_bytes: int = 1) -> str:
+        """Say which results leave no such room in the store or for a script's folder, or return an empty string."""
+        if not self._crowding_results(needed_bytes, folder_bytes):
             return ""
         self.release_removed_buyers()
-        results = self.records.undelivered_results()
-        if not results or self.records.data.store.room() >= needed_bytes:
+        if not (sizes := self._crowding_results(needed_bytes, folder_bytes)):
             return ""
-        sizes = {
-            job: sum(self.records.data_for(record).blobs.size(cid) or 0 for cid in cids)
-            for job, (record, cids) in results.items()
-        }
         job = max(sizes, key=sizes.__getitem__)
         name = base58(job)[:_ID_SHOWN]
-        home = self.records.chain.party.wire.members.home_of(NodeId(results[job][0].requester)) or "its buyer"
+        home = self.records.chain.party.wire.members.home_of(NodeId(self.records.of(job).requester)) or "its buyer"
         return (
             f"results that were not fetched fill its disk; the largest has {size_text(sizes[job])}, "
             f"and {home} frees it with `cyxnode job result {name} --checkpoints` or `cyxnode job discard {name}`"
         )
+
+    def _crowding_results(self, needed_bytes: int, folder_bytes: int) -> dict[JobId, int]:
+        """Return the sizes of the unfetched results, or of their kept folders, if these take the room."""
+        results = self.records.undelivered_results()
+        if self.records.data.store.room() >= needed_bytes:
+            return self.sandbox.crowding_folders(list(filter(self.needs_folder, results)), folder_bytes)
+        return {
+            job: sum(self.records.data_for(record).blobs.size(cid) or 0 for cid in cids)
+            for job, (record, cids) in results.items()
+        }

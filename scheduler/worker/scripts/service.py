@@ -91,7 +91,8 @@ class ScriptService:
             return refusal
         if consent.time_limit_s < announce.units != limits.TIME_LIMIT_DEFAULT_S:
             return f"its owner limits a script to {duration_text(consent.time_limit_s)}"
-        return self.delivery.why_no_room(MICRO * disk_mb(announce.kind, announce.data_mb, 0, announce.units))
+        needed_mb = disk_mb(announce.kind, announce.data_mb, 0, announce.units)
+        return self.delivery.why_no_room(MICRO * needed_mb, MICRO * announce.data_mb)
 
     def watch(self, job: JobId, buyer: NodeId, script: StoredScript) -> None:
         """Keep an open job under the owner's consent until it ends."""

@@ -69,6 +69,7 @@ class SleepingSandbox:
 
     obstacle: str = ""
     is_disk_full: bool = False
+    limit_bytes: int = 10**12  # for all folders
     outputs: dict = field(default_factory=lambda: {"out/model.bin": OUTPUT})  # what each script writes
     folders: dict = field(default_factory=dict)  # the files of each job
     launches: list = field(default_factory=list)
@@ -83,6 +84,10 @@ class SleepingSandbox:
         assert await blobs.read(manifest.files[0].cid) == SOURCE
         earlier_files = {entry.path: await blobs.read(entry.cid) for entry in earlier.files} if earlier else {}
         self.folders.setdefault(job, earlier_files)
+
+    def crowding_folders(self, jobs, needed_bytes):
+        sizes = {job: sum(map(len, self.folders[job].values())) for job in jobs}
+        return sizes if sum(sizes.values()) + needed_bytes > self.limit_bytes else {}
 
     async def run(self, launch, wait_for_stop):
         seconds, exit_code = map(int, launch.order.command[1:])

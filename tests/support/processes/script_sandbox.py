@@ -84,11 +84,11 @@ class Job:
 class ScriptNode:
     """A sandbox and a blob store. Scripts reach no host unless the test allows one."""
 
-    def __init__(self, folder: Path, **settings) -> None:
+    def __init__(self, folder: Path, store_bytes: int = 64 * 1024**2, **settings) -> None:
         self.folder = folder / "scripts"
         self.settings = SandboxSettings(**{"hosts": (), **settings})
-        self.sandbox = BubblewrapScripts(self.folder, lambda: self.settings)
-        self.blobs = BlobStore(MemoryStorage(), 64 * 1024**2, SystemClock())
+        self.blobs = BlobStore(MemoryStorage(), store_bytes, SystemClock())
+        self.sandbox = BubblewrapScripts(self.folder, lambda: self.settings, self.blobs)
 
     async def job(
         self,

@@ -192,6 +192,25 @@ async def test_a_result_that_lacks_files_is_no_success_and_its_folder_stays(auto
         assert not sandbox.folders
 
 
+async def test_a_kept_folder_that_fills_the_node_keeps_scripts_out_until_it_is_given_up(autojump_clock):
+    async def fail(*arguments, **options):
+        raise ExecutionFailed("the collector has died")
+
+    async with open_script_group() as (group, peer):
+        sandbox = peer.scripts.sandbox
+        sandbox.collect = fail
+        sandbox.outputs = {"model": bytes(12 * MB)}
+        sandbox.limit_bytes = 10 * MB
+        first_job = await group.detach(sleeping_script(30, details=DETAILS))
+        queued_job = await group.detach(sleeping_script(31, details=DETAILS))
+        await first_job.result()
+        await until(lambda: f"cyxnode job discard {base58(first_job.id)[:10]}" in queued_job.entry.reason)
+        assert len(sandbox.launches) == 1
+        await release(group, first_job)
+        await queued_job.result()
+        assert len(sandbox.launches) == 2
+
+
 async def test_only_the_buyers_home_can_give_up_a_result(autojump_clock):
     async with open_script_group(MACHINE, MACHINE) as (group, *peers):
         job = await run_script(group, sleeping_script(5, details=DETAILS))

@@ -1,0 +1,80 @@
+"""Folders, caches and unfetched results together stay within the owner's limit, and what is only cached gives way."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from cyxnode.executor.scripts.storage import Storage
+from cyxnode.protocol.errors import DiskFull
+from support.processes.script_sandbox import FOREVER_MS, HOME, ScriptNode, needs_bubblewrap
+
+pytestmark = [needs_bubblewrap, pytest.mark.slow]
+MB = 10**6
+
+
+def writing(megabytes: int, path: str = "model") -> str:
+    return f"import os; open({path!r}, 'wb').write(os.urandom({megabytes * MB}))"
+
+
+async def test_a_kept_folder_leaves_no_room_for_an_upload_and_costs_no_cache(tmp_path) -> None:
+    node = ScriptNode(tmp_path, disk_bytes=10 * MB)
+    kept_job = await node.job(f"{writing(7)}; open('sparse', 'w').truncate(2 * 1024**3)")
+    await kept_job.output()
+    await kept_job.collect(is_final=True)
+    assert kept_job.collected.lacking
+    assert node.sandbox.crowding_folders([kept_job.id], MB) == {}
+    assert node.sandbox.crowding_folders([kept_job.id], 4 * MB)[kept_job.id] >= 7 * MB
+    with pytest.raises(DiskFull, match="no room for the script's folder"):
+        await node.job(files={"data": bytes(4 * MB)})
+    assert (node.folder / "caches" / HOME.hex()).exists()
+    node.sandbox.discard(kept_job.id.__eq__)
+    assert (await node.job(files={"data": bytes(4 * MB)})).folder.joinpath("files", "data").exists()
+
+
+async def test_an_idle_cache_gives_way_to_an_upload(tmp_path) -> None:
+    node = ScriptNode(tmp_path, disk_bytes=10 * MB)
+    await node.output(writing(7, "/cache/model"))
+    await node.job(files={"data": bytes(4 * MB)})
+    assert not (node.folder / "caches" / HOME.hex()).exists()
+
+
+@pytest.mark.parametrize(("is_fetched", "cause"), [(False, "disk"), (True, "exited")])
+async def test_results_beyond_the_stores_quota_take_the_scripts_room_until_fetched(tmp_path, is_fetched, cause) -> None:
+    node = ScriptNode(tmp_path, store_bytes=10 * MB, disk_bytes=10 * MB)
+    job = await node.job(f"{writing(6)}; raise SystemExit(1)")  # A failed script is measured once more.
+    cid = await node.blobs.put_result([os.urandom(17 * MB)], until_ms=FOREVER_MS)
+    if is_fetched:
+        node.blobs.spare(cid, FOREVER_MS)
+        node.blobs.expire(cid, 0)
+    assert (await job.run()).cause == cause
+    assert (node.blobs.size(cid) is None) == is_fetched
+
+
+async def test_a_result_does_not_count_twice_while_its_folder_is_there(tmp_path) -> None:
+    node = ScriptNode(tmp_path, store_bytes=MB, disk_bytes=10 * MB)
+    ended_job = await node.job(writing(6))
+    job = await node.job(f"{writing(2)}; raise SystemExit(1)")
+    await ended_job.output()
+    await ended_job.collect(is_final=True)
+    assert (await job.run()).cause == "exited"
+
+
+@pytest.mark.parametrize("stage", ["upload", "running"])
+async def test_on_a_full_disk_only_a_fetched_result_gives_way_to_a_script(tmp_path, monkeypatch, stage) -> None:
+    node = ScriptNode(tmp_path)
+    unfetched, fetched = [await node.blobs.put_result([os.urandom(5 * MB)], until_ms=FOREVER_MS) for _ in range(2)]
+    node.blobs.spare(fetched, FOREVER_MS)
+    node.blobs.expire(fetched, 0)
+
+    def free_bytes(_: Storage) -> int:
+        used_bytes = sum(path.stat().st_size for path in node.folder.glob("jobs/*/files/model"))
+        return 7 * MB - (node.blobs.size(fetched) or 0) - used_bytes
+
+    monkeypatch.setattr(Storage, "free_bytes", free_bytes)
+    if stage == "upload":
+        await node.job(files={"model": bytes(4 * MB)})
+    else:
+        assert (await (await node.job(f"{writing(4)}; raise SystemExit(1)")).run()).cause == "exited"
+    assert (node.blobs.size(fetched), node.blobs.size(unfetched)) == (None, 5 * MB)
