@@ -14,7 +14,8 @@ from ..doctor.fixes import given_options, runnable_fixes
 from ..node.config import NodeConfig
 from ..options.paying import send_policy
 
-# `up` creates the key and checks the funds itself, and prints the settings of WSL2. The DHT check is only informative.
+# `up` creates the key and checks the funds itself, prints the settings of WSL2, and looks up the scripts' hosts.
+# The DHT check is only informative.
 DISK_WRITES_NOTE = (
     "note: a verified 8B fine-tuning writes up to 1.8 TB of checkpoints a day; "
     "--max-disk 100G cuts that to a quarter, for 4 % more computing (see docs/reference/provider.md)"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -13,6 +13,7 @@ import click
 from ...common.text import duration_text
 from ...node.saved_choices import SavedChoices
 from ...node.scripts.current_limits import ScriptLimits, read_limits, write_limits
+from ...node.status.script_grants import script_consent
 from .options import UpConfig
 
 LIMIT_KEYS = ("script_host", "add_script_host", "script_time_limit")
@@ -55,6 +56,28 @@ def change_running_limits(folder: Path, pid: int, options: UpConfig, values: Map
     if "script_time_limit" in choices:
         _tell(f"scripts that start from now on may run for {duration_text(time_limit_s)}")
     return True
+
+
+def report_hosts_at_start(folder: Path, options: UpConfig) -> None:
+    """Confirm the hosts of --add-script-host for a node that is about to start, and warn of unreachable ones."""
+    if options.add_script_host:
+        _tell(f"scripts will reach {', '.join(['the default hosts', *options.scripts.script_host])}")
+    is_local_host = options.local and not (options.judge_only or options.simulated is not None)
+    if is_local_host or script_consent(folder)[0]:
+        _warn_of_private_hosts(options.scripts.script_host)
+
+
+def report_running_hosts(folder: Path, pid: int) -> None:
+    """Warn of the default hosts that a running node's scripts cannot reach."""
+    if script_consent(folder)[0] and (limits := read_limits(folder, pid)) is not None:
+        _warn_of_private_hosts(limits.hosts)
+
+
+def _warn_of_private_hosts(hosts: Sequence[str]) -> None:
+    from ...node.checks.script_hosts import check_script_hosts
+
+    for finding in check_script_hosts(hosts):
+        _tell(f"warning: {finding.text} (fix: {finding.fix})")
 
 
 def _tell(text: str) -> None:

@@ -30,7 +30,14 @@ from ..options.lingering import check_linger
 from .options import UpConfig
 from .running import report_already_running, report_invite_effect, update_service
 from .saved import options_given
-from .script_limits import LIMIT_KEYS, change_running_limits, limit_choices, with_added_hosts
+from .script_limits import (
+    LIMIT_KEYS,
+    change_running_limits,
+    limit_choices,
+    report_hosts_at_start,
+    report_running_hosts,
+    with_added_hosts,
+)
 from .startup import Startup
 
 HARDWARE_KEYS = {"device", "instructions", "slots", "threads", "ray"}  # after a change, the price is proposed again
@@ -94,6 +101,7 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
             changed = [key for key in changed if key not in LIMIT_KEYS]
         elif options.add_script_host:
             changed.append("add_script_host")
+        report_running_hosts(folder, record.pid)
         report_already_running(options, record, changed)
         report_invite_effect(ctx.meta.get(JOIN_RESULT))
         update_service(options)
@@ -110,6 +118,7 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
         message = f"the saved price of {saved.chosen['rate']} CYX was chosen for the GPU"
         raise LocalError(message, field="rate", fix="add --rate with a price for the CPU, such as 0.02")
     saved.chosen |= explicit_options | limit_choices(options, explicit_options)
+    report_hosts_at_start(folder, options)
     try:
         Startup(ctx, options, saved).run()
     except NodeIsRunning:  # another `up` was quicker

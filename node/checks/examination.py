@@ -35,6 +35,7 @@ from .gpu import check_gpu
 from .models import check_models
 from .network import ChainChecks, PeerChecks
 from .reach import ReachChecks
+from .script_hosts import allowed_hosts, check_script_hosts
 from .scripts import check_scripts, has_script_consent
 from .wsl import check_wsl
 
@@ -154,6 +155,11 @@ class Examination:
             ),
             Check("sandbox", in_thread(machine.check_sandbox)),
             *([Check("scripts", in_thread(lambda: check_scripts(self.folder)))] if has_consent else []),
+            *(
+                [Check("hosts", in_thread(lambda: check_script_hosts(allowed_hosts(self.folder))))]
+                if has_consent
+                else []
+            ),
             Check("gpu", check_gpu, WORKER_START_TIMEOUT_S),
             Check("models", lambda: check_models(self.profile.home, self.profile.name), WORKER_START_TIMEOUT_S),
             *([Check("wsl", in_thread(lambda: check_wsl(port)))] if is_wsl2() else []),

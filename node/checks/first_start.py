@@ -10,7 +10,7 @@ from .checkup import Check
 from .examination import Examination
 
 NETWORK_CHECKS = {"port", "rpc", "genesis", "clock", "peers", "reach"}
-SKIPPED_CHECKS = {"key", "program", "wallet", "wsl", "dht"}
+SKIPPED_CHECKS = {"key", "program", "wallet", "wsl", "dht", "hosts"}
 
 
 def first_start_checks(options: ProviderConfig, policy: SendPolicy, *, network: bool) -> list[Check]:

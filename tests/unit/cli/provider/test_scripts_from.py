@@ -8,6 +8,7 @@ import pytest
 from cyxnode.cli.node import script_consent as consent_options
 from cyxnode.cli.provider import up as up_command
 from cyxnode.executor.scripts.sandbox import BubblewrapScripts
+from cyxnode.node.checks import script_hosts
 from cyxnode.node.checks.scripts import check_scripts
 from cyxnode.node.process import ProcessRecord
 from cyxnode.node.status.script_grants import CONSENT_FOLDER, script_consent
@@ -30,6 +31,7 @@ def group(tmp_path, home, monkeypatch):
     monkeypatch.setattr(BubblewrapScripts, "obstacle", "")
     monkeypatch.setattr(BubblewrapScripts, "missing_tools", lambda _: [])
     monkeypatch.setattr(up_command, "wait_until_ready", lambda *_: record)
+    monkeypatch.setattr(script_hosts, "resolve", lambda _: [])
     return group
 
 
