@@ -111,7 +111,7 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
     from ...client.requester.result import logged_result
     from ...client.requester.summary import summarise
     from ...client.scripts.script_command import command_json
-    from ..submit.script_view import script_fields
+    from ..submit.script_view import advice_lines, script_fields
     from .record_text import command_lines, record_lines
     from .text import status_lines
 
@@ -144,7 +144,8 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
         if command is not None:
             lines += command_lines(command)
         if "manifest" in files:
-            lines.append(f"exit code     {logged_result(job_log, files).exit_code}")
+            result = logged_result(job_log, files)
+            lines += [f"exit code     {result.exit_code}", *advice_lines(result)]
         click.echo("\n".join(lines))
 
 

@@ -28,7 +28,7 @@ from .render import JobView
 
 INTERRUPTED = 130
 ADAPTERS_SHOWN_MAX = 3
-LOG_END_BYTES = 2_000  # The part of a failed script's log that is searched for a known error.
+LOG_END_BYTES = 16_000  # of a failed script's log, searched for a known error. torchrun adds a long report.
 _CONTINUED = ("timeout", "interrupted", "stopped")  # the causes after which a script has more to do
 
 
@@ -105,8 +105,7 @@ def script_lines(result: Result, display: Display) -> list[str]:
     rows += [(kind, files[kind]) for kind in ("folder", "log", "receipt") if kind in files]
     if stored_result is not None:
         rows += _file_rows(stored_result, result.job)
-    if result.exit_code and "log" in files:
-        rows += [("hint", hint) for hint in _hints(files["log"])]
+    rows += _hint_rows(result)
     if sizes := result.remote_checkpoints:
         names = f"{shortened_list(list(sizes))} ({size_text(sum(sizes.values()))})"
         rows.append(("not fetched", f"{names}: cyxnode job result {result.job} --checkpoints"))
@@ -120,9 +119,8 @@ def script_lines(result: Result, display: Display) -> list[str]:
         if result.money.contracts:
             rows.append(("files", f"if it has started: cyxnode job checkpoint {result.job} --output FOLDER"))
         rows.append(("more", f"cyxnode job explain {result.job}"))
-    elif stored_result is not None and stored_result.exit.cause in _CONTINUED and stored_result.left_out is not UNSET:
-        rows.append(("to continue", f"cyxnode job rerun {result.job} --continue"))
-        rows.append(("", "add the script's own flag for resuming after --, and --timeout for more time"))
+    else:
+        rows += _continuation_rows(stored_result, result.job)
     adapters = adapter_folders(files)[:ADAPTERS_SHOWN_MAX]
     rows += [("to chat", shell_line("cyxnode", "chat", "--model", str(folder))) for folder in adapters]
     return [plain(f"{label:13} {text}") for label, text in rows]
@@ -141,10 +139,27 @@ def _file_rows(result: ScriptResult, job: str) -> list[tuple[str, str]]:
     return rows + [(f"from {place}", f"in {name}/ of the folder") for name, place in places.items() if name in folders]
 
 
-def _hints(log_path: str) -> list[str]:
-    with suppress(OSError), open(log_path, "rb") as log:
-        log.seek(max(0, os.path.getsize(log_path) - LOG_END_BYTES))
-        return failure_hints(log.read().decode(errors="replace"))
+def advice_lines(result: Result) -> list[str]:
+    """Return the lines of the summary that say how to mend or continue a script whose result is on this machine."""
+    stored_result = read_stored_result(result.files.get("manifest"))
+    rows = [*_hint_rows(result), *_continuation_rows(stored_result, result.job)]
+    return [plain(f"{label:13} {text}") for label, text in rows]
+
+
+def _continuation_rows(result: ScriptResult | None, job: str) -> list[tuple[str, str]]:
+    if result is None or result.exit.cause not in _CONTINUED or result.left_out is UNSET:
+        return []
+    return [
+        ("to continue", f"cyxnode job rerun {job} --continue"),
+        ("", "add the script's own flag for resuming after --, and --timeout for more time"),
+    ]
+
+
+def _hint_rows(result: Result) -> list[tuple[str, str]]:
+    if result.exit_code and (log_path := result.files.get("log")):
+        with suppress(OSError), open(log_path, "rb") as log:
+            log.seek(max(0, os.path.getsize(log_path) - LOG_END_BYTES))
+            return [("hint", hint) for hint in failure_hints(log.read().decode(errors="replace"))]
     return []
 
 

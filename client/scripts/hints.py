@@ -8,6 +8,13 @@ from ...executor.scripts.inside.imports import WELL_KNOWN_PACKAGES
 
 _COLOUR = re.compile(r"\x1b\[[\d;]*m")
 _FIRST_QUOTED_MODULE = re.compile(r"""ModuleNotFoundError: [^'`"\n]*['`"](\w+)['`"]""")
+_IMPORT_ERROR = re.compile(r"\b(?:Import|ModuleNotFound)Error: ")
+_ADVICE = re.compile(r"""(?i)(?=\b(?:install|requires?)\s+(?:(?:the|-U|--upgrade)\s+)?['`"]?(\w[\w-]*))""")
+_PACKAGES_BY_NAME = {
+    name.lower().replace("_", "-"): package
+    for module, package in WELL_KNOWN_PACKAGES.items()
+    for name in (module, package)
+}
 _HINTS = {
     r"removed in the NumPy 2.0|numpy.dtype size changed": "the script needs NumPy 1: add --with 'numpy<2'",
     r"by default with weights_only": "if you trust its checkpoints: add --env TORCH_FORCE_NO_WEIGHTS_ONLY_LOAD=1",
@@ -20,8 +27,11 @@ def failure_hints(log_end: str) -> list[str]:
     text = _COLOUR.sub("", log_end)
     hints = [hint for pattern, hint in _HINTS.items() if re.search(pattern, text)]
     modules = _FIRST_QUOTED_MODULE.findall(text)
-    if package := WELL_KNOWN_PACKAGES.get(modules[-1] if modules else ""):
+    messages = _IMPORT_ERROR.split(text)[1:]
+    advised_names = [name.lower().replace("_", "-") for name in _ADVICE.findall(messages[-1] if messages else "")]
+    advised_package = next(filter(None, map(_PACKAGES_BY_NAME.get, advised_names)), None)
+    if package := WELL_KNOWN_PACKAGES.get(modules[-1] if modules else "") or advised_package:
         return [f"a package is missing: add --with '{package}'", *hints]
-    if "ModuleNotFoundError" in text:
+    if "ModuleNotFoundError" in text or (messages and "install " in messages[-1].lower()):
         return ["name the missing package: --with PACKAGE, or --with '.[EXTRA]'", *hints]
     return hints

@@ -11,6 +11,9 @@ from cyxnode.client.requester.job_index import open_job_index
 from cyxnode.client.scripts.script_command import shell_word
 from cyxnode.client.scripts.stored import StoredScript
 from cyxnode.ledger.identity_journal import open_buyer_journal
+from cyxnode.protocol.envelope import codec
+from cyxnode.protocol.envelope.cid import cid_of
+from cyxnode.protocol.scripts import ScriptExit, ScriptResult
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.log.commands import write_command
 from support.market.chronicles import NAMED, PLACED, STATES, write
@@ -24,7 +27,7 @@ def add_script(home):
     """Return a function that adds an ended script named "sweep" to the journal, and returns its id."""
     job_ids = []
 
-    def add(*words, variables=(), log=b""):
+    def add(*words, variables=(), log=b"", script_exit=None):
         job = bytes([97 + len(job_ids)]) * 32
         job_ids.append(base58(job))
         placed = replace(PLACED, kind="script", what="script train.py", name="sweep")
@@ -38,6 +41,11 @@ def add_script(home):
             script = StoredScript(job_log, job_index.results_folder(job_log))
         script.log.parent.mkdir(parents=True, exist_ok=True)
         script.log.write_bytes(log)
+        if script_exit is not None:
+            result = ScriptResult(
+                exit=script_exit, files=(), log=cid_of(log), log_bytes=len(log), seconds=1, left_out=()
+            )
+            script.path("manifest").write_bytes(codec.encode(result))
         return job_ids[-1]
 
     return add
@@ -58,6 +66,14 @@ def test_the_views_show_the_command_line_and_the_commit(command, add_script):
         assert fields["command"] == ["train.py", "--lr", "0.00317", "two words"]
         assert (fields["command_line"], fields["variables"]) == (line, {"MODE": "a b"})
         assert (fields["commit"], fields["what"]) == (f"{COMMIT}-dirty", "script train.py")
+
+
+def test_the_status_says_how_to_continue_or_to_mend_a_script(command, add_script):
+    job_id = add_script(script_exit=ScriptExit(cause="timeout", code=143))
+    assert f"cyxnode job rerun {job_id} --continue" in command("job", "status", job_id).out
+    job_id = add_script(log=b"ImportError: please install tensorboard", script_exit=ScriptExit(cause="exited", code=1))
+    text = command("job", "status", job_id).out
+    assert "--with 'tensorboard'" in text and "--continue" not in text
 
 
 def test_a_script_without_a_stored_command_is_listed_by_its_title(command, add_script):
