@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from . import JOB_ENVIRONMENT, JOB_FOLDER
@@ -40,15 +41,29 @@ def prepare_command(runs: str, command: list[str], packages: list[str], node_fol
         packages = [*packages, *(NOTEBOOK_PACKAGES if missing_names or packages or file or project_folder else ())]
     layers = node_folders
     sys.path += node_folders  # for `packaging`
+    scripts = entry_scripts(runs, command, start_folder) if metadata is None and not skips_project() else []
+    project = None
+    if project_folder:
+        from .project import find_project
+
+        project = find_project(project_folder)
+    may_need_other_python = metadata is not None or project or "UV_PYTHON" in os.environ
+    if may_need_other_python and runs != "notebook" and not _is_uv_command(runs, command):
+        from .other_python import find_python, install_on, python_requests, remove_earlier_environment
+
+        remove_earlier_environment()
+        files = [*([] if metadata is None else [script]), *([file] if file else [])]
+        find_missing = partial(missing_modules, scripts, command=command, start_folder=start_folder)
+        interpreter = find_python(python_requests(project, metadata))
+        if python := interpreter and install_on(interpreter, project, files, packages, find_missing):
+            return _command_line(python, runs, command, start_folder, has_project=project_folder is not None)
     if metadata is not None or file or packages or project_folder:
         from .plan import install_layers
-        from .project import default_selection, find_project
+        from .project import default_selection
         from .requirements import read_requirements
 
-        project = find_project(project_folder) if project_folder else None
         requirements = read_requirements(metadata, file, packages)
         layers = install_layers(requirements, project, default_selection(), node_folders)
-    scripts = entry_scripts(runs, command, start_folder) if metadata is None and not skips_project() else []
     modules = missing_modules(scripts, layers, command, start_folder)
     if not skips_project() and needs_pkg_resources(layers, node_folders):
         modules.add("pkg_resources")
@@ -64,8 +79,13 @@ def prepare_command(runs: str, command: list[str], packages: list[str], node_fol
     state = {"file": file and str(file), "packages": packages, "node_folders": node_folders, "layers": layers}
     write_uv_wrapper(python, {**state, "folder": os.getcwd()})
     write_launchers(python, layers)
+    return _command_line(python, runs, command, start_folder, has_project=project_folder is not None)
+
+
+def _command_line(python: Path, runs: str, command: list[str], start_folder: Path, *, has_project: bool) -> list[str]:
+    """Complete the job's environment, change to its start folder, and return what runs it."""
     write_stty_wrapper(python)
-    if project_folder:
+    if has_project:
         write_poetry_stand_in(python)
     os.chdir(start_folder)
     os.environ["PWD"] = os.getcwd()
@@ -94,7 +114,7 @@ def _project_folder(runs: str, command: list[str], start_folder: Path) -> Path |
 
     uv's own commands get none, because they choose the project and its extras themselves.
     """
-    if runs == "command" and command[0] == "uv" and command[1:2] in (["run"], ["sync"]):
+    if _is_uv_command(runs, command):
         return None
     paths = (
         Path(os.path.relpath(start_folder / word))
@@ -105,6 +125,10 @@ def _project_folder(runs: str, command: list[str], start_folder: Path) -> Path |
     return next(
         (folder for folder in script.parents if any(os.path.isfile(folder / name) for name in _PROJECT_FILES)), None
     )
+
+
+def _is_uv_command(runs: str, command: list[str]) -> bool:
+    return runs == "command" and command[0] == "uv" and command[1:2] in (["run"], ["sync"])
 
 
 def _is_installed(name: str, folders: Sequence[str]) -> bool:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import platform
 import re
 import subprocess
 import tempfile
@@ -27,6 +26,7 @@ from .layers import cached_layer, installer_inputs
 from .old_projects import Unlocked, install_unlocked
 from .packages import accepts, applies, installed_packages, parse_requirements
 from .pytorch import TORCH_COMPANIONS, match_torch_build, names_unreachable_index, without_build
+from .refusals import note_refusal, retry_variables
 from .resolver import Resolver
 from .upload_dates import PinnedProject, pinned_project
 from .uv import UvFailed
@@ -66,13 +66,13 @@ class Requirements:
     def local_projects(self) -> dict[Path, list[str]]:
         """Return the extras of each project in the job's folder that a line names, as `-e .[train]` does."""
         projects = dict[Path, list[str]]()
-        for folder, extras in filter(None, map(_local_project, self.lines)):
+        for folder, extras in filter(None, map(local_project, self.lines)):
             projects.setdefault(folder, []).extend(extras)
         return projects
 
     def without_local_projects(self) -> Requirements:
-        packages = [line for line in self.packages if not _local_project(line)]
-        file_lines = [line for line in self.file_lines if not _local_project(line)]
+        packages = [line for line in self.packages if not local_project(line)]
+        file_lines = [line for line in self.file_lines if not local_project(line)]
         file = self.file if file_lines == self.file_lines else None
         return replace(self, packages=packages, file_lines=file_lines, file=file)
 
@@ -195,7 +195,8 @@ def _reachable_lines(lines: Sequence[str]) -> list[str]:
     return [without_build(line) for line in lines if not (line.startswith("-") and names_unreachable_index(line))]
 
 
-def _local_project(line: str) -> tuple[Path, list[str]] | None:
+def local_project(line: str) -> tuple[Path, list[str]] | None:
+    """Return the folder and the extras of a line such as `-e .[train]`, or None if it names no project of the job."""
     match = _LOCAL_PROJECT.fullmatch(line)
     if match is None or not (line.startswith(("-e", "--editable")) or match[1].startswith(".") or "/" in match[1]):
         return None
@@ -207,17 +208,12 @@ def _local_project(line: str) -> tuple[Path, list[str]] | None:
 
 
 def _dependencies(metadata: str) -> list[str]:
-    """Return the dependencies in a script's inline metadata, after checking its `requires-python`."""
+    """Return the dependencies in a script's inline metadata, after checking the syntax of its `requires-python`."""
     try:
         table = tomllib.loads(metadata)
-        versions = SpecifierSet(str(table.get("requires-python", "")))
+        SpecifierSet(str(table.get("requires-python", "")))
     except (tomllib.TOMLDecodeError, InvalidSpecifier) as error:
         raise SetupFailed(f"the script's `# /// script` block cannot be read: {error}") from None
-    if not versions.contains(platform.python_version(), prereleases=True):
-        fix = "change its `requires-python`, or use another node"
-        raise SetupFailed(
-            f"the script requires Python {versions}, and this node has {platform.python_version()}; {fix}"
-        )
     dependencies = table.get("dependencies", [])
     if not isinstance(dependencies, list) or not all(isinstance(text, str) for text in dependencies):
         raise SetupFailed("`dependencies` in the script's `# /// script` block must be a list of strings")
@@ -306,8 +302,14 @@ def _pip(python: Path, *arguments: str, is_quiet: bool = False) -> bool:
         "--no-warn-conflicts",
         *arguments,
     ]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace") as pip:
+    variables = dict(os.environ) | retry_variables()
+    with subprocess.Popen(
+        command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace"
+    ) as pip:
         for line in pip.stdout or ():
+            if line.startswith("WARNING: Retrying") and note_refusal(line):
+                pip.kill()  # It is still downloading, and has installed nothing.
+                return _pip(python, *arguments, is_quiet=is_quiet)
             if not is_quiet and not re.match(r"\s*(Requirement already|Not uninstalling|Can't uninstall)", line):
                 print(line, end="", flush=True)
     return not pip.returncode

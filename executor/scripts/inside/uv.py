@@ -26,6 +26,7 @@ from .layers import note_passing_failure
 from .packages import accepts, is_pin, metadata_folders, name_of
 from .project import read_project
 from .pytorch import names_unreachable_index
+from .refusals import note_refusal, retry_variables
 
 _STAND_IN = "STAND_IN"  # the name of the file that marks one
 _PROJECT_KEYS = (  # of [tool.uv], which a uv.toml may not have
@@ -34,6 +35,7 @@ _PROJECT_KEYS = (  # of [tool.uv], which a uv.toml may not have
 )
 _PASSING_FAILURE = re.compile(
     r"Request failed after|HTTP status server error|429 Too Many|error decoding response body|network timeout"
+    r"|tunnel error"
 )
 _INDEX_VARIABLES = {"PIP_INDEX_URL": "UV_INDEX_URL", "PIP_EXTRA_INDEX_URL": "UV_EXTRA_INDEX_URL"}
 
@@ -62,6 +64,7 @@ def run_uv(python: Path, *arguments: str | Path, folder: Path, is_quiet: bool = 
         (file := python.parent.with_name("uv.toml")).write_text(toml_text(_reachable_settings(settings)))
         command.append(f"--config-file={file}")
     variables = indexes | dict(os.environ) | {"UV_LINK_MODE": "hardlink"} | variables  # Layers lie beside uv's cache.
+    variables |= retry_variables()
     output = ""
     with subprocess.Popen(
         command, cwd=folder, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace"
@@ -71,6 +74,7 @@ def run_uv(python: Path, *arguments: str | Path, folder: Path, is_quiet: bool = 
             if not is_quiet and not line.startswith(("Using Python", "Checked ", "Audited ", "Uninstalled ", " - ")):
                 print(line, end="", flush=True)
     if uv.returncode:
+        note_refusal(output)
         error = UvFailed(output)
         if error.is_passing:
             note_passing_failure(output)

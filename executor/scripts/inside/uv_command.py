@@ -2,7 +2,7 @@
 
 `uv sync` and `uv run` get their project installed as a script does (`plan.py`), with the extras and groups that their
 options choose. `uv pip` sees the lower layers through stand-ins (`uv.py`). Everything else is left to the real uv, as
-is a command with an option that is not known here, and a project that cannot be installed on the node's Python.
+is a command with an option that is not known here, and a project that gets another Python (`other_python.py`).
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from __future__ import annotations
 import fcntl
 import json
 import os
-import platform
 import re
 import shutil
 import signal
@@ -20,12 +19,11 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, NoReturn
 
-from packaging.specifiers import SpecifierSet
-
 from . import HOME, JOB_ENVIRONMENT
 from .command import inline_metadata, skips_project
 from .environment import UV_STATE, SetupFailed, create_environment, say, site_packages, write_launchers
 from .layers import file_digest
+from .other_python import find_python, python_requests
 from .plan import install_layers
 from .project import Project, Selection, default_selection, find_project
 from .requirements import read_requirements
@@ -108,14 +106,12 @@ def _parse(words: list[str]) -> _Command | None:
 def _prepare(command: _Command) -> Path | None:
     """Install what a command needs. Return the interpreter for it, or None if the real uv should take over."""
     os.chdir(Path(*command.values("--directory")[-1:]))
-    if any(version != platform.python_version()[: len(version)] for version in command.values("--python", "-p")):
-        return None
     packages = [
         part for text in command.values("--with", "-w") for part in re.split(r",(?=\s*[A-Za-z])(?![^\[]*\])", text)
     ]
     script = Path(*command.program[:1])
     if script.suffix == ".py" and script.is_file() and (metadata := inline_metadata(script)) is not None:
-        return _prepare_script(metadata, packages)
+        return None if _takes_other_python(command, None, metadata) else _prepare_script(metadata, packages)
     if command.options.keys() & {"-s", "--script"}:
         return None
     project = find_project(Path(*command.values("--project")[-1:]))
@@ -125,7 +121,7 @@ def _prepare(command: _Command) -> Path | None:
         project = next((member for member in project.workspace().members() if member.name == name), None)
         if project is None:
             return None
-    if _has_better_python(project):
+    if _takes_other_python(command, project):
         return None
     with (_ENVIRONMENT / "sync.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -191,19 +187,12 @@ def _prepare_script(metadata: str, packages: list[str]) -> Path | None:
     return python
 
 
-def _has_better_python(project: Project) -> bool:
-    """Return whether a project excludes the node's Python, and uv has or can download one that it accepts."""
-    versions = project.get("project", "requires-python") or ""
-    if SpecifierSet(versions).contains(platform.python_version(), prereleases=True):
-        return False
-    verdict = _ENVIRONMENT / "no-other-python"  # A failed download is not repeated for each command.
-    if not verdict.exists():
-        for action in (["find", "--no-project"], ["install", "--no-bin"]):
-            command = [find_uv(), "python", *action, versions]
-            if not subprocess.run(command, capture_output=True, env={"UV_HTTP_RETRIES": "1", **os.environ}).returncode:
-                return True
-        verdict.touch()
-    return False
+def _takes_other_python(command: _Command, project: Project | None, metadata: str | None = None) -> bool:
+    """Return whether a command needs another Python, and uv has one. The real uv is then told to use it."""
+    chosen = "".join(command.values("--python", "-p")[-1:])
+    if python := find_python(python_requests(project, metadata, chosen)):
+        os.environ["UV_PYTHON"] = str(python)
+    return python is not None
 
 
 def _run(python: Path, options: list[str], program: list[str]) -> NoReturn:

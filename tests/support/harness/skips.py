@@ -8,7 +8,7 @@ import pytest
 MACHINE_LACKS = re.compile(
     "two CPU cores|no Landlock|NO MULTICAST|NO IPV6|network namespaces|NAT IS NOT TESTED|NO SANDBOX HERE"
     "|bubblewrap does not run|systemd is not installed|GPU is usable|without a GPU|Linux only|a part of Linux"
-    "|plyvel has no wheel"
+    "|plyvel has no wheel|no Python of another version"
 )
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from importlib.metadata import distribution
 from pathlib import Path
 
@@ -97,10 +96,7 @@ async def test_the_variables_of_a_shell_are_set(node) -> None:
 @pytest.mark.parametrize(
     ("script", "detail"),
     [
-        (
-            '# /// script\n# requires-python = "<3"\n# ///',
-            f"requires Python <3, and this node has 3.{sys.version_info[1]}",
-        ),
+        ('# /// script\n# requires-python = "new"\n# ///', "block cannot be read"),
         ('# /// script\n# dependencies = ["absent"]\n# ///', "pip could not install"),
         ('# /// script\n# dependencies = "torch"\n# ///', "must be a list of strings"),
         ("# /// script\n# dependencies = [\n# ///", "block cannot be read"),
@@ -192,3 +188,14 @@ async def test_a_damaged_notebook_is_named(node) -> None:
     job = await node.job(**notebook() | {"files": {"in/a.ipynb": "{"}})
     assert (await job.run()).code == 1
     assert job.log.startswith("cyxnode: a.ipynb is not a valid notebook")
+
+
+@pytest.mark.parametrize("option", ["", "--prefer-binary"], ids=["uv", "pip"])
+async def test_a_refused_index_is_not_retried_in_further_attempts(node, tiny_packages, option) -> None:
+    variables = (("PIP_INDEX_URL", "https://index.invalid"), ("UV_INDEX_URL", "https://index.invalid"))
+    job = await node.job(
+        files={"requirements.txt": f"{option}\ntool==1.0"}, variables=(*variables, ("UV_HTTP_RETRIES", "1"))
+    )
+    assert (await job.run()).cause == "setup"
+    assert "--add-script-host index.invalid" in job.log
+    assert "Retrying" not in job.log and "Request failed after" not in job.log
