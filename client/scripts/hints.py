@@ -17,6 +17,9 @@ _PACKAGES_BY_NAME = {
 }
 _HINTS = {
     r"removed in the NumPy 2.0|numpy.dtype size changed": "the script needs NumPy 1: add --with 'numpy<2'",
+    r"(LR\w*|Restarts)\.__init__\(\) got an unexpected keyword argument 'verbose'": (
+        "PyTorch 2.7 has removed the schedulers' `verbose`: delete that argument, or add --with 'torch<2.7'"
+    ),
     r"by default with weights_only": "if you trust its checkpoints: add --env TORCH_FORCE_NO_WEIGHTS_ONLY_LOAD=1",
     r"relative import with no known parent": "run it as a module: cyxnode submit script -- python -m PACKAGE.MODULE",
 }

@@ -40,6 +40,7 @@ def prepare_command(runs: str, command: list[str], packages: list[str], node_fol
         missing_names = [name for name in NOTEBOOK_PACKAGES if not _is_installed(name, node_folders)]
         packages = [*packages, *(NOTEBOOK_PACKAGES if missing_names or packages or file or project_folder else ())]
     layers = node_folders
+    followed_file = file
     sys.path += node_folders  # for `packaging`
     scripts = entry_scripts(runs, command, start_folder) if metadata is None and not skips_project() else []
     project = None
@@ -58,12 +59,21 @@ def prepare_command(runs: str, command: list[str], packages: list[str], node_fol
         if python := interpreter and install_on(interpreter, project, files, packages, find_missing):
             return _command_line(python, runs, command, start_folder, has_project=project_folder is not None)
     if metadata is not None or file or packages or project_folder:
-        from .plan import install_layers
+        from .plan import imports_instead_of, install_layers
         from .project import default_selection
-        from .requirements import read_requirements
+        from .requirements import UnbuildableFile, read_requirements
 
         requirements = read_requirements(metadata, file, packages)
-        layers = install_layers(requirements, project, default_selection(), node_folders)
+        try:
+            layers = install_layers(requirements, project, default_selection(), node_folders)
+        except UnbuildableFile:  # Many such files are a `pip freeze` of years ago, which their README does not use.
+            if file is None or not scripts:
+                raise
+            modules = missing_modules(scripts, node_folders, command, start_folder)
+            requirements = imports_instead_of(file, modules, packages)
+            packages = requirements.packages
+            layers = install_layers(requirements, project, default_selection(), node_folders)
+            followed_file = None
     modules = missing_modules(scripts, layers, command, start_folder)
     if not skips_project() and needs_pkg_resources(layers, node_folders):
         modules.add("pkg_resources")
@@ -76,7 +86,12 @@ def prepare_command(runs: str, command: list[str], packages: list[str], node_fol
 
         layers = add_undeclared(scripts, modules, file, layers, node_folders)
     python = create_environment(Path(JOB_ENVIRONMENT), layers)
-    state = {"file": file and str(file), "packages": packages, "node_folders": node_folders, "layers": layers}
+    state = {
+        "file": followed_file and str(followed_file),
+        "packages": packages,
+        "node_folders": node_folders,
+        "layers": layers,
+    }
     write_uv_wrapper(python, {**state, "folder": os.getcwd()})
     write_launchers(python, layers)
     return _command_line(python, runs, command, start_folder, has_project=project_folder is not None)

@@ -17,6 +17,7 @@ from .environment import create_environment, say, site_packages
 from .layers import cached_layer, file_digest
 from .packages import metadata_folders, name_of, parse_requirements
 from .project import Project, shown
+from .requirements import run_pip
 from .sources import source_files
 from .uv import UvFailed, run_uv
 
@@ -28,6 +29,7 @@ _BUILD_INPUT = re.compile(
 )
 _NAMED_FILE_MAX_BYTES = 1_000_000  # A larger file that a build file names is data.
 _VERSION_FROM_GIT = re.compile(r"setuptools.scm|hatch.vcs|versioneer|dynamic.versioning|versioningit|\bscm\b|rev-parse")
+_EXCLUDED_PYTHON = re.compile(r"does\s+not\s+satisfy\s+Python")
 _OLD_SETUPTOOLS = "setuptools<80"  # Later ones lack pkg_resources, which many a setup.py imports.
 
 
@@ -47,6 +49,8 @@ def editable_layer(project: Project, layers: Sequence[str]) -> str | None:
                 break
             except UvFailed as error:
                 errors.append(str(error))
+                if _EXCLUDED_PYTHON.search(str(error)) and _build_with_pip(python, project, options, variables):
+                    break
         else:
             _keep_generated_files(project.folder, times_before, environment / "generated")
             if "build backend returned an error" not in errors[0]:
@@ -69,6 +73,13 @@ def editable_layer(project: Project, layers: Sequence[str]) -> str | None:
         if file_digest(target) != file_digest(path):
             shutil.copy(path, target)
     return str(site_packages(Path(environment)))
+
+
+def _build_with_pip(python: Path, project: Project, options: list[str], variables: dict[str, str]) -> bool:
+    """Install a project on a Python that its `requires-python` excludes, which uv refuses. Return whether it worked."""
+    isolation = [option for option in options if option == "--no-build-isolation"]
+    arguments = ("--quiet", "--no-deps", "--ignore-requires-python", *isolation, "-e", str(project.folder))
+    return run_pip(python, *arguments, is_quiet=False, **variables)
 
 
 def path_layer(projects: Sequence[Project]) -> str:

@@ -87,7 +87,7 @@ def install_unlocked(resolver: Resolver, project: Unlocked) -> None:
             return _install_preferred(resolver, moved_project)
         except UvFailed as error:
             if error.unbuilt is None:
-                raise
+                raise error from failure
             failure = error
     raise failure or UvFailed
 

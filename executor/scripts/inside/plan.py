@@ -1,8 +1,8 @@
 """Decides which layers a job's environment has, and has them installed (see `environment.py`).
 
-What the inline metadata, `requirements.txt` and `--with` name comes first, and a failure ends the job. uv then adds
-the dependencies of the script's project, and the project's own code. If that fails, the script starts anyway, because
-it may need none of them.
+What the inline metadata, `requirements.txt` and `--with` name comes first, and a failure ends the job, unless the
+file's pins cannot be built (`command.py`). uv then adds the dependencies of the script's project, and the project's own
+code. If that fails, the script starts anyway, because it may need none of them.
 """
 
 from __future__ import annotations
@@ -11,6 +11,8 @@ from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+
+from packaging.utils import canonicalize_name
 
 from . import CACHE, HOME
 from .conflicts import without_conflicts
@@ -21,8 +23,9 @@ from .environment import SetupFailed, say
 from .imports import WELL_KNOWN_PACKAGES, provided_modules
 from .packages import installed_packages, metadata_folders, name_of, parse_requirements
 from .project import Project, Selection, read_project, shown
+from .project_bounds import project_bounds
 from .pytorch import TORCH_FAMILY
-from .requirements import Requirements, install_requirements, read_requirements
+from .requirements import Requirements, UnbuildableFile, install_requirements, read_requirements
 from .uv import find_uv
 
 # A project's files can hold values of any type, which nothing has checked.
@@ -47,9 +50,11 @@ def install_layers(
         requirements = replace(requirements, may_be_dated=False)
     installer = _Installer(node_folders)
     try:
-        installer.install_requirements(requirements.without_local_projects())
+        installer.install_within_project(requirements.without_local_projects(), project)
         if project is not None or named_projects:
             installer.install_projects(project, selection, named_projects)
+    except UnbuildableFile:
+        raise
     except _PROJECT_ERRORS as error:
         if is_project_required or not (named_projects or installer.has_requirements):
             raise SetupFailed(str(error)) from None
@@ -62,6 +67,16 @@ def install_layers(
             with suppress(*_PROJECT_ERRORS):
                 installer.add_own_code([project], ())
     return installer.finish(requirements.origins, kept_names)
+
+
+def imports_instead_of(file: Path, modules: set[str], packages: list[str]) -> Requirements:
+    """Return `packages` with those of a requirements file that have the names of these modules, without their pins."""
+    say(f"{file} is not followed, because its pins cannot be built. The script gets only what it imports.")
+    listed_names = set(map(name_of, parse_requirements(read_requirements(None, file, ()).lines)))
+    names = sorted(listed_names.intersection(map(canonicalize_name, modules)))
+    requirements = read_requirements(None, None, packages)
+    origins = [*requirements.origins, *([f"the script's imports of {', '.join(names)}"] if names else [])]
+    return replace(requirements, packages=[*names, *packages], origins=origins)
 
 
 def add_undeclared(
@@ -130,6 +145,17 @@ class _Installer:
         self._lines = requirements.lines
         self._required_names = set(map(name_of, parse_requirements(requirements.lines)))
         self.has_requirements = True
+
+    def install_within_project(self, requirements: Requirements, project: Project | None) -> None:
+        """Install the requirements in the project's versions where they leave a choice, or else as they are."""
+        bounds = list[str]()
+        with suppress(*_PROJECT_ERRORS):
+            bounds = list(project_bounds(requirements, project)) if project else []
+        if bounds:
+            with suppress(SetupFailed):
+                return self.install_requirements(replace(requirements, held_versions=bounds))
+            say("The requirements do not fit the project's versions, so they are installed without those.")
+        self.install_requirements(requirements)
 
     def install_projects(self, project: Project | None, selection: Selection, named: dict[Path, list[str]]) -> None:
         """Install the script's project, and with their extras those that its requirements name, as `-e .` does."""

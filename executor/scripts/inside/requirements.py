@@ -47,6 +47,10 @@ _INCLUDE = re.compile(r"(?:-r\s*|--requirement[\s=]+)(\S+)")
 _LOCAL_PROJECT = re.compile(r"""(?:-e\s*|--editable[\s=]+)?["']?(?:file:)?([^\s"'\[;]+)(?:\[([\w\s,.-]*)\])?["']?""")
 
 
+class UnbuildableFile(SetupFailed):
+    """A requirements file pins a version that is too old to be built, and neither moved pins nor pip have helped."""
+
+
 @dataclass(frozen=True, slots=True)
 class Requirements:
     """Single requirements, and the lines of a requirements file with those that it includes."""
@@ -55,7 +59,7 @@ class Requirements:
     file_lines: list[str]
     file: Path | None  # None if there is none, or if pip must get only `file_lines`
     origins: list[str]  # for the log
-    held_versions: Sequence[str] = ()  # of lower packages, which must not be replaced
+    held_versions: Sequence[str] = ()  # constraints, such as the versions of lower packages
     added_packages: Sequence[str] = ()  # those of `packages` that come from `--with`
     may_be_dated: bool = False  # whether pins may limit the other packages to their time (`upload_dates.py`)
 
@@ -103,15 +107,23 @@ def install_requirements(requirements: Requirements, node_folders: list[str]) ->
         lines = _reachable_lines(requirements.file_lines)
         if _needs_pip([*requirements.packages, *lines]):
             _install_with_pip(environment, requirements, lines, node_folders)
-        elif not _install_with_uv(environment, requirements, lines, project, node_folders):
+        elif (failure := _install_with_uv(environment, requirements, lines, project, node_folders)) is not None:
             say("uv could not install the requirements, so pip tries them as they are written.")
-            _install_with_pip(environment, requirements, lines, node_folders)
+            try:
+                _install_with_pip(environment, requirements, lines, node_folders)
+            except SetupFailed:
+                cause = failure.__cause__  # the failure because of which uv has tried to move the pins
+                if isinstance(cause, UvFailed) and cause.is_unbuilt_pin(list(parse_requirements(lines))):
+                    return ""  # Later jobs need not find this out again.
+                raise
         create_environment(environment, [])
         return str(site_packages(environment))
 
     inputs: list[object] = ["requirements", requirements.lines, installer_inputs(node_folders)]
-    inputs += [project and [project.commit_day], requirements.added_packages]
-    return [cached_layer(inputs, build, is_reusable=not any(map(depends_on_job, requirements.lines)))]
+    inputs += [project and [project.commit_day], requirements.added_packages, *requirements.held_versions]
+    if layer := cached_layer(inputs, build, is_reusable=not any(map(depends_on_job, requirements.lines))):
+        return [layer]
+    raise UnbuildableFile("the script's requirements cannot be installed, because a pinned version cannot be built")
 
 
 def _needs_pip(lines: Sequence[str]) -> bool:
@@ -138,8 +150,8 @@ def _install_with_uv(
     file_lines: list[str],
     pinned: PinnedProject | None,
     layers: list[str],
-) -> bool:
-    """Return whether uv has installed the requirements. If not, the environment is empty."""
+) -> Exception | None:
+    """Install the requirements with uv. If that fails, empty the environment and return the error."""
     lines = [*requirements.packages, *file_lines]
     resolver = Resolver(environment, layers, [line for line in lines if not _is_named(line)], variables=_AS_PIP)
     own_lines = [line for line in lines if line not in requirements.added_packages]
@@ -152,10 +164,10 @@ def _install_with_uv(
     )
     try:
         install_unlocked(resolver, project)
-    except (UvFailed, SetupFailed):
+    except (UvFailed, SetupFailed) as error:
         resolver.clear()
-        return False
-    return True
+        return error
+    return None
 
 
 def _install_with_pip(environment: Path, requirements: Requirements, file_lines: list[str], layers: list[str]) -> None:
@@ -251,13 +263,13 @@ def _install(python: Path, arguments: list[str], node_folders: list[str]) -> Non
     """Install with the node's PyTorch if possible. pip alone would replace it to get the latest torchvision."""
 
     def install_from(index: str, requirement: str) -> bool:
-        return _pip(python, "--no-deps", "--retries=1", f"--index-url={index}", requirement)
+        return run_pip(python, "--no-deps", "--retries=1", f"--index-url={index}", requirement)
 
     torch = installed_packages(node_folders).get("torch")
     if torch is not None and _accepts_torch(python, arguments, torch.version):
         constraints = python.parent.parent / "constraints.txt"
         constraints.write_text(f"torch=={torch.version}\n")
-        if _pip(python, "-c", str(constraints), *arguments):
+        if run_pip(python, "-c", str(constraints), *arguments):
             if match_torch_build(python, torch.version, install_from):
                 return
             arguments = [*arguments, f"torch==={torch.version.partition('+')[0]}"]  # Only its build changes.
@@ -265,7 +277,7 @@ def _install(python: Path, arguments: list[str], node_folders: list[str]) -> Non
             say(
                 f"pip has failed with the node's PyTorch {torch.version}, as it says above, and may now choose another."
             )
-    if not _pip(python, *arguments):
+    if not run_pip(python, *arguments):
         raise SetupFailed("pip could not install the script's requirements; its messages are in the job's log")
 
 
@@ -275,7 +287,7 @@ def _accepts_torch(python: Path, arguments: list[str], version: str) -> bool:
     If one does not, holding that version would make pip go back to some ancient release of the package that does.
     """
     with tempfile.NamedTemporaryFile() as report:
-        if not _pip(python, "--dry-run", "--no-deps", "--report", report.name, *arguments, is_quiet=True):
+        if not run_pip(python, "--dry-run", "--no-deps", "--report", report.name, *arguments, is_quiet=True):
             return False
         planned_packages = [entry["metadata"] for entry in json.loads(Path(report.name).read_bytes())["install"]]
     for package in planned_packages:
@@ -290,7 +302,7 @@ def _accepts_torch(python: Path, arguments: list[str], version: str) -> bool:
     return True
 
 
-def _pip(python: Path, *arguments: str, is_quiet: bool = False) -> bool:
+def run_pip(python: Path, *arguments: str, is_quiet: bool = False, **variables: str) -> bool:
     """Run `pip install`, and return whether it has succeeded. Its lines about what it leaves unchanged are dropped."""
     command = [
         str(python),
@@ -302,14 +314,14 @@ def _pip(python: Path, *arguments: str, is_quiet: bool = False) -> bool:
         "--no-warn-conflicts",
         *arguments,
     ]
-    variables = dict(os.environ) | retry_variables()
+    variables = dict(os.environ) | variables | retry_variables()
     with subprocess.Popen(
         command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace"
     ) as pip:
         for line in pip.stdout or ():
             if line.startswith("WARNING: Retrying") and note_refusal(line):
                 pip.kill()  # It is still downloading, and has installed nothing.
-                return _pip(python, *arguments, is_quiet=is_quiet)
+                return run_pip(python, *arguments, is_quiet=is_quiet, **variables)
             if not is_quiet and not re.match(r"\s*(Requirement already|Not uninstalling|Can't uninstall)", line):
                 print(line, end="", flush=True)
     return not pip.returncode

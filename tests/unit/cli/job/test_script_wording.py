@@ -173,6 +173,7 @@ def test_a_paid_script_is_not_called_done_since_it_may_have_failed():
         (1, b"You could install tensorboard.\nImportError: cannot import name 'x'\n", ""),
         (0, b"ModuleNotFoundError: No module named 'apex'\n", ""),
         (1, b"ValueError\n", ""),
+        (1, b"TypeError: ReduceLROnPlateau.__init__() got an unexpected keyword argument 'verbose'\n", "torch<2.7"),
     ],
     ids=[
         "module",
@@ -191,6 +192,7 @@ def test_a_paid_script_is_not_called_done_since_it_may_have_failed():
         "no advice",
         "success",
         "other",
+        "scheduler",
     ],
 )
 @pytest.mark.parametrize("is_empty", [True, False])

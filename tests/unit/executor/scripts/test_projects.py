@@ -147,6 +147,22 @@ async def test_an_edit_installs_nothing_again(node, files, packages) -> None:
     assert node.requests == []
 
 
+@pytest.mark.parametrize(
+    ("dependency", "has_lock", "line", "version"),
+    [("tool<2", False, "tool>=0.5", "1.0"), ("tool", True, "tool>=0.5", "1.0"), ("tool<2", True, "tool>=2", "2.0")],
+    ids=["range", "lock", "conflict"],
+)
+async def test_a_range_of_requirements_txt_stays_within_the_project(node, dependency, has_lock, line, version) -> None:
+    files = {"pyproject.toml": pyproject(dependency)}
+    files = locked(node, files, "--upgrade-package=tool==1.0") if has_lock else files
+    assert await node.versions("tool", files=files | {"requirements.txt": line}) == version
+
+
+async def test_a_project_that_must_do_with_the_nodes_python_still_gets_its_commands(node) -> None:
+    files = package(pyproject("tool", more='requires-python = "<3"'))
+    assert (await shell(node, "study-tool", files)).endswith("\ntool own\n")
+
+
 async def test_dynamic_dependencies_are_read_again_when_their_file_changes(node) -> None:
     text = '[project]\nname = "study"\nversion = "1"\ndynamic = ["dependencies"]\n[tool.a]\nfile = "needs.list"\n'
     for version in ("1.0", "2.0"):
@@ -296,6 +312,22 @@ async def test_only_the_locked_version_that_cannot_be_built_is_given_up(node, tm
     pins = '[[package]]\nname = "tool"\nversion = "1.0"\n[[package]]\nname = "extra"\nversion = "0.5"\n'
     files = {"pyproject.toml": pyproject("tool", "extra"), "poetry.lock": pins}
     assert await node.versions("tool extra", files=files) == "1.0 1.0"
+
+
+async def test_a_script_gets_its_imports_if_the_pins_of_its_requirements_cannot_be_built(node, tmp_path) -> None:
+    write_wheel(tmp_path / "index" / "relic", "relic", "1.0", "absent")
+    with tarfile.open(tmp_path / "index" / "relic" / "relic-0.5.tar.gz", "w:gz") as archive:
+        (tmp_path / "pyproject.toml").write_text(f'[project]\nname = "relic"\nversion = "0.5"\n{BUILD_SYSTEM}')
+        archive.add(tmp_path / "pyproject.toml", "relic-0.5/pyproject.toml")
+    files = {"requirements.txt": "relic==0.5\ntool==1.0\nextra==1.0"}
+    for is_first in (True, False):
+        log = await node.output(
+            "import tool, einops\n" + VERSIONS, files, command=("main.py", "tool", "einops", "extra")
+        )
+        assert "requirements.txt is not followed" in log and log.endswith("\n2.0 1.0 None\n")
+        assert ("pip tries them" in log) == is_first
+    job = await node.job(packages=("relic==0.5",))
+    assert (await job.run()).cause == "setup"
 
 
 @pytest.mark.parametrize("table", ["files", "[metadata.files]\ntool"])
