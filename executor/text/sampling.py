@@ -22,12 +22,13 @@ from numpy.typing import NDArray
 
 from ...protocol.inference import InferTask
 from ...protocol.limits.shared import MICRO
+from .philox import philox_words
 
 Floats = NDArray[np.float64]
 _LN2 = 0.6931471805599453
 _SQRT_HALF = 0.7071067811865476
 _TERMS = tuple(1.0 / power for power in range(23, 1, -2))
-_WORDS_PER_JUMP = 600  # Philox generates about this many words in the time of one jump
+_CLEAR_LEAD = 1e-9  # relative; the error of a library logarithm is below 1e-14
 _TOP_K_GROUPS = 1024
 
 
@@ -69,27 +70,18 @@ def logarithm(x: Floats) -> Floats:
     return product * 2.0 + exponent * _LN2
 
 
-def noise(sampling: SamplingParameters, position: int, tokens: NDArray[np.int64], vocabulary: int) -> Floats:
+def noise(sampling: SamplingParameters, position: int, tokens: NDArray[np.int64]) -> Floats:
     """Return the Gumbel noise of `tokens` at `position` of the response (0-based).
 
     Word t of the stream of Philox4x64-10 whose key is the first 16 bytes of sha256("cyx/infer/gumbel" ‖ seed ‖ prompt
     index ‖ position) belongs to token t; u = (word >> 12 + 1/2) / 2^52, noise = -ln(-ln u).
     """
+    return -logarithm(-logarithm(np.array(_uniforms(sampling, position, tokens))))
+
+
+def _uniforms(sampling: SamplingParameters, position: int, tokens: NDArray[np.int64]) -> list[float]:
     digest = sha256(b"cyx/infer/gumbel" + struct.pack("<3Q", sampling.seed, sampling.prompt_index, position)).digest()
-    philox = np.random.Philox(key=int.from_bytes(digest[:16], "little"))
-    if vocabulary <= _WORDS_PER_JUMP * len(tokens):
-        return _gumbel(philox.random_raw(vocabulary)[tokens])
-    blocks = dict[int, NDArray[np.uint64]]()
-    next_block = 0
-    for block in sorted(set((tokens // 4).tolist())):
-        blocks[block] = philox.advance(block - next_block).random_raw(4)
-        next_block = block + 1
-    return _gumbel(np.array([blocks[token // 4][token % 4] for token in tokens.tolist()], np.uint64))
-
-
-def _gumbel(words: NDArray[np.uint64]) -> Floats:
-    uniform = ((words >> np.uint64(12)).astype(np.float64) + 0.5) * 2.0**-52
-    return -logarithm(-logarithm(uniform))
+    return [((word >> 12) + 0.5) * 2.0**-52 for word in philox_words(digest[:16], tokens.tolist())]
 
 
 def choose(logits: NDArray[np.float32], sampling: SamplingParameters, first: int) -> NDArray[np.int64]:
@@ -105,9 +97,23 @@ def choose_token(logits: NDArray[np.float32], sampling: SamplingParameters, posi
     if sampling.top_p < 1.0 or sampling.min_p > 0.0:
         ordered = np.sort(logits[candidates])[::-1].astype(np.float64)
         candidates = candidates[logits[candidates] >= ordered[_nucleus_size(ordered, sampling) - 1]]
-    gumbel = noise(sampling, position, candidates, len(logits))
-    scores = logits[candidates].astype(np.float64) + sampling.temperature * gumbel
+    if (winner := _clear_winner(logits[candidates].tolist(), sampling, position, candidates)) is not None:
+        return winner
+    scores = logits[candidates].astype(np.float64) + sampling.temperature * noise(sampling, position, candidates)
     return int(candidates[scores.argmax()])
+
+
+def _clear_winner(
+    logits: Sequence[float], sampling: SamplingParameters, position: int, tokens: NDArray[np.int64]
+) -> int | None:
+    """Return the best of `tokens` by the library's fast logarithm, or None if its last bits could decide."""
+    if len(tokens) == 1:
+        return int(tokens[0])
+    temperature = sampling.temperature
+    pairs = zip(logits, _uniforms(sampling, position, tokens), strict=True)
+    scores = [logit - temperature * math.log(-math.log(uniform)) for logit, uniform in pairs]
+    second, best = sorted(scores)[-2:]
+    return int(tokens[scores.index(best)]) if best - second > _CLEAR_LEAD * (temperature + abs(best)) else None
 
 
 def top_k_ids(logits: NDArray[np.float32], count: int) -> NDArray[np.int64]:
@@ -121,7 +127,9 @@ def top_k_ids(logits: NDArray[np.float32], count: int) -> NDArray[np.int64]:
     groups = min(len(logits), max(count, _TOP_K_GROUPS))
     maxima = logits[: len(logits) // groups * groups].reshape(-1, groups).max(axis=0)
     bound = np.partition(maxima, -count)[-count]
-    ids = np.flatnonzero(logits > bound)
+    ids = (logits >= bound if bound > -np.inf else logits > bound).nonzero()[0]  # a mask can leave most at -inf
+    if len(ids) == count:
+        return ids
     if len(ids) < count:
         return np.sort(np.concatenate([ids, np.flatnonzero(logits == bound)[: count - len(ids)]]))
     return np.sort(ids[np.argsort(-logits[ids], kind="stable")[:count]])
@@ -166,7 +174,7 @@ def _gap(logits: NDArray[np.float32], sampling: SamplingParameters, position: in
     first_dropped = ordered[1 : count + 1]
     margins = _cutoff_margins(last_kept, sampling)
     distances = np.maximum.reduce([-margins[:-1], margins[1:], last_kept - logit])
-    gumbel = noise(sampling, position, np.append(ids, token), len(logits))
+    gumbel = noise(sampling, position, np.append(ids, token))
     leads = values - logit + sampling.temperature * (gumbel[:-1] - gumbel[-1])
     for rival in np.flatnonzero(leads > 0):
         distances = np.maximum(distances, np.minimum(leads[rival], values[rival] - first_dropped))

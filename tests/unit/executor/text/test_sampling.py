@@ -13,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cyxnode.executor.data.tokens import END, TextStream, encode_prompt, spell
+from cyxnode.executor.text.philox import philox_words
 from cyxnode.executor.text.sampling import SamplingParameters, choose, gaps, logarithm, noise, top_k_ids
 from support.models.inference_models import ask, decode_tokens
 
@@ -105,8 +106,26 @@ def test_the_shortcuts_for_a_large_vocabulary_choose_the_same(kind: str, top_k: 
     assert pick(logits, sampling, 5) == plain_choice(logits.tolist(), sampling, 5)
 
 
+@given(st.binary(min_size=16, max_size=16), st.lists(st.integers(0, 2**20), max_size=50))
+def test_single_words_are_those_of_numpys_stream(key: bytes, indices: list[int]) -> None:
+    blocks = [np.random.Philox(key=int.from_bytes(key, "little"), counter=index // 4) for index in indices]
+    expected = [int(block.random_raw(4)[index % 4]) for block, index in zip(blocks, indices, strict=True)]
+    assert philox_words(key, indices) == expected
+
+
+@pytest.mark.parametrize("error", [-1e-15, 1e-15])
+def test_the_last_bits_of_the_librarys_logarithm_never_decide(error: float, monkeypatch: pytest.MonkeyPatch) -> None:
+    library_log = math.log
+    monkeypatch.setattr(math, "log", lambda x: library_log(x) * (1 + error))
+    row = np.array([0.0, 1.0], np.float32)
+    for position in range(100):
+        first, second = noise(SamplingParameters(7, 1, 1.0, 2), position, np.arange(2)).tolist()
+        sampling = SamplingParameters(7, 1, 1 / abs(first - second), 2)  # It often makes the two scores equal.
+        assert pick(row, sampling, position) == plain_choice(row.tolist(), sampling, position)
+
+
 def test_noise_has_fixed_bits() -> None:
-    values = noise(SamplingParameters(7, 1, 1.0, 4), 3, np.arange(4), 257)
+    values = noise(SamplingParameters(7, 1, 1.0, 4), 3, np.arange(4))
     digest = sha256(b"cyx/infer/gumbel" + struct.pack("<3Q", 7, 1, 3)).digest()
     words = philox_block(struct.unpack("<2Q", digest[:16]), 1)
     expected = [-plain_log(-plain_log(((word >> 12) + 0.5) * 2.0**-52)) for word in words]
