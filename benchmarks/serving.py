@@ -3,7 +3,13 @@
 A private network, a provider with two threads and a buyer's gateway run as real processes, with SmolLM2-135M.
 All timings are wall-clock times, so the machine should be idle.
 
-    .venv/bin/python benchmarks/serving.py [--only speed|memory|prompts|jury|first-chat] [--quick] [--json]
+`speed` sends each request to the gateway and then to llama.cpp's server alone. It includes `fast-model`, which does so
+with a random model of 150,000 tokens on one thread. As with a GPU, a token then takes a few milliseconds and the other
+processes have a core of their own. Nor does a waiting thread spin, which would add to the CPU time of the reference.
+`added_cpu_ms_per_token` is the CPU time of the chain, the node, the model process and the gateway during their
+requests, less that of the server during its own. Each figure of `fast-model` is the median of three runs.
+
+    .venv/bin/python benchmarks/serving.py [--only speed|fast-model|memory|prompts|jury|first-chat] [--quick] [--json]
 """
 
 from __future__ import annotations
@@ -14,20 +20,23 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, redirect_stdout
+from contextlib import ExitStack, contextmanager, redirect_stdout, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import mean, median
 from typing import Any
 
 import httpx
+import psutil
 from reporting.store import store_result
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
 from serving_parts import first_chat, memory
+from serving_parts.fast_model import write_fast_model
 
 from support.harness.patience import HANG_S
 from support.models.small_model import small_gguf
@@ -38,6 +47,7 @@ from support.serving.chat_template_comparison import prompts_equal
 LOWER_LIMITS = {"prompts_equal": 50, "announced_of_used_memory": 1}
 UPPER_LIMITS = {
     "decode_of_server": 1.1,
+    "added_cpu_ms_per_token": 1,
     "batched_of_single": 0.65,
     "alternating_of_prefill": 0.1,
     "first_chat_of_load": 2,
@@ -50,16 +60,18 @@ MODEL = "smollm2"
 THREADS = 2
 BATCH = 8
 TOKENS = 96
+FAST_TOKENS = 256
+RUNS = 3
 UNTIL_EXIT = "--until-stdin-closes"  # so that no process outlives a killed benchmark
 SAMPLING = {"temperature": 0.7, "top_k": 40, "top_p": 1, "min_p": 0, "seed": 1}
-SERVER_PROGRAM = f"""
+SERVER_PROGRAM = """
 import json, os, sys, xllamacpp
 parameters = xllamacpp.CommonParams()
 parameters.model.path = sys.argv[1]
 parameters.n_ctx = 4096
 parameters.n_parallel = int(sys.argv[2])
 parameters.n_gpu_layers = 0
-parameters.cpuparams.n_threads = parameters.cpuparams_batch.n_threads = {THREADS}
+parameters.cpuparams.n_threads = parameters.cpuparams_batch.n_threads = int(sys.argv[3])
 parameters.hostnames = ["127.0.0.1"]
 parameters.port = 0
 parameters.verbosity = 1
@@ -68,6 +80,7 @@ print(json.dumps(dict(url=server.listening_address)), flush=True)
 sys.stdin.read()
 os._exit(0)
 """
+PROCESS_NAMES = {"create": "chain", "up": "node", "gateway": "gateway", SERVER_PROGRAM: "server"}  # by an argument
 Messages = list[dict[str, str]]
 
 
@@ -88,18 +101,18 @@ class TimedResponse:
 
 
 @contextmanager
-def open_gateway() -> Iterator[httpx.Client]:
+def open_gateway(model: Path, threads: int = THREADS) -> Iterator[httpx.Client]:
     """Start a network with one provider, and yield a client of a gateway in another home."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         provider = stack.enter_context(processes(folder / "provider"))
         buyer = stack.enter_context(processes(folder / "buyer"))
-        addition = cyxnode(folder / "provider", "models", "add", MODEL, "--from", str(small_gguf()))
+        addition = cyxnode(folder / "provider", "models", "add", MODEL, "--from", str(model))
         assert addition.returncode == 0, addition.stderr
         invite = str(folder / "invite")
         addresses = ("--listen", "127.0.0.1", "--host", "127.0.0.1", "--rpc-port", "0", "--peer-port", "0")
         ready_line(provider("network", "network", "create", "--name", "bench", *addresses, "--out", invite, UNTIL_EXIT))
-        hardware = ("--device", "cpu", "--threads", str(THREADS))
+        hardware = ("--device", "cpu", "--threads", str(threads))
         listen = ("--listen", "127.0.0.1:0")
         ready_line(provider("node", "up", "--yes", "--skip-checks", "--no-mdns", *listen, *hardware, UNTIL_EXIT))
         url = ready_line(buyer("gateway", "gateway", "--invite", invite, "--no-key", *listen, UNTIL_EXIT))["url"]
@@ -109,9 +122,9 @@ def open_gateway() -> Iterator[httpx.Client]:
 
 
 @contextmanager
-def open_server(sequences: int = 1) -> Iterator[httpx.Client]:
+def open_server(model: Path, sequences: int = 1, threads: int = THREADS) -> Iterator[httpx.Client]:
     """Start the same llama.cpp alone, with its own sampler and without a sandbox, and yield a client of it."""
-    command = [sys.executable, "-c", SERVER_PROGRAM, str(small_gguf()), str(sequences)]
+    command = [sys.executable, "-c", SERVER_PROGRAM, str(model), str(sequences), str(threads)]
     with (
         subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as process,
         httpx.Client(base_url=ready_line(process)["url"], timeout=HANG_S, headers={"connection": "close"}) as client,
@@ -148,7 +161,7 @@ def story(number: int) -> Messages:
 
 def measure_decoding(gateway: httpx.Client, repetitions: int) -> dict[str, Any]:
     """Send each request to the gateway and to llama.cpp alone, and compare their times per token."""
-    with open_server() as server:
+    with open_server(small_gguf()) as server:
         for client in (gateway, server):
             chat(client, story(0))  # This opens the contract and reads the weights.
         pairs = [
@@ -156,12 +169,65 @@ def measure_decoding(gateway: httpx.Client, repetitions: int) -> dict[str, Any]:
             for number in range(1, repetitions + 1)
         ]
     ratios = [gateway_ms / server_ms for gateway_ms, server_ms in pairs]
+    per_run = repetitions // RUNS
     return {
         "decode_of_server": median(ratios),
         "decode_of_server_range": [min(ratios), max(ratios)],
+        "decode_of_server_runs": [median(ratios[run * per_run : (run + 1) * per_run]) for run in range(RUNS)],
         "decode_ms": median(gateway_ms for gateway_ms, _ in pairs),
         "server_decode_ms": median(server_ms for _, server_ms in pairs),
     }
+
+
+def cpu_ms_by_process() -> Counter[str]:
+    """Return the CPU time of the processes that the benchmark has started. Those below the node count as "model"."""
+    times_ms = Counter[str]()
+    for process in psutil.Process().children(recursive=True):
+        with suppress(psutil.NoSuchProcess):
+            name = next((PROCESS_NAMES[word] for word in process.cmdline() if word in PROCESS_NAMES), "model")
+            times = process.cpu_times()
+            times_ms[name] += round(1_000 * (times.user + times.system))
+    return times_ms
+
+
+def run_fast_model(gateway: httpx.Client, server: httpx.Client, stories: range) -> dict[str, float]:
+    """Send each story to both, and return the figures of this run."""
+    cpu_ms = Counter[str]()
+
+    def metered_chat(client: httpx.Client, number: int) -> TimedResponse:
+        before_ms = cpu_ms_by_process()
+        response = chat(client, story(number), FAST_TOKENS)
+        assert response.tokens == FAST_TOKENS
+        used_ms = cpu_ms_by_process() - before_ms
+        cpu_ms.update({name: time_ms for name, time_ms in used_ms.items() if (name == "server") == (client is server)})
+        return response
+
+    pairs = [(metered_chat(gateway, number), metered_chat(server, number)) for number in stories]
+    tokens = FAST_TOKENS * len(stories)
+    return {
+        "added_cpu_ms_per_token": (cpu_ms.total() - 2 * cpu_ms["server"]) / tokens,
+        **{f"fast_{name}_cpu_ms": cpu_ms[name] / tokens for name in ("chain", "node", "gateway", "model", "server")},
+        "fast_decode_of_server": median(ours.decode_ms / alone.decode_ms for ours, alone in pairs),
+        "fast_server_tokens_per_s": median(1_000 / alone.decode_ms for _, alone in pairs),
+        "first_token_added_ms": median(1_000 * (ours.first_text_s - alone.first_text_s) for ours, alone in pairs),
+    }
+
+
+def measure_fast_model(quick: bool) -> dict[str, Any]:
+    """Return what a chat adds to the engine's time, as the median and the range of the runs."""
+    count = 1 if quick else 5
+    with ExitStack() as stack:
+        model = write_fast_model(Path(stack.enter_context(tempfile.TemporaryDirectory()), "fast.gguf"))
+        gateway = stack.enter_context(open_gateway(model, threads=1))
+        server = stack.enter_context(open_server(model, threads=1))
+        for client in (gateway, server):
+            chat(client, story(0))
+        runs = [run_fast_model(gateway, server, range(1 + run * count, 1 + (run + 1) * count)) for run in range(RUNS)]
+    figures = dict[str, Any]()
+    for name in runs[0]:
+        values = [run[name] for run in runs]
+        figures |= {name: median(values), f"{name}_range": [min(values), max(values)]}
+    return figures
 
 
 def measure_batching(gateway: httpx.Client, repetitions: int) -> dict[str, Any]:
@@ -213,19 +279,20 @@ def measure_alternating(gateway: httpx.Client, repetitions: int) -> dict[str, An
 
 def measure_speed(quick: bool) -> dict[str, Any]:
     """Return all timings through the gateway."""
-    with open_gateway() as gateway:
+    with open_gateway(small_gguf()) as gateway:
         figures = measure_decoding(gateway, 3 if quick else 21)
         figures |= measure_batching(gateway, 1 if quick else 5)
-        with open_server(BATCH) as server:
+        with open_server(small_gguf(), BATCH) as server:
             figures |= {f"server_{key}": value for key, value in measure_batching(server, 1 if quick else 5).items()}
-        return figures | measure_alternating(gateway, 1 if quick else 5)
+        figures |= measure_alternating(gateway, 1 if quick else 5)
+    return figures | measure_fast_model(quick)
 
 
 def time_server_start(prompt: str) -> float:
     """Return the seconds from starting llama.cpp alone to its first token."""
-    small_gguf()
+    model = small_gguf()
     start_s = time.perf_counter()
-    with open_server() as server:
+    with open_server(model) as server:
         return time.perf_counter() - start_s + chat(server, [{"role": "user", "content": prompt}], 4).first_text_s
 
 
@@ -239,6 +306,7 @@ def main() -> int:
     """Print and store the figures. Return 1 if a target is missed."""
     parts = {"speed": measure_speed, "prompts": measure_prompts, "jury": jury_measurement.measure}
     parts["memory"] = memory.measure
+    parts["fast-model"] = measure_fast_model
     parts["first-chat"] = lambda quick: first_chat.measure(quick, time_server_start)
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", choices=parts)
@@ -247,7 +315,7 @@ def main() -> int:
     options = parser.parse_args()
     figures = dict[str, Any]()
     with redirect_stdout(sys.stderr):
-        for name in [options.only] if options.only else parts:
+        for name in [options.only] if options.only else [name for name in parts if name != "fast-model"]:
             figures |= parts[name](options.quick)
     missed = [name for name, bound in UPPER_LIMITS.items() if figures.get(name, bound) > bound]
     missed += [name for name, bound in LOWER_LIMITS.items() if figures.get(name, bound) < bound]
@@ -257,7 +325,7 @@ def main() -> int:
     else:
         for name, value in figures.items():
             text = f"{value:.3g}" if isinstance(value, float) else value
-            print(f"{name:24} {text}{'  MISSED' if name in missed else ''}")
+            print(f"{name:32} {text}{'  MISSED' if name in missed else ''}")
     return 1 if missed else 0
 
 

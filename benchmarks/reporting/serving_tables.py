@@ -76,6 +76,10 @@ TABLES = {
             at_least=50,
         ),
         Figure("Time per token, against llama.cpp alone", "serving", "decode_of_server", TIMES, at_most=1.1),
+        Figure("The same for a fast model with a vocabulary of 150,000", "serving", "fast_decode_of_server", TIMES),
+        Figure("The fast model on llama.cpp alone", "serving", "fast_server_tokens_per_s", "{:.0f} tokens/s"),
+        Figure("CPU time added to each of its tokens", "serving", "added_cpu_ms_per_token", "{:.2f} ms", at_most=1),
+        Figure("Time added to its first token", "serving", "first_token_added_ms", "{:.1f} ms"),
         Figure(
             "Time per token with 8 requests at once, against one", "serving", "batched_of_single", TIMES, at_most=0.65
         ),
