@@ -243,6 +243,7 @@ class TokensGenerated:
     calls: tuple[CallDelta, ...] = ()
     cached_tokens: InputTokenCount = 0  # those of `prompt_tokens` that came from the prefix cache
     cpu_notice: str = ""  # why the model runs on the CPU, although the node has a GPU
+    is_batched: bool = False  # the backend limits its own rate of chunks, so they must not be held back again
 
 
 @dataclass(frozen=True, slots=True)

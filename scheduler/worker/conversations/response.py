@@ -57,6 +57,8 @@ class PendingResponse:
     _loaded_at: float = math.inf
     _output_at: float | None = None  # The time of the latest output.
     _has_token_ids: bool = False
+    _is_batched: bool = False  # The backend limits its own rate of chunks.
+    _began: trio.Event = field(default_factory=trio.Event)  # Set by the first text, or by the end.
     _scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     _changed: trio.Event = field(default_factory=trio.Event)
     _ended: trio.Event = field(default_factory=trio.Event)
@@ -149,6 +151,7 @@ class PendingResponse:
             digest=output.digest,
             reason=shortened(reason),
         )
+        self._began.set()
         self._ended.set()
         self._notify()
 
@@ -164,7 +167,8 @@ class PendingResponse:
     async def deliver(self, stream: Stream, seal: Callable[[msgspec.Struct], bytes]) -> None:
         """Stream the pieces as they are generated, followed by the outcome.
 
-        New pieces are sent at most once per PIECE_INTERVAL_S. Raises PeerUnreachable if the stream fails.
+        New pieces are sent at most once per PIECE_INTERVAL_S, except for the first text, the end, and those that the
+        backend has batched itself. Raises PeerUnreachable if the stream fails.
         """
         sent = 0
         while self.answered is None or sent < len(self.pieces):
@@ -174,9 +178,9 @@ class PendingResponse:
             sent += 1
             self._sent = max(self._sent, sent)
             await stream.send(seal(self.pieces[sent - 1]))
-            if sent == len(self.pieces):
+            if sent == len(self.pieces) and not self._is_batched:
                 with trio.move_on_after(PIECE_INTERVAL_S):
-                    await self._ended.wait()
+                    await (self._ended if self._began.is_set() else self._began).wait()
         await stream.send(seal(self.answered))
 
     async def _on_tokens(self, event: TokensGenerated) -> None:
@@ -187,6 +191,9 @@ class PendingResponse:
         has_text = bool(event.text or event.reasoning or event.calls)
         if self.prompt.wants_counts and (has_text or event.last) and not event.vector:
             self._report_counts(event.cached_tokens, event.cpu_notice)
+        self._is_batched = event.is_batched
+        if has_text:
+            self._began.set()
         if has_text or event.tokens or event.vector or event.logprobs:
             self._output_at = trio.current_time()
             if event.tokens:

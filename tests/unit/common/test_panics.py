@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from cyxnode.common.panics import panics_as_errors
+from cyxnode.executor.serving.backends.llama_cpp.batching import BatchTimer
 from cyxnode.executor.serving.backends.llama_cpp.engine import ActiveRequest
 from cyxnode.executor.serving.backends.llama_cpp.messages import ModelRequest
 from cyxnode.executor.serving.backends.llama_cpp.process import ModelProcess
@@ -29,6 +30,7 @@ def test_the_chain_answers_a_request_that_panics():
 def test_a_model_process_ends_a_request_that_panics():
     reports = []
     request = ActiveRequest(ModelRequest(InferTask(prompts=("a",))), 0, reports.append)
-    process = SimpleNamespace(_requests={1: request}, _engine=SimpleNamespace(generate=panic), _send=reports.append)
+    engine = SimpleNamespace(generate=panic)
+    process = SimpleNamespace(_requests={1: request}, _engine=engine, _send=reports.append, _batch_timer=BatchTimer())
     ModelProcess._serve(process, 1)
     assert "PanicException" in reports[0].failure.message

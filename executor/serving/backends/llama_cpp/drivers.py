@@ -15,9 +15,7 @@ _ENVIRONMENT = {
     "OPENBLAS_NUM_THREADS": "1",
     "RAYON_NUM_THREADS": "1",
     "MALLOC_ARENA_MAX": "4",
-    # Threads wait for each other after every operation. Longer spinning gains a few per cent on an idle machine, but
-    # makes two models that answer side by side several times slower.
-    "GOMP_SPINCOUNT": "300",
+    "GOMP_SPINCOUNT": "3000",  # outlasts the wake-up of a thread; `spinning.py` shortens it on a busy machine
 }
 
 

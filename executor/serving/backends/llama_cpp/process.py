@@ -12,15 +12,18 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, cast
 
 from .....protocol.causes import shortened
 from .....protocol.errors import CyxError, ExecutionFailed
+from .....protocol.inference import TokensGenerated
 from ....limits import MODEL_CANCEL_TIMEOUT_S, THREADS_PER_CORE, WORKER_MEMORY_MAX_BYTES
 from ....sandbox import landlock, sandbox, seccomp
 from ....sandbox.wire import HEADER, decode_frame, encode_frame, frame_length, to_failure
 from ..sampler_hook import install_hook
 from . import kernel_cache
+from .batching import BatchTimer
 from .drivers import DRIVER_DEVICES, driver_paths
 from .embedding import EmbeddingEngine, embedding_size
 from .engine import ActiveRequest, TextEngine
@@ -37,6 +40,7 @@ from .messages import (
     StartServer,
 )
 from .options import SEQUENCES_MAX, GpuDevice, Placement
+from .spinning import SpinGovernor, load_openmp, shorten_spinning
 from .startup import finish_log, first_error, gpu_devices, import_library, offloaded, server_parameters, start_server
 from .template import prepare_template, supports_tools
 from .vocabulary import Vocabulary
@@ -57,6 +61,9 @@ class ModelProcess:
         self._output_lock = threading.Lock()
         self._threads = [ThreadPoolExecutor(1) for _ in range(SEQUENCES_MAX)]
         self._requests = dict[int, ActiveRequest]()
+        self._batch_timer = BatchTimer()
+        self._spin_lock = threading.Lock()
+        self._spin_governor: SpinGovernor
         self._engine: TextEngine | EmbeddingEngine
 
     def run(self) -> None:
@@ -71,6 +78,7 @@ class ModelProcess:
             return
         self._send(report)
         if isinstance(report, ModelLoaded):
+            threading.Thread(target=self._batch_timer.run, daemon=True).start()
             self._watch_cancellations()
 
     def _start(self, command: StartServer) -> ModelLoaded | DeviceList | MemoryReport:
@@ -79,6 +87,8 @@ class ModelProcess:
         uses_seccomp = "seccomp" not in hardware.disabled_layers
         if command.caches_kernels:
             kernel_cache.restore(command.kernel_cache)
+        load_openmp(hardware.threads)
+        self._spin_governor = SpinGovernor(hardware.threads, shorten_spinning)
         xllamacpp = import_library()
         gpus = gpu_devices(xllamacpp) if uses_gpu else ()
         if not command.path:
@@ -162,10 +172,17 @@ class ModelProcess:
 
     def _submit(self, command: RunRequest) -> None:
         request_id = command.request_id
-        self._requests[request_id] = ActiveRequest(
-            command.request, command.sequence, lambda chunk: self._send(RequestChunk(request_id, chunk))
-        )
+        if not self._requests:
+            with self._spin_lock:
+                self._spin_governor.start_window(time.monotonic(), time.process_time())
+        emit = partial(self._send_chunk, request_id)
+        self._requests[request_id] = ActiveRequest(command.request, command.sequence, emit)
         self._threads[command.sequence].submit(self._serve, request_id)
+
+    def _send_chunk(self, request_id: int, chunk: TokensGenerated) -> None:
+        self._send(RequestChunk(request_id, chunk))
+        with self._spin_lock:
+            self._spin_governor.observe(time.monotonic(), time.process_time())
 
     def _serve(self, request_id: int) -> None:
         """Run one request. Its failure leaves all others running."""
@@ -174,10 +191,12 @@ class ModelProcess:
         try:
             if active.cancelled.is_set():
                 return
-            if claim is None:
-                done = RequestDone(request_id, responses=self._engine.generate(active))
-            else:
-                done = RequestDone(request_id, verdict=self._engine.check(active, claim))
+            with self._batch_timer.batching(active.emit) as emit:
+                batched = replace(active, emit=emit)
+                if claim is None:
+                    done = RequestDone(request_id, responses=self._engine.generate(batched))
+                else:
+                    done = RequestDone(request_id, verdict=self._engine.check(batched, claim))
         except CyxError as error:
             done = RequestDone(request_id, failure=to_failure(error))
         except BaseException as error:  # The executor would swallow a Rust panic, and the request would never end.

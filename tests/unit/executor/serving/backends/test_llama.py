@@ -17,7 +17,7 @@ from cyxnode.executor.serving.backends.repeated_text import compare
 from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, PeerUnreachable
 from cyxnode.protocol.inference import Generated, TokensGenerated, Turn
-from support.models.byte_gguf import byte_model, respond, serving
+from support.models.byte_gguf import CONTEXT_MAX, byte_model, respond, serving
 from support.models.inference_models import Heard, answers, ask
 from support.models.small_model import small_model
 
@@ -48,7 +48,7 @@ async def test_a_real_model_answers_correctly_and_can_be_verified(model: ModelFi
     assert "".join(event.text for event in collector.events) == claim.text
     assert tuple(token for event in collector.events for token in event.tokens) == claim.tokens
     assert [event.last for event in collector.events] == [False] * (len(collector.events) - 1) + [True]
-    assert len(collector.events) > 3
+    assert next(event.tokens for event in collector.events if event.text) == claim.tokens[:1] != claim.tokens
     assert len(claim.trace) == 4 * len(claim.tokens) == 4 * claim.generated_tokens
     assert (check.ok, check.trace) == (True, claim.trace)
     assert not forged.ok
@@ -83,10 +83,11 @@ async def test_sampling_is_repeated_in_another_session(model: ModelFiles) -> Non
 
 
 @pytest.mark.slow
-async def test_cancelling_ends_the_generation(tiny_model: ModelFiles) -> None:
+async def test_cancelling_ends_the_generation(tmp_path: Path) -> None:
     backend = LlamaInference()
     events = 0
-    async with backend.inference_session(tiny_model, ask("Tell me a long story.", num_predict=200)) as session:
+    endless = ask("Tell me a long story.", num_predict=CONTEXT_MAX - 100)
+    async with backend.inference_session(byte_model(tmp_path, context=CONTEXT_MAX), endless) as session:
         with trio.CancelScope() as scope:
 
             async def emit(_: TokensGenerated) -> None:
