@@ -73,5 +73,8 @@ def test_the_pause_between_requests_is_not_taken_for_a_busy_machine() -> None:
 
 @pytest.mark.slow
 @pytest.mark.skipif(find_library("gomp") is None, reason="needs libgomp")
-def test_libgomp_counts_the_compute_threads_as_its_cpus_and_the_extra_team_ends() -> None:
+def test_libgomp_counts_the_compute_threads_as_its_cpus_and_the_extra_team_ends(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.delenv("OMP_NUM_THREADS", raising=False)  # so that it defaults to the CPUs that libgomp counts
     subprocess.run([sys.executable, "-c", PROGRAM], check=True, timeout=HANG_S)
