@@ -127,7 +127,7 @@ def top_k_ids(logits: NDArray[np.float32], count: int) -> NDArray[np.int64]:
     groups = min(len(logits), max(count, _TOP_K_GROUPS))
     maxima = logits[: len(logits) // groups * groups].reshape(-1, groups).max(axis=0)
     bound = np.partition(maxima, -count)[-count]
-    ids = (logits >= bound if bound > -np.inf else logits > bound).nonzero()[0]  # a mask can leave most at -inf
+    ids = np.flatnonzero(logits >= bound if bound > -np.inf else logits > bound)  # a mask can leave most at -inf
     if len(ids) == count:
         return ids
     if len(ids) < count:

@@ -25,14 +25,14 @@ class ChunkBatcher:
 
     def __init__(self, send: Send) -> None:
         self._send = send
-        self._held: TokensGenerated | None = None
+        self._pending_chunk: TokensGenerated | None = None
         self._sent_at_s = -math.inf
         self._has_output = False
 
     @property
     def due_s(self) -> float:
         """The time at which `flush` must be called, which is infinite while nothing is held."""
-        return math.inf if self._held is None else self._sent_at_s + PIECE_INTERVAL_S
+        return math.inf if self._pending_chunk is None else self._sent_at_s + PIECE_INTERVAL_S
 
     def add(self, chunk: TokensGenerated, now_s: float) -> None:
         """Send a chunk, or hold it back."""
@@ -41,10 +41,10 @@ class ChunkBatcher:
             self.flush(now_s)
             self._send(chunk)
             return
-        joined = self._held and _join(self._held, chunk)
+        joined = self._pending_chunk and _join(self._pending_chunk, chunk)
         if joined is None:
             self.flush(now_s)
-        self._held = joined or replace(chunk, is_batched=True)
+        self._pending_chunk = joined or replace(chunk, is_batched=True)
         is_first_output = not self._has_output and bool(chunk.text or chunk.reasoning or chunk.calls)
         self._has_output |= is_first_output
         if is_first_output or chunk.last or now_s >= self.due_s:
@@ -52,9 +52,9 @@ class ChunkBatcher:
 
     def flush(self, now_s: float) -> None:
         """Send what is held."""
-        if self._held is not None:
-            self._send(self._held)
-            self._held = None
+        if self._pending_chunk is not None:
+            self._send(self._pending_chunk)
+            self._pending_chunk = None
             self._sent_at_s = now_s
 
 
