@@ -18,6 +18,7 @@ class DiskUse:
     cache_bytes: int  # which other scripts of its home may be filling
     written_bytes: int | None  # by its processes so far, if the kernel counts that
     room_bytes: int  # what scripts may still write, or the shortfall if it is negative
+    written_before_bytes: int  # when the measurement began. The sizes may lack what was written during it.
 
 
 class GrowthJudge:
@@ -45,7 +46,7 @@ class GrowthJudge:
         if has_outgrown:
             if folder_growth > allowed_bytes or self._excuses >= _EXCUSES_MAX:
                 return True
-            if use.written_bytes is None or use.written_bytes - (reference.written_bytes or 0) > allowed_bytes:
+            if use.written_bytes is None or use.written_bytes - reference.written_before_bytes > allowed_bytes:
                 return True
             self._excuses += 1
         if has_outgrown or had_room:

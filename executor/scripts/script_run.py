@@ -248,6 +248,7 @@ class ScriptRun:
         """End the job if it grows although there is no room and nothing to evict. Return what it may still write."""
         while True:
             had_free_space = self._storage.free_bytes() >= 0
+            written_before_bytes = meter.written_bytes() or 0
             sizes = await self._storage.measure()
             room_bytes = self._storage.free_bytes()
             if had_free_space and room_bytes < 0:
@@ -271,7 +272,8 @@ class ScriptRun:
                 )
             if room_bytes < 0 and await self._room.evict():
                 continue
-            if self._growth.is_to_blame(DiskUse(folder_bytes, cache_bytes, meter.written_bytes(), room_bytes)):
+            use = DiskUse(folder_bytes, cache_bytes, meter.written_bytes(), room_bytes, written_before_bytes)
+            if self._growth.is_to_blame(use):
                 self.has_filled_disk = folder_bytes + cache_bytes >= limits.FILLED_SHARE * capacity_bytes > 0
                 self.kill("disk", problem)
             return room_bytes if room_bytes >= 0 else limits.GROWTH_MAX_BYTES

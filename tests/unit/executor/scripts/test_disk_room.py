@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 import pytest
+import trio
 
 from cyxnode.executor.scripts.storage import Storage
 from cyxnode.protocol.errors import DiskFull
@@ -78,3 +79,30 @@ async def test_on_a_full_disk_only_a_fetched_result_gives_way_to_a_script(tmp_pa
     else:
         assert (await (await node.job(f"{writing(4)}; raise SystemExit(1)")).run()).cause == "exited"
     assert (node.blobs.size(fetched), node.blobs.size(unfetched)) == (None, 5 * MB)
+
+
+async def test_what_a_script_writes_into_its_cache_during_a_measurement_counts_as_its_own(
+    tmp_path, monkeypatch
+) -> None:
+    job = await ScriptNode(tmp_path, disk_bytes=5 * MB).job(f"""
+        import os, time
+        while not os.path.exists("measured"):
+            time.sleep(0.01)
+        {writing(6, "/cache/model")}
+        print("written")
+        time.sleep(3_600)
+    """)
+    measure = Storage.measure
+    measurements = []
+    is_judged = trio.Event()
+
+    async def slow_measure(storage: Storage) -> dict:
+        measurements.append(sizes := await measure(storage))
+        (job.folder / "files" / "measured").touch()
+        await job.wait_for("written")
+        if len(measurements) == 3:
+            is_judged.set()
+        return sizes
+
+    monkeypatch.setattr(Storage, "measure", slow_measure)
+    assert (await job.run(is_judged.wait)).cause == "disk"

@@ -39,6 +39,12 @@ def processes_with(word: str) -> list[psutil.Process]:
     return [process for process in psutil.process_iter(["cmdline"]) if word in (process.info["cmdline"] or ())]
 
 
+def is_bubblewrap(process: psutil.Process) -> bool:
+    with suppress(psutil.NoSuchProcess):
+        return process.name() == "bwrap"
+    return False
+
+
 def watch_measurements(monkeypatch) -> Callable[[], Awaitable[None]]:
     """Return a function that waits until the node has measured the folders afresh, and has acted on that."""
     measurements = []
@@ -148,7 +154,8 @@ def test_a_script_dies_with_its_node_even_while_suspended(tmp_path) -> None:
         [sys.executable, "-c", program], stdout=subprocess.PIPE, cwd=Path(__file__).parents[3]
     ) as node:
         node.stdout.readline()
-        family = psutil.Process(node.pid).children(recursive=True)
+        sandbox = next(each for each in psutil.Process(node.pid).children() if is_bubblewrap(each))  # not its `du`
+        family = [sandbox, *sandbox.children(recursive=True)]
         node.kill()
     assert len(family) == 3
     for process in family:
