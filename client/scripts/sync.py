@@ -70,8 +70,8 @@ class FolderSync:
     async def _copy(self, file: ListedFile, path: Path) -> bool:
         """Bring one file up to date. Returns False if the script has deleted or shortened it meanwhile."""
         check_inside(path, self.folder)
-        local_bytes = _size(path)
-        if 0 < local_bytes <= min(file.size, limits.APPENDED_FILE_MAX_BYTES):
+        local_bytes = _size(path)  # An empty copy counts too: a writer creates its file long before it flushes.
+        if local_bytes is not None and local_bytes <= min(file.size, limits.APPENDED_FILE_MAX_BYTES):
             piece = await ask_file_piece(self.wire, self.worker, self.job, file.path, local_bytes, wants_digest=True)
             if piece.digest == await trio.to_thread.run_sync(_digest, path):
                 with path.open("ab") as stream:
@@ -108,8 +108,8 @@ class FolderSync:
         return True
 
 
-def _size(path: Path) -> int:
-    return path.stat().st_size if path.is_file() and not path.is_symlink() else 0
+def _size(path: Path) -> int | None:
+    return path.stat().st_size if path.is_file() and not path.is_symlink() else None
 
 
 def _digest(path: Path) -> bytes:
