@@ -159,7 +159,7 @@ async def test_a_range_of_requirements_txt_stays_within_the_project(node, depend
 
 
 async def test_a_project_that_must_do_with_the_nodes_python_still_gets_its_commands(node) -> None:
-    files = package(pyproject("tool", more='requires-python = "<3"'))
+    files = package(pyproject("tool", more='requires-python = ">=4"'))
     assert (await shell(node, "study-tool", files)).endswith("\ntool own\n")
 
 
