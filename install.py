@@ -24,9 +24,11 @@ import shutil
 import struct
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from importlib import invalidate_caches, metadata, util
 from pathlib import Path
 from typing import NamedTuple
@@ -53,6 +55,8 @@ CUDA_PACKAGES = {
     "cu128": ("nvidia-cuda-runtime-cu12==12.8.*", "nvidia-cublas-cu12==12.8.*"),
     "cu132": ("nvidia-cuda-runtime==13.*", "nvidia-cublas==13.*"),
 }
+TEST_FOLDERS = {"tests", "_tests", "SelfTest"}  # These hold a sixth of the source of the dependencies.
+COMPILERS_MAX = 8
 ELF_DYNAMIC_SECTION = 6
 INDEX_TIMEOUT_S = 10
 PROBE_TIMEOUT_S = 30
@@ -153,7 +157,9 @@ def _output(command: Sequence[str]) -> str | None:
     return process.stdout if process.returncode == 0 else None
 
 
-def pip_install(*arguments: str, python: str = sys.executable, quiet: bool = False) -> bool:
+def pip_install(
+    *arguments: str, python: str = sys.executable, quiet: bool = False, environment: Mapping[str, str] | None = None
+) -> bool:
     """Run `pip install` and return whether it succeeded.
 
     Only the lines that announce a slow step are shown. If pip fails, its last lines are shown too, unless `quiet` is
@@ -162,7 +168,9 @@ def pip_install(*arguments: str, python: str = sys.executable, quiet: bool = Fal
     command = [python, "-u", "-m", "pip", "install", "--disable-pip-version-check", *arguments]
     errors = subprocess.DEVNULL if quiet else None
     last_lines = deque[str](maxlen=FAILURE_LINES)
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, text=True, errors="replace") as pip:
+    with subprocess.Popen(
+        command, stdout=subprocess.PIPE, stderr=errors, env=environment, text=True, errors="replace"
+    ) as pip:
         for line in pip.stdout or ():
             if re.match(r"\s*Downloading .*\((\d{2,}\.\d MB|[\d.]+ GB)\)|\s*Building wheel for .*started", line):
                 print(f"  {line.strip()}", flush=True)
@@ -173,6 +181,49 @@ def pip_install(*arguments: str, python: str = sys.executable, quiet: bool = Fal
     if pip.returncode and not quiet:
         print("".join(last_lines), end="", flush=True)
     return pip.returncode == 0
+
+
+# Bytecode
+
+
+def takes_over_compiling() -> bool:
+    """Return whether the installer compiles bytecode instead of pip, which does so on one core and delays all else.
+
+    It does so only in an environment that it has created, and unless pip's configuration says whether to compile.
+    """
+    if not Path(sys.prefix, ENVIRONMENT_MARKER).exists():
+        return False
+    configuration = _output([sys.executable, "-m", "pip", "config", "list"])
+    return configuration is not None and not re.search(r"^[^=]*compile=", configuration, re.MULTILINE)
+
+
+@contextmanager
+def compiling(folders: Sequence[Path], *, processes: int = 1) -> Iterator[None]:
+    """Compile the modules in these folders while the block runs, and wait for that at its end.
+
+    A sandboxed worker cannot write bytecode, so it would compile at each start whatever is missing. The tests of
+    packages are left out, and so are files that do not compile, as with pip. compileall's own parallel mode is slower,
+    because it passes every file to its processes separately, also the headers of PyTorch.
+    """
+    paths = [
+        path
+        for folder in folders
+        for path in folder.rglob("*.py")
+        if TEST_FOLDERS.isdisjoint(path.relative_to(folder).parts)
+    ]
+    command = [sys.executable, "-P", "-m", "compileall", "-qq", "-i", "-"]
+    with ExitStack() as stack:
+        for number in range(min(processes, len(paths))):
+            listing = stack.enter_context(tempfile.TemporaryFile())
+            listing.write(b"\n".join(map(os.fsencode, paths[number::processes])))
+            listing.seek(0)
+            stack.enter_context(subprocess.Popen(command, stdin=listing, stderr=subprocess.DEVNULL))
+        yield
+
+
+def checkout_packages() -> list[Path]:
+    """Return the folders of cyxnode's packages if it runs from a checkout, which pip never compiles."""
+    return [path for path in Path(__file__).parent.iterdir() if path.is_symlink() and path.is_dir()]
 
 
 # PyTorch
@@ -252,7 +303,9 @@ def torch_sources(build: str, version: str, index: str) -> list[list[str]]:
     return [configured, [exact, "--index-url", f"{index}/{build}", "--retries", "0", "--timeout", str(INDEX_TIMEOUT_S)]]
 
 
-def install_torch(choice: str, version: str, index: str, *, exact: bool, must_replace: bool = False) -> None:
+def install_torch(
+    choice: str, version: str, index: str, *, exact: bool, must_replace: bool = False, pip_options: Sequence[str] = ()
+) -> None:
     """Install PyTorch without its dependencies.
 
     An installation of the right build is kept, unless `exact` is set and its version differs. `must_replace` says that
@@ -271,7 +324,7 @@ def install_torch(choice: str, version: str, index: str, *, exact: bool, must_re
     sources = torch_sources(build, version, index)
     for source in sources:
         has_fallback = choice == "auto" or source is not sources[-1]
-        if pip_install("--no-deps", *source, quiet=has_fallback):
+        if pip_install("--no-deps", *pip_options, *source, quiet=has_fallback):
             return
     problem = f"the {build} build of PyTorch {version} is not available from pip's index or from {index}"
     if choice != "auto" or must_replace:
@@ -458,6 +511,17 @@ def ensure_pip() -> None:
         raise InstallError("this environment has no pip", fix=f"uv pip install --python {sys.executable} pip")
 
 
+def upgrade_first_pip(pins: Mapping[str, str], pip_options: Sequence[str]) -> None:
+    """Give a new environment of the installer the tested pip, if that can be had.
+
+    The pip that comes with Python 3.11 takes more than twice as long to resolve the dependencies.
+    """
+    versions = installed_versions()
+    is_new = Path(sys.prefix, ENVIRONMENT_MARKER).exists() and "libp2p" not in versions
+    if is_new and release_numbers(versions.get("pip", "")) < release_numbers(pins.get("pip", "")):
+        pip_install("--no-deps", *pip_options, f"pip=={pins['pip']}", quiet=True)
+
+
 def unsupported_packages(dependencies: Sequence[str]) -> dict[str, str]:
     """Describe each installed package that is outside the bounds of a requirement, by normalized name."""
     versions = installed_versions()
@@ -469,7 +533,11 @@ def unsupported_packages(dependencies: Sequence[str]) -> dict[str, str]:
 
 
 def complete_environment(options: argparse.Namespace) -> None:
-    """Install the dependencies of the installed cyxnode. Missing and unsupported ones get their tested versions."""
+    """Install the dependencies of the installed cyxnode, and prepare its web page.
+
+    Missing and unsupported dependencies get their tested versions. While pip works, another core compiles what is
+    already there.
+    """
     check_extras(options.extras, metadata.metadata("cyxnode").get_all("Provides-Extra") or [])
     ensure_pip()
     dependencies = [text for extra in ("", *options.extras) for text in requirements("cyxnode", extra)]
@@ -479,11 +547,22 @@ def complete_environment(options: argparse.Namespace) -> None:
         raise InstallError(f"--torch none: {unsupported['torch']}", fix="leave out --torch none to replace it")
     for problem in unsupported.values():
         print(f"{problem}, so it will be replaced.", flush=True)
-    if options.torch == "none":
-        dependencies = [text for text in dependencies if package_name(text) != "torch"]
-    else:
-        index = options.torch_index.rstrip("/")
-        install_torch(options.torch, pins["torch"], index, exact=options.exact, must_replace="torch" in unsupported)
+    compiles = takes_over_compiling()
+    pip_options = ["--no-compile"] if compiles else []
+    packages = Path(sysconfig.get_path("purelib"))
+    with compiling(checkout_packages() if compiles else []):
+        upgrade_first_pip(pins, pip_options)
+        if options.torch == "none":
+            dependencies = [text for text in dependencies if package_name(text) != "torch"]
+        else:
+            install_torch(
+                options.torch,
+                pins["torch"],
+                options.torch_index.rstrip("/"),
+                exact=options.exact,
+                must_replace="torch" in unsupported,
+                pip_options=pip_options,
+            )
     llama_version = pins["xllamacpp"] if wants_llama(options) else ""
     if llama_version:
         dependencies += requirements("cyxnode", "llama")
@@ -491,12 +570,22 @@ def complete_environment(options: argparse.Namespace) -> None:
     if not options.exact:
         for name in installed_versions().keys() - unsupported.keys():
             pins.pop(name, None)
+    with compiling([packages / "torch"] if compiles else []):
+        install_dependencies(dependencies, pins, pip_options)
+    with compiling([packages] if compiles else [], processes=min(os.cpu_count() or 1, COMPILERS_MAX)):
+        prepare_page()
+    if llama_version:  # This comes last, because a CUDA build loads only with PyTorch's dependencies.
+        install_llama(options.llama, llama_version, options.llama_index.rstrip("/"))
+
+
+def install_dependencies(dependencies: Sequence[str], pins: dict[str, str], pip_options: Sequence[str]) -> None:
+    """Install py-libp2p without its requirements, and then all else, with those of them that cyxnode needs."""
     print("Installing the dependencies. The first time, this takes a few minutes.", flush=True)
     libp2p = [text for text in dependencies if package_name(text) == "libp2p"]
     with tempfile.TemporaryDirectory() as folder:
         constraints = Path(folder) / "constraints.txt"
         constraints.write_text("".join(f"{name}=={version}\n" for name, version in pins.items()))
-        common = ("--constraint", str(constraints), "--no-warn-conflicts", "--no-warn-script-location")
+        common = ("--constraint", str(constraints), "--no-warn-conflicts", "--no-warn-script-location", *pip_options)
         if not pip_install(*common, "--no-deps", *libp2p):
             raise InstallError("pip could not install py-libp2p", fix="see its message above")
         invalidate_caches()
@@ -504,8 +593,6 @@ def complete_environment(options: argparse.Namespace) -> None:
         rest += [text for text in requirements("libp2p") if package_name(text) not in SKIPPED_REQUIREMENTS]
         if not pip_install(*common, *rest):
             raise InstallError("pip could not install the dependencies", fix="see its message above")
-    if llama_version:  # This comes last, because a CUDA build loads only with PyTorch's dependencies.
-        install_llama(options.llama, llama_version, options.llama_index.rstrip("/"))
 
 
 def prepare_page() -> None:
@@ -615,7 +702,9 @@ def install_source(options: argparse.Namespace) -> None:
     python = create_environment(options.venv or Path(".venv"), options.python)
     print("Installing cyxnode.", flush=True)
     editable = ["--editable"] if options.editable else []
-    if not pip_install("--no-deps", "--force-reinstall", *editable, source, python=python):
+    # The build hook would install Deno only to build a checkout's page, which `prepare_page` does later.
+    environment = os.environ | {"HATCH_BUILD_NO_HOOKS": "1"} if options.editable else None
+    if not pip_install("--no-deps", "--force-reinstall", *editable, source, python=python, environment=environment):
         raise InstallError(f"pip could not install {source}", fix="see its message above")
     arguments = ["--torch", options.torch, "--torch-index", options.torch_index, "--extras", ",".join(options.extras)]
     if (options.llama, options.llama_index) != ("auto", LLAMA_INDEX):  # the installers of older releases lack these
@@ -686,7 +775,6 @@ def main() -> None:
         if options.venv or options.python or options.editable:
             raise InstallError("--venv, --python and --editable need a SOURCE", fix="give a checkout, wheel or git URL")
         complete_environment(options)
-        prepare_page()
     except InstallError as error:
         print(f"error: {error}", file=sys.stderr)
         sys.exit(2)
