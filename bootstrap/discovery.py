@@ -16,6 +16,7 @@ import structlog
 import trio
 
 from ..common import links
+from ..common.ticks import next_tick
 from ..p2p.discovery.names import class_key, lan_service
 from ..p2p.discovery.raw_streams import RawStreams, is_loopback
 from ..p2p.limits.discovery import DISCOVERY_TICK_S, FOUND_PEERS_MAX, SEARCH_FIRST_S
@@ -68,7 +69,7 @@ class Discovery:
                 nursery.start_soon(self._run_mdns, self.modes.lan)
             while True:
                 await self._tick()
-                await trio.sleep(DISCOVERY_TICK_S)
+                await next_tick(DISCOVERY_TICK_S)
 
     async def _run_mdns(self, is_wanted: Callable[[], bool]) -> None:
         """Restart mDNS whenever the links change, because it uses only the addresses that it started with."""

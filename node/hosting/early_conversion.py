@@ -16,6 +16,7 @@ import msgspec
 import structlog
 import trio
 
+from ...common.ticks import next_tick
 from ...executor.device.cores import default_threads
 from ...executor.limits import CONVERSION_MEMORY_MAX_BYTES
 from ...executor.program.document import ModelTensor
@@ -110,7 +111,7 @@ class EarlyConverter:
     async def run(self) -> None:
         """Convert one base model after another, until cancelled."""
         while True:
-            await trio.sleep(limits.EARLY_CONVERSION_POLL_S)
+            await next_tick(limits.EARLY_CONVERSION_POLL_S)
             self._handled_jobs &= self._leases.by_job.keys()
             for job, lease in list(self._leases.by_job.items()):
                 if lease.announce and traits(lease.announce.kind).has_weights and job not in self._handled_jobs:

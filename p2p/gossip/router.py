@@ -15,6 +15,7 @@ from libp2p.pubsub.gossipsub import GossipSub
 from libp2p.pubsub.pb import rpc_pb2
 from libp2p.pubsub.pubsub import Pubsub
 
+from ...common.ticks import next_tick
 from ..admission.buckets import Buckets
 from ..limits.transport import (
     GOSSIP_BACKOFFS_MAX,
@@ -175,7 +176,7 @@ class FloodingRouter(GossipSub):
                 self.scorer.on_heartbeat()
             self._periodic_security_cleanup()
             self._prune_idontwant_entries()
-            await trio.sleep(self.heartbeat_interval)
+            await next_tick(self.heartbeat_interval)
 
     def _subscribers(self, topic: str) -> Iterable[ID]:
         return () if self.pubsub is None else self.pubsub.peer_topics.get(topic, ())

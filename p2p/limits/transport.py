@@ -42,7 +42,8 @@ PROTOCOL_MAX_CHARS = 128
 TOPIC_MAX_CHARS = 128
 KEEPALIVE_INTERVAL_S = 10.0
 assert KEEPALIVE_INTERVAL_S < STREAM_IDLE_TIMEOUT_S, "a healthy stream would break whenever it is idle"
-PING_INTERVAL_S = 4.0  # a peer is pinged after this much silence
+PING_INTERVAL_S = 4.0  # interval between checks of a connection, and between pings of a silent peer
+PING_AFTER_S = 8.0  # silence before the first ping; after less, pings would fill every gap between two heartbeats
 CONNECTION_SILENCE_MAX_S = 16.0  # silence that ends a connection; checked every PING_INTERVAL_S
 assert 1_000 * (CONNECTION_SILENCE_MAX_S + PING_INTERVAL_S) < DEAD_AFTER_MS, (
     "presence would take a peer for dead before its connection is closed"

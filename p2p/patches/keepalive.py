@@ -1,7 +1,7 @@
 """Detects dead connections, such as those to a frozen process or a sleeping machine.
 
 - A new connection is pinged at once, because `window.py` needs its round-trip time.
-- After PING_INTERVAL_S of silence, the peer gets a yamux ping, which every libp2p implementation answers.
+- After PING_AFTER_S of silence, the peer gets a yamux ping, which every libp2p implementation answers.
 - After CONNECTION_SILENCE_MAX_S of silence, the connection is closed, before presence gives up on the peer.
 - A peer that keeps reading our backlog counts as alive, since the ping is queued behind that backlog.
 - Among several connections with a peer, the newest direct one is used. An older one may predate the peer's restart.
@@ -24,7 +24,7 @@ from libp2p.stream_muxer.yamux import yamux
 
 from ...protocol.causes import shortened
 from ...protocol.limits.shared import SHUTDOWN_TIMEOUT_S
-from ..limits.transport import CONNECTION_SILENCE_MAX_S, PING_INTERVAL_S
+from ..limits.transport import CONNECTION_SILENCE_MAX_S, PING_AFTER_S, PING_INTERVAL_S
 
 if TYPE_CHECKING:
     from .attributes import Patches
@@ -57,7 +57,9 @@ class SilenceTimer:
             self.silent_s = 0.0
             return KeepaliveAction.NOTHING
         self.silent_s += min(elapsed_s, PING_INTERVAL_S)
-        return KeepaliveAction.HANG_UP if self.silent_s >= CONNECTION_SILENCE_MAX_S else KeepaliveAction.ASK
+        if self.silent_s >= CONNECTION_SILENCE_MAX_S:
+            return KeepaliveAction.HANG_UP
+        return KeepaliveAction.ASK if self.silent_s >= PING_AFTER_S else KeepaliveAction.NOTHING
 
 
 def detect_dead_connections(patches: Patches) -> None:

@@ -44,9 +44,10 @@ async def test_earnings_are_read_seldom_until_the_node_has_verified(autojump_clo
         assert read_purse.call_count == 2 + 4
 
 
-async def test_nothing_is_written_until_the_members_change(autojump_clock, tmp_path):
+@pytest.mark.parametrize("providers", [1, 2])
+async def test_nothing_is_written_until_the_members_change(autojump_clock, tmp_path, providers):
     async with open_world(replace(PLAN, private=True)) as world, trio.open_nursery() as nursery:
-        (node,) = await add_nodes(world, 1)
+        node, *_ = await add_nodes(world, providers)
         nursery.start_soon(NetworkWatcher(tmp_path, presence=node.presence).record_members)
         await trio.sleep(70)
         stored = (tmp_path / ROSTER_FILE).read_bytes(), dict(node.party.journal.items(b""))
@@ -54,7 +55,7 @@ async def test_nothing_is_written_until_the_members_change(autojump_clock, tmp_p
         assert stored == ((tmp_path / ROSTER_FILE).read_bytes(), dict(node.party.journal.items(b"")))
         await add_nodes(world, 1)
         await trio.sleep(60)
-        assert len(load_roster(tmp_path).members) == 2
+        assert len(load_roster(tmp_path).members) == providers + 1
         nursery.cancel_scope.cancel()
 
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import warnings
+from collections.abc import Sequence
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -13,6 +15,10 @@ with warnings.catch_warnings():
     warnings.simplefilter("ignore")
     from cyxnode.p2p.patches.keepalive import KeepaliveAction, SilenceTimer
 
+NOTHING = KeepaliveAction.NOTHING
+ASK = KeepaliveAction.ASK
+HANG_UP = KeepaliveAction.HANG_UP
+
 
 def actions_at(*times: tuple[float, float]) -> list[KeepaliveAction]:
     silence = SilenceTimer(0.0, 0.0)
@@ -20,40 +26,32 @@ def actions_at(*times: tuple[float, float]) -> list[KeepaliveAction]:
 
 
 def test_an_active_peer_is_not_pinged() -> None:
-    assert actions_at(*((4.0 * turn, 4.0 * turn - 1) for turn in range(1, 20))) == [KeepaliveAction.NOTHING] * 19
+    assert actions_at(*((4.0 * turn, 4.0 * turn - 1) for turn in range(1, 20))) == [NOTHING] * 19
 
 
 def test_a_silent_peer_is_pinged_and_then_disconnected() -> None:
-    assert actions_at((4, 3), (8, 3), (12, 3), (16, 3), (20, 3)) == [
-        KeepaliveAction.NOTHING,
-        KeepaliveAction.ASK,
-        KeepaliveAction.ASK,
-        KeepaliveAction.ASK,
-        KeepaliveAction.HANG_UP,
-    ]
+    assert actions_at((4, 3), (8, 3), (12, 3), (16, 3), (20, 3)) == [NOTHING, NOTHING, ASK, ASK, HANG_UP]
 
 
 def test_a_response_resets_the_silence_timer() -> None:
-    assert actions_at((4, 0), (8, 0), (12, 0), (16, 15.9), (20, 15.9), (24, 15.9)) == [
-        KeepaliveAction.ASK, KeepaliveAction.ASK, KeepaliveAction.ASK, KeepaliveAction.NOTHING,
-        KeepaliveAction.ASK, KeepaliveAction.ASK,
-    ]  # fmt: skip
+    times = (4, 0), (8, 0), (12, 0), (16, 15.9), (20, 15.9), (24, 15.9)
+    assert actions_at(*times) == [NOTHING, ASK, ASK, NOTHING, NOTHING, ASK]
 
 
 def test_a_process_that_was_suspended_pings_before_it_disconnects() -> None:
     """A process that was stopped for a minute, or a machine that slept, has not yet read what came meanwhile."""
-    assert actions_at((4, 3), (64, 3), (68, 64.1)) == [
-        KeepaliveAction.NOTHING,
-        KeepaliveAction.ASK,
-        KeepaliveAction.NOTHING,
-    ]
-    assert actions_at((4, 3), (64, 3), (68, 3), (72, 3), (76, 3)) == [
-        KeepaliveAction.NOTHING,
-        KeepaliveAction.ASK,
-        KeepaliveAction.ASK,
-        KeepaliveAction.ASK,
-        KeepaliveAction.HANG_UP,
-    ]
+    assert actions_at((4, 3), (8, 3), (64, 3), (68, 64.1)) == [NOTHING, NOTHING, ASK, NOTHING]
+    assert actions_at((4, 3), (64, 3), (68, 3), (72, 3), (76, 3)) == [NOTHING, NOTHING, ASK, ASK, HANG_UP]
+
+
+@pytest.mark.parametrize(("heartbeats_s", "pings"), [(range(1, 600, 10), 30), ((), 50)])
+def test_an_idle_connection_needs_few_pings_in_ten_minutes(heartbeats_s: Sequence[int], pings: int) -> None:
+    silence = SilenceTimer(0.0, 0.0)
+    answers_s = [0.1]
+    for now_s in range(4, 601, 4):
+        if silence.look(now_s, max(at_s for at_s in (*heartbeats_s, *answers_s) if at_s < now_s)) is ASK:
+            answers_s.append(now_s + 0.1)
+    assert len(answers_s) - 1 == pings
 
 
 @given(st.floats(0, 3.999), st.floats(0, 0.5))
