@@ -3,6 +3,7 @@
 The founder and both providers are real processes. The measured one has a network namespace of its own, so its traffic
 is that of its interface, in both directions and with all headers. Disk writes and CPU time are the kernel's counts for
 its process. Half an hour is measured after the start has settled, which includes one update of the earnings record.
+Three such networks run side by side. Each figure is their median, and `_min` and `_max` give its range.
 This needs `unshare`, `nsenter` and `ip`, and a temporary folder on a real disk.
 """
 
@@ -10,11 +11,13 @@ from __future__ import annotations
 
 import json
 import os
+import statistics
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -24,12 +27,24 @@ from support.processes.commands import started
 
 SETTLING_S = 150
 MEASURED_S = 1_800
+NETWORKS = 3
 DAY_S = 86_400
 FOUNDER_HOST = "10.69.0.1"
 PROVIDER_HOST = "10.69.0.2"
 
 
 def measure() -> dict[str, float]:
+    with ThreadPoolExecutor(NETWORKS) as pool:
+        runs = list(pool.map(lambda _: _measure_one_network(), range(NETWORKS)))
+    summaries = {"": statistics.median, "_min": min, "_max": max}
+    return {
+        name + suffix: summarize([run[name] for run in runs])
+        for name in runs[0]
+        for suffix, summarize in summaries.items()
+    }
+
+
+def _measure_one_network() -> dict[str, float]:
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
     command = ["unshare", "-rn", sys.executable, "-P", __file__]
     return json.loads(subprocess.run(command, env=environment, stdout=subprocess.PIPE, check=True).stdout)

@@ -82,6 +82,15 @@ TABLES = {
         Figure("An idle provider's traffic per day", "network", "idle_mb_per_day", "{:.0f} MB", at_most=40),
         Figure("Its disk writes per day", "network", "idle_written_mb_per_day", "{:.0f} MB", at_most=10),
         Figure("Its share of one CPU core", "network", "idle_cpu_percent", "{:.2f}%", at_most=0.4),
+        Figure("Its wake-ups per second", "network", "idle_wakeups_per_s", "{:.1f}"),
+        Figure("CPU time per delivered gossip message", "network", "gossip_cpu_ms", "{:.2f} ms"),
+        Figure("The same with py-libp2p's own GossipSub", "network", "libp2p_gossip_cpu_ms", "{:.2f} ms"),
+        Figure("Our time against the library's", "network", "gossip_cpu_of_libp2p", TIMES),
+    ],
+    "first run": [
+        Figure("`make demo` in a fresh clone", "first_run", "demo_s", "{:.0f} s"),
+        Figure("The same with release 0.7.0", "first_run", "old_demo_s", "{:.0f} s"),
+        Figure("Time against that release", "first_run", "demo_of_release", TIMES, at_most=0.67),
     ],
     "endpoint": [
         OVERHEAD,
