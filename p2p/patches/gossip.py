@@ -31,7 +31,11 @@ _log = structlog.get_logger()
 
 
 def contain_rpc_errors(patches: Patches) -> None:
-    """Make an invalid RPC end only its sender's gossip stream, instead of the host."""
+    """Make an invalid RPC end only its sender's gossip stream, instead of the host.
+
+    The library does not catch the DecodeError of an RPC that is not protobuf. This can go when `Pubsub.stream_handler`
+    drops such a peer by itself.
+    """
     handle: Any = Pubsub.stream_handler
 
     async def contained_handler(self: Any, stream: Any) -> None:
@@ -49,7 +53,12 @@ def contain_rpc_errors(patches: Patches) -> None:
 
 
 def contain_message_errors(patches: Patches) -> None:
-    """Drop a received message whose key, author or validator raises. Errors in our own messages still propagate."""
+    """Drop a received message whose key, author or validator raises. Errors in our own messages still propagate.
+
+    In the library, a malformed key or author, or an exception in a synchronous validator, ends the gossip service. This
+    can go when `Pubsub.push_msg` rejects such a message. A related crash, of asynchronous validators, is reported in
+    https://github.com/libp2p/py-libp2p/issues/1118.
+    """
     push: Any = Pubsub.push_msg
 
     async def contained_push(self: Any, forwarder: Any, message: Any) -> None:
@@ -68,6 +77,9 @@ def bound_control(patches: Patches) -> None:
 
     Each message can be requested once, up to GOSSIP_ANSWER_MAX_BYTES in total. PRUNE and IHAVE entries for unsubscribed
     topics are dropped, as are the peers that a PRUNE suggests.
+
+    The library answers every id of an IWANT, repeated ones too, so one small request can ask for more than memory
+    holds. This can go when the library bounds the entries of each control message, and the bytes of its answer.
     """
     handle: Any = GossipSub.handle_rpc
 
@@ -106,14 +118,22 @@ def _truncate_control(control: Any, subscribed_topics: Any, cache: Any) -> Any:
 
 
 def enlarge_queues(patches: Patches) -> None:
-    """Enlarge the queues of peers and subscribers to GOSSIP_OUTBOUND_QUEUE_MAX messages."""
+    """Enlarge the queues of peers and subscribers to GOSSIP_OUTBOUND_QUEUE_MAX messages.
+
+    The library's queues hold 32 messages, and drop the rest of a burst. This can go when `Pubsub` takes both sizes as
+    arguments.
+    """
     _, message_bytes = RpcQueue.__init__.__defaults__ or (0, 0)
     patches.set(RpcQueue.__init__, "__defaults__", (GOSSIP_OUTBOUND_QUEUE_MAX, message_bytes))
     patches.set(pubsub_module, "SUBSCRIPTION_CHANNEL_SIZE", GOSSIP_OUTBOUND_QUEUE_MAX)
 
 
 def skip_peer_records(patches: Patches) -> None:
-    """Stop attaching and verifying signed peer records, since the connection has already authenticated the peer."""
+    """Stop attaching and verifying signed peer records, since the connection has already authenticated the peer.
+
+    The library attaches its record to every RPC, and verifies each copy again, which costs bytes and CPU time per
+    message. This can go when it sends the record once per connection, or can be told not to send it.
+    """
 
     def without_record(host: Any) -> tuple[bytes, bool]:
         return b"", False

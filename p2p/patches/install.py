@@ -3,6 +3,13 @@
 Without them, one malformed message, cancelled write or slow reader could stop a node. Each patch fixes one weakness and
 replaces as little of the library as possible. Weaknesses that configuration can fix are handled in `p2p/host/host.py`
 and `p2p/gossip/gossip.py` instead.
+
+Each patch's docstring names the library's fault, and the change that would make the patch unnecessary. After an update
+of the library, this test fails for every patch whose scenario passes without it:
+
+    pytest -m '' tests/network/test_hardening.py -k fails_without_its_patch
+
+A scenario shows only the main fault, so check the rest of the docstring before you remove a patch.
 """
 
 from __future__ import annotations

@@ -63,7 +63,12 @@ class SilenceTimer:
 
 
 def detect_dead_connections(patches: Patches) -> None:
-    """Replace the library's round-trip measurement, which never closes a connection, with a keepalive loop."""
+    """Replace the library's round-trip measurement with a keepalive loop, and prefer a peer's newest connection.
+
+    The library's pings never close a connection, so a peer that has vanished stays connected. Among several connections
+    it prefers the one with the most streams, which may be dead. This can go when the library closes a silent connection
+    after a configurable time.
+    """
     read: Any = SecureSession.read
 
     async def timestamped_read(self: Any, n: int | None = None) -> bytes:

@@ -2,6 +2,9 @@
 
 In cyxnode's own commands, the parts that a node does not use are postponed (`common/postponed.py`). Always import names
 from the library's modules, because taking one from a package loads everything in that package.
+
+Importing the library also loads those parts, and resets its logger's level. This module can go when the library imports
+them on demand and without warnings, and leaves that level alone.
 """
 
 from __future__ import annotations

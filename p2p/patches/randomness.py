@@ -19,6 +19,9 @@ import libp2p.pubsub.pubsub as pubsub_module
 
 
 def use_system_random(patches: Patches) -> None:
-    """Replace the `random` module in the library's modules with a `SystemRandom`, which has the same methods."""
+    """Replace the `random` module in the library's modules with a `SystemRandom`, which has the same methods.
+
+    The library's swarm and pubsub draw from the global generator. This can go when they have a generator of their own.
+    """
     for module in (swarm_module, gossipsub_module, pubsub_module):
         patches.set(module, "random", SystemRandom())

@@ -39,7 +39,11 @@ _CLOSED_POLL_S = 0.25
 
 
 def contain_errors(patches: Patches) -> None:
-    """Make an exception end only the stream or connection in which it occurs."""
+    """Make an exception end only the stream or connection in which it occurs.
+
+    In the library, an exception in a stream handler, a muxer or an identify exchange propagates out of `host.run()`, so
+    one peer can stop the node. This can go when the library catches the errors of all three tasks.
+    """
     serve_stream: Any = SwarmConn._handle_muxed_stream
     run_muxer: Any = yamux.Yamux.start
     identify: Any = BasicHost._identify_peer
@@ -74,7 +78,11 @@ async def _run_contained(
 
 
 def shield_writes(patches: Patches) -> None:
-    """Shield writes from cancellation, and close the connection if one cannot complete in time."""
+    """Shield writes from cancellation, and close the connection if one cannot complete in time.
+
+    In the library, a cancelled write can lose all or part of a frame that Noise has already encrypted, after which the
+    peer cannot decrypt the connection. This can go when the library's writes are safe to cancel.
+    """
     write: Any = TrioTCPStream.write
 
     async def whole_write(self: Any, data: bytes) -> None:
@@ -95,7 +103,11 @@ def shield_writes(patches: Patches) -> None:
 
 
 def extend_window_wait(patches: Patches) -> None:
-    """Let a sender wait up to WINDOW_WAIT_S for a paused reader, and wake it on a window update."""
+    """Let a sender wait up to WINDOW_WAIT_S for a paused reader, and wake it on a window update.
+
+    The library polls a full window, and breaks the stream after a fixed 5 s. This can go when that timeout can be
+    configured, and concurrent writes to one stream keep their frames apart.
+    """
 
     def set_window(self: Any, value: int) -> None:
         has_grown = value > self.__dict__.get("_send_window", 0)
@@ -138,7 +150,11 @@ async def _wait_for_window(stream: Any) -> None:
 
 
 def enforce_window(patches: Patches) -> None:
-    """Break a stream if the peer overruns its window, and limit a frame, which is read before that check."""
+    """Break a stream if the peer overruns its window, and limit a frame, which is read before that check.
+
+    The library only logs an overrun and keeps the data, so a peer can fill our memory. It also accepts frames of 16
+    MiB. This can go when the library resets such a stream, and its frame limit can be configured.
+    """
 
     def set_window(self: Any, value: int) -> None:
         self.__dict__["_recv_window"] = value
@@ -155,7 +171,8 @@ def enforce_window(patches: Patches) -> None:
 def discard_unread_data(patches: Patches) -> None:
     """Discard a stream's unread data when its handler ends or we reset it.
 
-    The library keeps that data for a minute, or for the connection's lifetime if the peer never closes its side.
+    The library keeps that data for a minute, or for the connection's lifetime if the peer never closes its side. This
+    can go when the library frees the buffer in both cases.
     """
     serve_stream: Any = SwarmConn._handle_muxed_stream
     reset: Any = yamux.YamuxStream.reset
@@ -188,7 +205,11 @@ async def forget(stream: Any) -> None:
 
 
 def close_sockets(patches: Patches) -> None:
-    """Close the host's sockets however it stops, so that peers notice and its port becomes free."""
+    """Close the host's sockets however it stops, so that peers notice and its port becomes free.
+
+    The library can leave them open until they are garbage-collected. This can go when a cancelled `Swarm.run` closes
+    its listeners and connections.
+    """
     run: Any = Swarm.run
 
     async def closing_run(self: Any) -> None:
@@ -207,14 +228,18 @@ def close_sockets(patches: Patches) -> None:
 
 
 def remove_dial_delay(patches: Patches) -> None:
-    """Remove the Happy Eyeballs delay, which the library waits for even if the first address has answered."""
+    """Remove the Happy Eyeballs delay of 250 ms.
+
+    The library waits for it even if the first address has answered. This can go when a successful dial ends that wait.
+    """
     patches.set(swarm_module, "_HAPPY_EYEBALLS_DELAY", 0.0)
 
 
 def exclusive_port(patches: Patches) -> None:
-    """Listen without SO_REUSEPORT, so that an occupied port is an error.
+    """Listen without SO_REUSEPORT, so that an occupied port is an error, and make IPv6 sockets IPv6-only.
 
-    IPv6 sockets are also made IPv6-only, which is the default on only some systems.
+    The library always sets SO_REUSEPORT for its hole punching, so two nodes could silently share one port. It leaves
+    IPV6_V6ONLY to the system's default. This can go when a listener's socket options can be configured.
     """
 
     def reuse_address(sock: Any) -> None:
@@ -227,7 +252,11 @@ def exclusive_port(patches: Patches) -> None:
 
 
 def quiet_logs(patches: Patches) -> None:
-    """Redirect the library's logging to its own, disabled logger. cyxnode logs the relevant events itself."""
+    """Redirect the library's logging to its own, disabled logger. cyxnode logs the relevant events itself.
+
+    The library's `swarm_connection` module calls the functions of `logging` itself, which configure and fill the root
+    logger of the user's program. This can go when that module uses a named logger.
+    """
     logger = logging.getLogger("libp2p")
     patches.set(swarm_connection_module, "logging", logger)
     patches.set(logger, "disabled", True)

@@ -4,6 +4,8 @@ Each of them serves one module that the library always imports and a node never 
 accept only Ed25519 keys, and forward ports themselves. Where the package is installed, nothing changes.
 
 The library's bootstrap discovery is unused too, and importing it fails on a machine without a name server.
+
+This module can go when the library imports these four modules only where they are used.
 """
 
 from __future__ import annotations

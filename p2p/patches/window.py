@@ -74,6 +74,9 @@ def batch_window_updates(patches: Patches) -> None:
     """Send window updates in batches instead of after every read, and grow the window with them.
 
     The update is shielded, so a cancelled read still returns the data that it took from the buffer.
+
+    The library sends an encrypted frame even after a read of one byte, and lets every stream's window grow to 16 MiB.
+    This can go when it batches the updates of small reads, and limits the windows of all streams together.
     """
     budget = WindowBudget()
 
