@@ -1,4 +1,8 @@
-"""The `Transport` port over libp2p: dialling, streams, requests and gossip between nodes named by their keys.
+"""Connects a node to its peers with py-libp2p, for gossip, requests and streams.
+
+This implements `protocol/ports/transport.py`, the only view that the scheduler has of the network. Peers are named by
+their ed25519 keys, and payloads are opaque bytes. `Libp2pTransport` mostly joins the parts beside it: `host/` for TCP,
+Noise and yamux, `gossip/`, `streams/`, `reach/` for NAT traversal, and `admission/` and `members/` for who may connect.
 
 Importing libp2p takes more than a second of CPU, so only code that joins a network imports this module. The library
 runs in one task, whose failure `run` raises as a single error instead of an exception group. Leaving `run`

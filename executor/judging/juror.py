@@ -1,7 +1,10 @@
-"""Verifies a training claim: requests states from the worker, checks the selected steps, and reaches a verdict.
+"""A juror's check of a training claim: recomputes the drawn steps from the worker's states, and reaches a verdict.
+
+The first state must be the order's, and the last must hold the delivered weights. In each drawn step, the worker's
+gradient must match the juror's within a tolerance for rounding (`rule.py`), and the next state must follow from it.
 
 The logic is a generator, so the caller decides how states are fetched. It yields a `StateQuery` and receives the
-worker's reply, or None if there was none. It also yields None as a heartbeat. Every reply is checked against the
+worker's reply, or None if there was none. It also yields None as a sign of life. Every reply is checked against the
 claim's Merkle root before use. A reply that does not match counts as missing, and the juror then signs nothing.
 
 For a state larger than SLICED_FROM_BYTES, the juror fetches the weights before a step and only a sample of everything
@@ -72,7 +75,7 @@ class Verdict(Enum):
     RIGHT = "right"
     FALSE = "false"
     NOT_SHOWN = "not shown"
-    UNCLEAR = "cannot be judged"  # no step is invalid, and one cannot be judged
+    UNCLEAR = "cannot be judged"  # no step is invalid, and one cannot be verified
     INCONCLUSIVE = "inconclusive"  # no step is invalid, and one lies just beyond a limit of bf16
 
 

@@ -1,11 +1,14 @@
 """The worker's training loop, which commits to every step and can reveal any state afterwards.
 
-The generators yield events, or None as a heartbeat, so the same code runs in a worker process or in the caller's.
-Training ends early if it is stopped, or if the order is at fault because its next step fails or is dead. The steps
-before that can still be claimed.
+Each step's weights, optimizer state, gradient and loss are hashed into a leaf of a Merkle tree (`protocol/tree.py`),
+whose root goes into the worker's claim for payment. Only some states are kept as checkpoints, and `Trainer.show`
+replays from one of them to a step that a juror asks for.
 
-The loop only launches kernels. A step's Merkle leaf, metrics and faults arrive a few steps later, from a
-`StepRecorder`.
+The generators yield events, or None as a sign of life, so the same code runs in a sandboxed process or in the caller's.
+Training ends early if it is stopped, or if the job itself is at fault: its next step fails, or is "dead", with almost
+no gradient. The steps before that can still be claimed.
+
+The loop only launches kernels. A step's leaf, metrics and faults arrive a few steps later, from a `StepRecorder`.
 """
 
 from __future__ import annotations

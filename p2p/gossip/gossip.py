@@ -1,8 +1,12 @@
-"""GossipSub with signed messages, a one-second heartbeat, and py-libp2p's silent spam filter turned off.
+"""Broadcasts messages to all subscribers of a topic, with libp2p's GossipSub.
 
-The library's validators return only a bool, so IGNORE and REJECT both map to False, and rejections are counted here.
-Messages are delivered from the validator, where the forwarder is still known. A node's own messages are neither
-validated nor delivered.
+Each node passes a message on to a few peers, so a buyer reaches a whole pool without a connection to every provider. A
+topic's validator decides first: ACCEPT forwards the message, IGNORE drops it, and REJECT also counts towards a ban of
+the peer that forwarded it.
+
+py-libp2p's validators return only a bool, so rejections are counted here. Messages are delivered from the validator,
+where the forwarder is still known. A node's own messages are neither validated nor delivered. The library's spam filter
+is off, because it drops messages silently; `rates.py` has our limits.
 """
 
 from __future__ import annotations

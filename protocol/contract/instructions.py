@@ -77,7 +77,7 @@ class CheckIn:
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Starts a contract with the signer as its worker. `award` is the buyer's signature over `terms`."""
+    """Starts a contract with the signer as its worker. `requester` is the buyer, and `award` its signature."""
 
     requester: NodeId
     terms: Terms

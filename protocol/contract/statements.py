@@ -1,7 +1,11 @@
-"""The 40 bytes that buyers and jurors sign, and the names of jobs and pools.
+"""Builds the 40-byte messages whose ed25519 signatures move money, and the ids of jobs.
 
-The program makes these bytes from what the contract says at that moment. So an award is void for any other worker or
-terms, and an approval for any other claim or chain. Integers are little-endian, as on Solana.
+A buyer signs an award to let a worker start a contract. A juror signs an approval to have a claim paid, and a buyer can
+sign an acceptance to pay without jurors. The argument `requester` is the buyer's key.
+
+The Solana program builds the same bytes from the contract's current state (`ledger/program/contracts/signatures.h`). So
+an award is void for any other worker or terms, and an approval for any other claim or chain. Integers are
+little-endian, as on Solana.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
-"""The signed wrapper of every message (docs/internals/protocol.md, Envelope).
+"""Signs messages and verifies them, in a wrapper called an envelope (docs/internals/protocol.md, Envelope).
 
-The signature covers the network's genesis hash and the kind, so nothing replays on another network or as another
-kind. It is checked last, after the cheap checks, over the bytes that were received.
+`seal` wraps a message, such as a heartbeat or a bid, with its sender's key and ed25519 signature. `open_any` returns it
+as a `Signed`, which keeps the received bytes, so that a third party can later verify them as evidence.
+
+The signature also covers the message's type and the genesis hash of the network's chain. A message therefore cannot be
+replayed on another network or as another type. The signature is checked last, after the cheap checks.
 """
 
 from __future__ import annotations

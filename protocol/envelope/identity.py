@@ -1,4 +1,9 @@
-"""One ed25519 key is the libp2p identity, the Solana address and the signing key."""
+"""A node's ed25519 key pair, and the check of a signature.
+
+The 32 bytes of the public key are the node's id. The same key is its libp2p identity, its Solana address and the key
+that signs its messages. The peer on a connection, the author of a bid and the owner of a stake can therefore be
+compared directly, and no certificate has to link them.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
-"""The messages of an auction, which buyers and sellers gossip to their pool.
+"""The four messages of an auction, which buyers and providers gossip to their pool.
 
-Only the award is binding, and the Solana program checks its signature. A bid reserves no capacity: a node that has
+A buyer sends an `Announce`, each invited provider answers with a `Bid` or a `NoBid`, and the buyer sends an `Award` for
+the best bid. A pool is the set of providers that can run and verify one kind of job.
+
+Only the award is binding, and the Solana program checks its signature. A bid reserves no capacity: a provider that has
 become busy declines the award.
 """
 

@@ -1,4 +1,7 @@
-"""Runs one job for its buyer, from its submission to its result and receipt. `JobRun._live` is its whole life.
+"""Runs one job for its buyer, from its submission to its result and receipt.
+
+An auction finds a worker, whose contract on the chain holds the price. If that worker leaves, the job needs another
+auction and another contract. A blocker is a reason to wait, such as missing jurors. `JobRun._live` is this loop:
 
     find a worker ──contract──▶ follow it ──result──▶ conclude
       ▲    │    └─ waits while       │
@@ -6,8 +9,8 @@
       │    └─ nobody takes it ──▶ end unsold, or ask the buyer    │
       └──────────────────── plan the rest ◀───────────────────────┘
 
-The remaining work is auctioned only after the last contract is closed, and starts from its last paid state, so no unit
-is paid twice. `replacement.py` decides when a worker gets notice, and `leaving.py` what follows from its leaving.
+The remaining work is auctioned only after the last contract is closed, and starts from its last paid state, so no step
+is paid twice. `replacement.py` decides when a worker is told to stop, and `leaving.py` what follows from its leaving.
 """
 
 from __future__ import annotations

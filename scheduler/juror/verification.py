@@ -1,7 +1,12 @@
-"""Verifies one claim: downloads the instalment and its result, recomputes sampled units, and signs an approval.
+"""A juror's verification of one claim, from the worker's summons to a signed approval or a refusal.
 
-A juror signs only if the claim starts from the last paid state and the juror has stored its result and checkpoints. It
-computes no longer than the fee pays for.
+A claim is a worker's commitment to one instalment of a job. The juror downloads the order and the claimed result, and
+checks that the claim starts from the last paid state and charges for the work that it holds. It then has the randomly
+drawn units recomputed, which for training is the task of `executor/judging/juror.py`. That takes no longer than its fee
+pays for.
+
+The juror signs only after it has stored the result and the checkpoints, so that the buyer can get what it has paid for
+even if the worker leaves. `Contract.requester` is the buyer.
 """
 
 from __future__ import annotations

@@ -1,7 +1,11 @@
 """Publishes this node's heartbeats and tracks which other nodes are alive.
 
-A node that sells compute publishes and listens in its gossip shard (`Cell`). Buyers, observers and bootstrap nodes join
-no shard, and learn about peers only through peer exchange.
+A provider gossips a `Heartbeat` every 10 s, and less often a `Capability` record with its hardware, prices and
+addresses. The records that it receives go into the table of `scheduler/presence/machine.py`. Buyers use such a table to
+see who is online, and workers to see whether enough jurors are.
+
+A large pool is split into gossip shards (`Cell`), and a provider publishes and listens only in its own. Buyers,
+observers and bootstrap nodes join no shard, and ask their peers for records instead (`exchange.py`).
 """
 
 from __future__ import annotations

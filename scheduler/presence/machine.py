@@ -1,4 +1,7 @@
-"""A pure state machine that tracks which nodes are alive.
+"""Tracks which nodes are alive, from their signed heartbeats and capability records.
+
+`Presence` is a pure state machine, to which `scheduler/peers/service.py` feeds the records and the time. Each node has
+its own table, and no two need to agree. A "member" here is any node in that table.
 
 - A node is dead after DEAD_AFTER_MS of silence, and forgotten after `forget_after_ms`. Observers such as bootstrap
   nodes get only occasional updates, so they remember dead nodes for longer.

@@ -1,8 +1,11 @@
-"""Sends and receives signed messages over a transport, for all services.
+"""Sends and receives signed messages for the buyer, the worker and the juror.
 
-Handlers receive only verified envelopes of the type that they registered for. A NotReady refusal means that the request
-came too early. `deliver` and `ask` retry it within their timeout, because two peers may learn of the same event at
-slightly different times.
+A transport moves only bytes. `Wire` signs each outgoing message with this node's key, and verifies each incoming one,
+so a handler receives only verified envelopes of the type that it registered for. `publish` and `subscribe` use gossip,
+while `ask` and `serve` talk to one peer.
+
+A NotReady refusal means that a request came too early. `deliver` and `ask` retry it within their timeout, because two
+peers may learn of the same event at slightly different times.
 """
 
 from __future__ import annotations

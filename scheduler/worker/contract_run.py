@@ -1,5 +1,7 @@
 """The worker's side of one contract: a loop that owns the device, and a task that gets the work paid.
 
+A job is paid in instalments. For each, the worker sends a claim to the chain, and jurors then verify some of its steps.
+
 Two activities need the device: computing an instalment, and rebuilding states for a claim's jury. Doing everything in
 sequence would leave it idle while jurors verify, which can take longer than the instalment did. So `ClaimSender`
 (`claims/claims.py`) does the waiting for the chain, the jurors and the buyer, and the loop only decides what the device

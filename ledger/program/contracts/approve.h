@@ -1,5 +1,5 @@
-/* judge: the approvals of a majority of the jury pay the open claim. accept: the buyer's signature pays up to the unit
- * that it names. Only the worker submits either, and both are final.
+/* The two instructions that pay a worker for signed work; only the worker sends them, and both are final. `judge` pays
+ * the open claim on the approvals of a majority of its jury, and `accept` on the signature of the buyer (`requester`).
  */
 #pragma once
 #include "money.h"

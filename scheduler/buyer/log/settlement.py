@@ -14,7 +14,11 @@ def work_paid(contract: Contract) -> int:
 
 
 def count_juror_fees(fees: JurorFees | None, contract: Contract) -> JurorFees | None:
-    """Add a contract's last payment to `fees`, unless others may lie in between: the chain names only its signers."""
+    """Return `fees` with the jurors' fees of the contract's last paid claim added.
+
+    The contract names only that claim's signers. If the buyer has missed an earlier claim, its fees are unknown, and
+    `fees` is returned unchanged.
+    """
     if fees is None or contract.paid_units < fees.units:
         return fees
     is_last_claim_unpaid = contract.claim is not None or bool(contract.unpaid_claim)

@@ -1,11 +1,15 @@
-"""Takes each award for this node through its trial to a running contract.
+"""Turns an auction that this provider has won into a running contract.
 
-    market:  award → upload →         weights →        trial → start
-    members: award → upload → start → weights → turn → trial
+The winner downloads the job's order and data from the buyer, and any base model's weights from a hub. In a trial, it
+computes the first step to check that the job is as announced. `start_contract` sends the buyer's signed award to the
+chain, which locks the price. The sequence depends on whether the job waits in this node's queue:
 
-A member's contract starts first, so that its buyer may leave while the job waits (`queued_contracts.py`). A stranger's
-starts last, so the node limits what it spends unpaid (`market_jobs.py`). A failure before the start declines the award,
-and one after it closes the contract free of charge.
+    not queued:  award → data →         weights →        trial → start
+    queued:      award → data → start → weights → turn → trial
+
+Only a network with a member list has queues. There the contract starts first, so that its buyer may leave while the job
+waits (`queued_contracts.py`). Otherwise it starts last, and the node limits what it spends unpaid (`market_jobs.py`). A
+failure before the start declines the award, and one after it closes the contract free of charge.
 
 An award must contain our bid, which requires an escrow balance that covers the job. A buyer whose award fails is
 ignored for a while: immediately if it lied, and otherwise after the second failure on a market.

@@ -1,9 +1,11 @@
-"""Responds to each job announce with a bid, or once with the reason for declining.
+"""The provider's side of an auction: answers a buyer's announce with a bid, or once with the reason for declining.
 
-A bid reserves nothing. Gossip may lose it, so it is repeated with exponential backoff while the buyer keeps announcing.
+A buyer repeats its announce every second, and each repetition invites more providers (`ranking.asked`). `Bidder`
+decides whether and when to answer, and `quoter.py` supplies the price or the reason. A bid reserves nothing. Gossip may
+lose it, so it is repeated with exponential backoff while the buyer keeps announcing.
 
-The cost of untrusted announces is bounded: a node makes at most CONCURRENT_PURSE_READS concurrent chain reads, and
-remembers JOBS_HEARD_MAX job ids (200 KB). An announce that is dropped is repeated by its buyer a second later.
+Anybody can announce, so the cost is bounded: a node reads at most CONCURRENT_PURSE_READS buyers' escrow balances
+concurrently, and remembers JOBS_HEARD_MAX job ids (200 KB). An announce that is dropped comes again a second later.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
 """Gets a contract's computed instalments paid, one claim at a time and the oldest first.
 
+A claim is the worker's commitment on the chain to the result of one instalment, which is a part of the job.
+
 A claim locks a deposit, which is lost unless the claim is paid (see `protocol/contract/instructions.py`). The worker
 therefore claims only when it can see the claim through: it has the funds, enough jurors are online, and the device is
 its own. The device matters because the units to check are drawn after the claim, and the worker must then rebuild their
