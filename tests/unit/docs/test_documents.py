@@ -164,6 +164,17 @@ def test_the_readme_is_short_and_names_the_make_targets() -> None:
     assert "make test" in readme
 
 
+def test_the_first_days_files_have_about_the_stated_lines() -> None:
+    """A count may be a fifth off, and the total a tenth, so that small edits do not outdate the page."""
+    page = (ROOT / "docs/internals/architecture.md").read_text()
+    stated_lines = dict(re.findall(r"^\| \[`([^`]+)`\]\S+ \| (\d+) \|", page, re.MULTILINE))
+    real_lines = {name: len((ROOT / name).read_text().splitlines()) for name in stated_lines}
+    assert {name: int(count) for name, count in stated_lines.items()} == pytest.approx(real_lines, rel=0.2)
+    [(file_count, total)] = re.findall(r"These (\d+) files have about ([\d,]+) lines", page)
+    assert int(file_count) == len(real_lines)
+    assert int(total.replace(",", "")) == pytest.approx(sum(real_lines.values()), rel=0.1)
+
+
 def test_the_picture_of_the_demo_is_drawn_from_the_recorded_run(writer: ModuleType) -> None:
     drawer = importlib.import_module("draw_demo")
     run = json.loads(drawer.RECORDED.read_text())
