@@ -84,6 +84,23 @@ def figure_table(figures: Iterable[Figure], folder: Path = RESULTS) -> str:
     return _table(("Figure", "Target", "Measured"), rows)
 
 
+class Comparison(NamedTuple):
+    """A figure that is relative to `reference`, such as another program."""
+
+    label: str
+    reference: str
+    figure: Figure
+
+
+def comparison_table(comparisons: Iterable[Comparison], folder: Path = RESULTS) -> str:
+    """Return a table of stored values and what they are compared with, without targets."""
+    rows = [
+        (label, reference, replace(figure, at_most=None, at_least=None).measured_cell(folder))
+        for label, reference, figure in comparisons
+    ]
+    return _table(("Figure", "Compared with", "cyxnode"), rows)
+
+
 def count_table(header: Sequence[str], result: str, part: str, key: str, folder: Path = RESULTS) -> str:
     """Return a table of the labelled counts that one part of a benchmark has stored under `key`."""
     figures = read_result(folder / f"{result}.json").get(part)

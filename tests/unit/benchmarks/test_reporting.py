@@ -9,7 +9,7 @@ import pytest
 
 sys.path.append(str(Path(__file__).parents[3] / "benchmarks"))
 from reporting import store, tables
-from reporting.markdown import Count, Figure
+from reporting.markdown import Comparison, Count, Figure, comparison_table
 
 
 def git(*arguments):
@@ -84,3 +84,9 @@ def test_code_that_is_not_on_main_stores_nothing(results, capsys):
 def test_a_miss_or_a_missing_result_is_marked(tmp_path, stored, options, cell):
     (tmp_path / "speed.json").write_text(json.dumps(stored))
     assert Figure("Speed", "speed", "ratio", **options).measured_cell(tmp_path) == cell
+
+
+def test_a_comparison_shows_an_unfavourable_value_without_its_target(tmp_path):
+    (tmp_path / "speed.json").write_text(json.dumps({"ratio": 1.27}))
+    comparison = Comparison("Time", "A peer", Figure("Speed", "speed", "ratio", at_most=1.1))
+    assert comparison_table([comparison], tmp_path).splitlines()[-1] == "| Time | A peer | 1.27 |"
