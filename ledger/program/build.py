@@ -5,6 +5,7 @@ anywhere. `--check` rebuilds into a temporary folder and fails when the committe
 
 The linker is ours: a program of sBPF version 3 is an ELF without sections, with read-only data at address 0 and code at
 2^32. A system call is `call` with source 0 and the hash of its name; calls within the code stay as clang writes them.
+The reasons for C and for this linker are in docs/adr/0094.
 """
 
 from __future__ import annotations
