@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from . import derived
 from .formats import GB, PERCENT, POINTS, SECONDS, TIMES
 from .markdown import Figure
@@ -21,14 +23,14 @@ STEP_TIME = Figure(
 )
 
 
-def _offloading_rows(unverified: Figure) -> list[Figure]:
-    """Return a figure of `small_cards.py`, the same with a jury, and the RAM of both."""
+def _offloading_rows(job: str, unverified: Figure) -> list[Figure]:
+    """Return a figure of `small_cards.py`, the same with a jury, and the RAM of both. Each label begins with `job`."""
     key = unverified.path
     return [
-        unverified,
-        Figure("Its RAM", "finetuning", f"{key}_details/ram_gb", GB),
-        Figure("The same with a jury", "finetuning", f"{key}_with_jury", unverified.template),
-        Figure("Its RAM with a jury", "finetuning", f"{key}_with_jury_details/ram_gb", GB),
+        replace(unverified, label=f"{job}: {unverified.label}"),
+        Figure(f"{job}: RAM", "finetuning", f"{key}_details/ram_gb", GB),
+        Figure(f"{job}, with a jury: {unverified.label}", "finetuning", f"{key}_with_jury", unverified.template),
+        Figure(f"{job}, with a jury: RAM", "finetuning", f"{key}_with_jury_details/ram_gb", GB),
     ]
 
 
@@ -93,15 +95,16 @@ TABLES = {
         ),
     ],
     "offloading": [
-        *_offloading_rows(Figure("VRAM for Llama 3.1 8B on 2,048 tokens", "finetuning", "llama_8b_gb", GB, at_most=7)),
+        *_offloading_rows("Llama 3.1 8B on 2,048 tokens", Figure("VRAM", "finetuning", "llama_8b_gb", GB, at_most=7)),
         *_offloading_rows(
-            Figure("Tokens of Llama 3.1 8B in 11 GB", "finetuning", "tokens_in_11_gb", "{:,}", at_least=24_000)
+            "Llama 3.1 8B in 11 GB of VRAM",
+            Figure("longest context", "finetuning", "tokens_in_11_gb", "{:,} tokens", at_least=24_000),
         ),
         *_offloading_rows(
-            Figure("VRAM for Qwen3-30B-A3B on 2,048 tokens", "finetuning", "qwen_30b_moe_gb", GB, at_most=19)
+            "Qwen3-30B-A3B on 2,048 tokens", Figure("VRAM", "finetuning", "qwen_30b_moe_gb", GB, at_most=19)
         ),
         *_offloading_rows(
-            Figure("VRAM for gpt-oss-20b in MXFP4 on 2,048 tokens", "finetuning", "gpt_oss_20b_gb", GB, at_most=14.5)
+            "gpt-oss-20b in MXFP4 on 2,048 tokens", Figure("VRAM", "finetuning", "gpt_oss_20b_gb", GB, at_most=14.5)
         ),
     ],
     "script": [
