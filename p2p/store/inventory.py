@@ -202,11 +202,11 @@ class BlobInventory:
         if (free := self.free_bytes()) < 0:
             self.evict(-free)
 
-    def evict(self, count: int) -> int:
+    def evict(self, count: int, *, keeps_unfetched: bool = False) -> int:
         """Evict blobs until they add up to `count` bytes, as far as that is possible. Return their size."""
         freed_bytes = 0
         for cid in self._evictable():
-            if freed_bytes >= count:
+            if freed_bytes >= count or (keeps_unfetched and self.blobs[cid].spare_ms == INDEFINITELY_MS):
                 break
             freed_bytes += self.blobs[cid].bytes - self.blobs[cid].missing_bytes
             self.drop(cid)

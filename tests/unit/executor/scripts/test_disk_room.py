@@ -9,6 +9,7 @@ import trio
 
 from cyxnode.executor.scripts.storage import Storage
 from cyxnode.protocol.errors import DiskFull
+from cyxnode.protocol.limits.data import INDEFINITELY_MS
 from support.processes.script_sandbox import FOREVER_MS, HOME, ScriptNode, needs_bubblewrap
 
 pytestmark = [needs_bubblewrap, pytest.mark.slow]
@@ -60,6 +61,24 @@ async def test_a_result_does_not_count_twice_while_its_folder_is_there(tmp_path)
     await ended_job.output()
     await ended_job.collect(is_final=True)
     assert (await job.run()).cause == "exited"
+
+
+async def test_a_trainings_unfetched_result_outlasts_an_idle_cache_and_an_upload(tmp_path, monkeypatch) -> None:
+    node = ScriptNode(tmp_path)
+    await node.output(writing(5, "/cache/model"))
+    cache = node.folder / "caches" / HOME.hex()
+    result = await node.blobs.put(os.urandom(5 * MB), until_ms=0)  # Its week is over.
+    node.blobs.spare(result, INDEFINITELY_MS)
+
+    def free_bytes(_: Storage) -> int:
+        return 11 * MB - (node.blobs.size(result) or 0) - 5 * MB * cache.exists()
+
+    monkeypatch.setattr(Storage, "free_bytes", free_bytes)
+    await node.job(files={"data": bytes(4 * MB)})
+    assert (node.blobs.size(result), cache.exists()) == (5 * MB, False)
+    with pytest.raises(DiskFull):
+        await node.job(files={"data": bytes(20 * MB)})
+    assert node.blobs.size(result) == 5 * MB
 
 
 @pytest.mark.parametrize("stage", ["upload", "running"])
