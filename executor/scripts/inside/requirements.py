@@ -314,9 +314,9 @@ def run_pip(python: Path, *arguments: str, is_quiet: bool = False, **variables: 
         "--no-warn-conflicts",
         *arguments,
     ]
-    variables = dict(os.environ) | variables | retry_variables()
+    environment = dict(os.environ) | variables | retry_variables()
     with subprocess.Popen(
-        command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace"
+        command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace"
     ) as pip:
         for line in pip.stdout or ():
             if line.startswith("WARNING: Retrying") and note_refusal(line):

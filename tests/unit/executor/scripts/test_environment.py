@@ -193,9 +193,11 @@ async def test_a_damaged_notebook_is_named(node) -> None:
 @pytest.mark.parametrize("option", ["", "--prefer-binary"], ids=["uv", "pip"])
 async def test_a_refused_index_is_not_retried_in_further_attempts(node, tiny_packages, option) -> None:
     variables = (("PIP_INDEX_URL", "https://index.invalid"), ("UV_INDEX_URL", "https://index.invalid"))
+    variables += (("python", "3"),)  # A variable may have the name of a function's parameter.
     job = await node.job(
         files={"requirements.txt": f"{option}\ntool==1.0"}, variables=(*variables, ("UV_HTTP_RETRIES", "1"))
     )
     assert (await job.run()).cause == "setup"
     assert "--add-script-host index.invalid" in job.log
     assert "Retrying" not in job.log and "Request failed after" not in job.log
+    assert "No matching distribution found for tool" in job.log
