@@ -28,7 +28,7 @@ from reporting import tables
 ROOT = Path(__file__).resolve().parent.parent
 WRITERS: dict[str, Callable[[], str]] = {
     "messages": message_tables.message_list,
-    "commands": cli_reference.command_reference,
+    "commands": cli_reference.command_index,
     "decisions": adr_index.adr_index,
     "exit codes": cli_reference.exit_codes,
     "families": family_table.family_table,

@@ -13,7 +13,9 @@ from types import ModuleType
 
 import click
 import pytest
+from click.testing import CliRunner
 
+from cyxnode.cli.help import option_groups
 from cyxnode.cli.main import cli
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -191,15 +193,22 @@ def test_the_reference_names_every_exit_code(writer: ModuleType) -> None:
     assert all(f"| {code} | " in reference for code in used)
 
 
-def test_every_command_has_a_row_in_the_reference() -> None:
-    cli_reference = sys.modules.get("cli_reference") or importlib.import_module("cli_reference")
+def test_every_command_has_a_row_in_the_reference(writer: ModuleType) -> None:
     reference = (ROOT / "docs/reference/cli.md").read_text()
-    reference_words = _words(reference)
-    for path, command in cli_reference.commands():
-        assert f"### {path}\n" in reference
-        for line in cli_reference.option_lines(command).values():
-            assert line in reference
-        assert _words(command.epilog or "") in reference_words
+    purposes = dict(re.findall(r"^\| `([a-z ]+)` \| (.+\.) \|$", reference, re.MULTILINE))
+    for path, command in importlib.import_module("cli_reference").commands():
+        assert _words(command.help).startswith(_words(purposes[path.removeprefix("cyxnode ")]))
+
+
+def test_the_help_of_every_command_has_its_options_and_details(writer: ModuleType) -> None:
+    """The reference is only an index, and sends its readers to `--help`."""
+    for path, command in importlib.import_module("cli_reference").commands():
+        shown = _words(CliRunner().invoke(cli, [*path.split()[1:], "--help"], terminal_width=10_000).output)
+        for options in option_groups(command, click.Context(command)).values():
+            for option in options:
+                assert max(option.opts, key=len) in shown, path
+                assert _words(option.help or "") in shown, path
+        assert _words(command.epilog or "") in shown, path
 
 
 def _words(text):
