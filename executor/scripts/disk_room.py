@@ -42,7 +42,7 @@ class DiskRoom:
         If the disk lacks `size` bytes above its reserve, fetched results and other cached blobs go first. Otherwise,
         or if there are none, an idle cache goes.
         """
-        shortfall_bytes = size - self.storage.free_bytes()
+        shortfall_bytes = 0 if self.storage.lacks_inodes() else size - self.storage.free_bytes()  # A blob has just one.
         if self.store and shortfall_bytes > 0 and self.store.evict(shortfall_bytes):
             return True
         return await self.storage.evict_cache()

@@ -88,9 +88,11 @@ class Storage:
     def free_bytes(self) -> int:
         """Return the free space above the reserve. It is negative if the reserve of space or of inodes is touched."""
         disk = os.statvfs(self.folder)
-        if disk.f_files and disk.f_favail < limits.INODES_RESERVE:
-            return -1
-        return disk.f_bavail * disk.f_frsize - script_limits.DISK_RESERVE_BYTES
+        return -1 if self.lacks_inodes() else disk.f_bavail * disk.f_frsize - script_limits.DISK_RESERVE_BYTES
+
+    def lacks_inodes(self) -> bool:
+        disk = os.statvfs(self.folder)
+        return bool(disk.f_files) and disk.f_favail < limits.INODES_RESERVE
 
     async def measure(self) -> dict[Path, int | None]:
         """Return the disk usage of each job's folder and each cache, or None for one that its script keeps locked."""

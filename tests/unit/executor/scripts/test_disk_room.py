@@ -7,6 +7,7 @@ import os
 import pytest
 import trio
 
+from cyxnode.executor.scripts import limits
 from cyxnode.executor.scripts.storage import Storage
 from cyxnode.protocol.errors import DiskFull
 from cyxnode.protocol.limits.data import INDEFINITELY_MS
@@ -79,6 +80,17 @@ async def test_a_trainings_unfetched_result_outlasts_an_idle_cache_and_an_upload
     with pytest.raises(DiskFull):
         await node.job(files={"data": bytes(20 * MB)})
     assert node.blobs.size(result) == 5 * MB
+
+
+async def test_a_lack_of_inodes_costs_no_cached_blob(tmp_path, monkeypatch) -> None:
+    node = ScriptNode(tmp_path)
+    cached = await node.blobs.put(os.urandom(MB), until_ms=0)
+    node.blobs.spare(cached, FOREVER_MS)
+    disk = os.statvfs_result((4096, 4096, 10**9, 10**9, 10**9, 10**9, 0, limits.INODES_RESERVE - 1, 0, 255))
+    monkeypatch.setattr(os, "statvfs", lambda _: disk)
+    with pytest.raises(DiskFull, match="no room for the script's folder"):
+        await node.job(files={"data": bytes(MB)})
+    assert node.blobs.size(cached) == MB
 
 
 @pytest.mark.parametrize("stage", ["upload", "running"])
