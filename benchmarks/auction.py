@@ -18,6 +18,12 @@ A market's figure is the mean over its seeds, and the key that ends in `_margin`
     sold_with_liars           the number of jobs sold in that case, and `wait_with_liars_s` their percentile
     worst_job_kb_per_node     the traffic on the market topic
     price_of_central, wait_of_central, sold_of_central    ratios to the matcher that runs every 5 s
+
+MARKETS has the sizes and seeds of the four markets. The loaded one gets its jobs at random times over four to five
+minutes, which is more than five times a job's mean duration. The jobs have one size, and the providers' prices for it
+differ by up to 24 times. The RPC endpoint is ideal. The matchers' time from an award to the start is that of a node
+among eight, about 0.5 s. Liars use the ten strategies of `simulation/cheaters/bidders.py` in turn: nine kinds of false
+bidder are further keys, and a late bidder is one of the providers.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ FILE is the public `train.csv`, with the columns text and category. The part is 
 categories. The studio guesses the columns' roles, holds rows out and evaluates them by exact match. The prompts do not
 list the categories, so the base model cannot know their names: guessing is the harder baseline.
 
+The file comes from `PolyAI-LDN/task-specific-datasets`. Five categories have 628 rows, of which 62 are held out.
+
     .venv/bin/python benchmarks/banking77.py FILE [--categories N] [--json]
 """
 

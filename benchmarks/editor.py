@@ -3,6 +3,10 @@
 It uploads the file to an empty canvas of a `cyxnode studio --local`, and starts the quoted run. The roles are the
 guessed ones, unless --regression names a numeric target. The figures are those of the last step on the validation set.
 
+The published files are `penguins.csv` of `allisonhorst/palmerpenguins` and `mpg.csv` of `mwaskom/seaborn-data`, with
+their gaps. The validation set is a random fifth of the rows. `species` is among the names that the editor takes for a
+target. For Auto MPG it guesses `origin`, so that run selects `mpg`.
+
     .venv/bin/python benchmarks/editor.py FILE [--regression COLUMN] [--json]
 """
 

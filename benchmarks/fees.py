@@ -10,6 +10,10 @@ The jurors' share is their fees divided by the buyer's payment. The cost of veri
 (the trial, rechecks, replays and probes) at the worker's rate. Jurors are taken to have another kind of GPU than the
 worker. The exit code is 1 if that cost is above 6 %, or when a juror loses money. The worker's replays depend on which
 steps are drawn, so the figures are means over `--seeds` runs.
+
+A perturbed run of the trial counts as three steps. A check of a bf16 step counts as two, as between different kinds of
+GPUs, and never needs the float32 reference. A seed does not fix the draws, so the mean changes by a few tenths of a
+percentage point when the benchmark is repeated.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Each run has a clone and empty caches of its own, and takes its packages from wh
 ends with a line of the output. The versions take turns, and the run with the median time counts. These are
 wall-clock times, so the machine must be idle.
 
+The demo is timed to the end of its paid job, with the CPU build of PyTorch.
+
     .venv/bin/python benchmarks/first_run.py [--json] [--old COMMIT] [--repeats N]
 """
 

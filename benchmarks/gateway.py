@@ -2,6 +2,9 @@
 
 Requests alternate between a local network of real processes (`cyxnode gateway --local`) and the model by itself.
 
+Both generate 96 tokens with SmolLM2-135M, on all cores. The time to the first token compares the fastest request of
+each kind, and the throughput is the median over all pairs.
+
     .venv/bin/python benchmarks/gateway.py [--repetitions N] [--streams N] [--json]
 """
 

@@ -9,6 +9,9 @@ A juror stops measuring its rounding error as soon as a step passes, although ea
 goes on until an honest step takes 0.1 of the limit, or 0.35 in bf16, so a smaller share is only an upper bound.
 It needs x86, a C++ compiler and the extras `data` and `finetune`, and downloads the models.
 
+The models are SmolLM2-135M and DistilGPT2 with LoRA, a pretrained ResNet-18, DistilBERT and a small model with experts.
+A share is that of the limit after the juror has measured its rounding error.
+
     .venv/bin/python benchmarks/margins.py [--json] [--only MODEL] [--precision float32|bf16] [--seed N]
 """
 

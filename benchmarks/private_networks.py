@@ -11,6 +11,14 @@ faulty: the same groups and targets. In addition, most devices slow down, crash,
     the founders switch the chain off for a night.
 
 The exit code is 1 if a target is missed.
+
+In `redraws`, two or three homes run two nodes each. A node fakes every second step, and reads each draw from the chain.
+If a false step is drawn, it tries to repeat or replace the claim. It then closes the contract, sometimes only after the
+buyer's notice, and both keys of its home bid again. One instalment is the cheater's best case.
+
+The other groups also have partitions, and no job is submitted twice. Each has one further job, which a second process
+cancels while its follower is suspended or killed, and which is not counted. Every delivered result is compared with the
+true weights.
 """
 
 from __future__ import annotations

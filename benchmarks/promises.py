@@ -11,6 +11,10 @@ absent: `--seeds` times four worlds in which 1 of 10 nodes vanishes while it is 
 fees: the jobs of fees.py, with a full jury and with one of four. Verification may cost 6 % of a 30-minute GPU job.
 
 The exit code is 1 if a target is missed.
+
+A pool of 24 nodes is large enough for counterbids. In `cheats`, six small jobs arrive within 15 s. Pay for work covers
+all keys of a node's owner, after lost deposits and without jurors' fees, which vary by chance. A cheat gains if the 95
+% confidence interval of the difference, from Student's t-distribution, lies above zero.
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@ of a small job. Then four buyers run `cyxnode submit train` concurrently. Afterw
 balances are read from the chain: a job counts as paid exactly once if it started one contract, that contract was
 finished, and the buyer lost exactly what its receipts say.
 
+The public endpoint delays confirmations, lags, drops transactions and limits the requests. With `--endpoint
+commitment`, it only delays confirmations, and the five jobs that run alone give the published overhead of a small job.
+The overhead is the time from a job's announcement to its payment, without the worker's trial and the training.
+
     .venv/bin/python benchmarks/public_endpoint.py [--jobs 20] [--at-once 4] [--alone 5] [--endpoint public]
 """
 

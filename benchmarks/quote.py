@@ -3,6 +3,8 @@
 It starts the network of `cyxnode studio --local` in a new home. The real duration is the receipt's, from order to
 result. Both are wall-clock times, so the machine must be otherwise idle.
 
+The figure comes from one run.
+
     .venv/bin/python benchmarks/quote.py [--json] [--no-jury]
 """
 

@@ -8,6 +8,8 @@ The job is ordered for hours and stopped, so its checkpoints are as far apart as
 than about 0.3 s, as with the CNN and on GPUs, the timed steps may include no checkpoint. With `--short` the job is
 ordered to end after the timed steps, and writes checkpoints more often.
 
+On CPUs, both sides use gloo.
+
     .venv/bin/python benchmarks/ranks.py [--json] [--device cuda] [--ranks N] [--turns N] [--short] [--only NAME ...]
 """
 

@@ -11,6 +11,8 @@ audited runs use AVX-512 and SSE, each in its own process. On each of those two,
 
 A planted run counts only if its honest twin passes, since it would be "different" anyway. The limits in
 `client/audit/comparison.py` were chosen on the seeds of `--calibration`. The published figures use other seeds.
+
+The models have width 32 and learn synthetic data. The published figures come from two seeds.
 """
 
 from __future__ import annotations

@@ -17,6 +17,9 @@ the resident sizes (RSS) is reported beside that. It needs 20 GB of free disk sp
 
 The first three parts need an otherwise idle machine. Together they all take about a quarter of an hour.
 
+The TRL script is that of `finetuning_parts/wall_clock.py`. `first_line` is the median of seven jobs, after the buyer's
+very first. The folder of `resent` has four files of 100 MB and 2,000 of 50 kB. The memory is sampled every 50 ms.
+
     .venv/bin/python benchmarks/scripts.py [--json] [--only PART ...]
 """
 

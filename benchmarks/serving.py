@@ -9,6 +9,17 @@ processes have a core of their own. Nor does a waiting thread spin, which would 
 `added_cpu_ms_per_token` is the CPU time of the chain, the node, the model process and the gateway during their
 requests, less that of the server during its own. Each figure of `fast-model` is the median of three runs.
 
+The time per token is the median of 21 pairs of sampled responses with 96 tokens. The reference is the same build of
+llama.cpp's server, with its own sampler, no sandbox, and a context of 4,096 tokens where the node has 8,192. A run of
+`fast-model` has five pairs of responses with 256 tokens.
+
+Eight concurrent requests are timed as the median of five batches, after one that opens their contracts. The time
+includes their short prompts. Two alternating chats have about 900 tokens each, and the mean time to the first token of
+ten later turns is compared with that of the first two.
+
+`prompts` and `jury` measure the model's process, without the gateway. Worker and juror differ in batch size. For four
+short completions, one of them runs on a software Vulkan device.
+
     .venv/bin/python benchmarks/serving.py [--only speed|fast-model|memory|prompts|jury|first-chat] [--quick] [--json]
 """
 

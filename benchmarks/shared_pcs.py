@@ -12,6 +12,25 @@ and the chain runs on the PC that is off most nights. The targets then apply to 
 Heartbeats and polls are slowed down as `weeks/intervals.py` lists, unless --real-intervals is given. With --keep, each
 week's figures are saved in DIR, and a later run of the same code continues with the missing seeds.
 docs/reference/figures.md lists what is not modelled.
+
+A week has about 20 QLoRA jobs: single jobs of one to six hours, and sweeps of four to eight shorter ones. One PC has
+half the speed of the other. Their owners play on most evenings, and switch them off on 50 % and 90 % of the nights,
+sometimes by a power cut. Buyers detach, or follow a job on a laptop that is mostly closed. Each week begins without the
+three base models of 16 GB. An adapter has 168 MB, and 503 MB with its optimizer state. Transfers, loading, trials,
+replays and verification all take time.
+
+A job has ended if all its steps were paid with no second command, and its weights are the true ones. A detached job's
+result is fetched only after that, at the end of the week. A GPU idles if it neither computes nor loads a model,
+although its owner leaves it free and it has a ready job. A job is ready if its contract is open, its base model is
+downloaded, and it has steps left, even while it waits for a juror. The jobs ahead of a job are those of any one other
+home that trained while it was ready and next for its own home.
+
+In an average week with --faults, each PC has seven slowdowns, seven kills, three device errors, three times without
+free VRAM and two with a full disk. Slowdowns and shortages last up to an hour.
+
+The chain skips empty slots. A juror's registration lasts a day, and is withdrawn two minutes after its PC goes off.
+--real-intervals restores all intervals and costs about 30 times as much, so use it on a short run, such as `--weeks 1
+--first-seed 59 --days 0.2 --load 5`.
 """
 
 from __future__ import annotations

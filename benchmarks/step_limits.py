@@ -5,6 +5,8 @@ the gradient and the update, and so do cheaters; a juror on AVX2 judges each. Ev
 counted too, also at ten times the learning rate. The `unseen` jobs have other models, seeds, widths and optimizer
 settings. It needs x86 and `pip install transformers peft`.
 
+The jobs have 60 steps, and cheaters compute the last one.
+
     .venv/bin/python benchmarks/step_limits.py [--json] [--jobs calibration|unseen] [--only FAMILY]
 """
 

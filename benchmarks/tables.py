@@ -3,6 +3,8 @@
 The table has numbers and classes. `plain` writes its numbers as Python does, and `displayed` as a German spreadsheet
 does, with thousands, currencies, percentages and gaps. Each reading is a process of its own, and the fastest counts.
 
+Five columns have numbers, one of them with gaps, and two have classes. The least CPU time of three readings counts.
+
     git archive COMMIT --prefix=old/ | tar -x -C /tmp
     .venv/bin/python benchmarks/tables.py [--json] [--old /tmp/old] [--rows N]
 """

@@ -5,6 +5,10 @@ Both models take one row in bf16, with NF4 weights and rank 16, and without CUDA
 difference between a deeper and a shallower model. Neither recomputes its activations. `loop` is the same
 with the plain mode's loop over the experts, and `short` with a shorter row, whose groups of experts are smaller.
 
+Both passes count. The deeper model has three layers and the shallower one a single layer, so the difference is halved.
+The mock routes by a fixed random distribution, in which the busiest of 128 experts gets five times the mean. A real
+router may be more skewed, which adds groups.
+
     PYTHONPATH=benchmarks .venv/cuda/bin/python -m finetuning_parts.expert_launches
 """
 

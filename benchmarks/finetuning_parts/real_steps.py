@@ -3,6 +3,9 @@
 Both get the same batches of about 512 tokens, TRL without our padding, in float32 on one thread. The worker has its own
 environment variables, and like TRL the CPU's fastest instruction set. `avx2_step_of_trl` is for a second worker, which
 keeps to AVX2. The processes take turns after each step, and the first step does not count.
+
+The figure is the mean of six steps. The worker computes the loss only for labelled tokens, and TRL's `SFTTrainer` also
+computes entropy and accuracy.
 """
 
 from __future__ import annotations

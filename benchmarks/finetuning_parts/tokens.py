@@ -2,6 +2,8 @@
 
 Counted from the batch plan that `finetune` makes for an 8B Llama; no model is built.
 
+There are three synthetic datasets with long-tailed lengths, and the worst counts.
+
     PYTHONPATH=benchmarks .venv/bin/python -m finetuning_parts.tokens
 """
 

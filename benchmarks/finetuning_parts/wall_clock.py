@@ -8,6 +8,10 @@ the worker's cores. Starting it does not count, and both sides find the model in
 The worker's log divides the verified job. A step includes its hashing and its checkpoint. The trial is all the time
 from the bid to the last step that the 45 steps do not explain, and the claim is the rest until the command exits.
 Each figure is the median of three runs.
+
+The trial therefore includes loading the model. A step's floor is the time of its matrix products with frozen weights
+alone (`step_floor.py`). In a profile, other arithmetic takes almost as long again: the LoRA's products, attention,
+norms, activations and the output layer. The rest is dispatch, hashing and the checkpoint.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Both train the same LoRA of SmolLM2-135M for three steps on three chats, in floa
 the CPU seconds for which a user waits if each party has its own machine: the buyer's, the worker's and the busiest
 juror's. The nodes' download of the model counts, while TRL finds it in its cache. Starting the network does not count.
 TRL runs before and after the jobs, and counts with its mean.
+
+The network consists of real processes. Time spent waiting for it or for the chain is not included.
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@ is that of its interface, in both directions and with all headers. Disk writes a
 its process. Half an hour is measured after the start has settled, which includes one update of the earnings record.
 Three such networks run side by side. Each figure is their median, and `_min` and `_max` give its range.
 This needs `unshare`, `nsenter` and `ip`, and a temporary folder on a real disk.
+
+When the traffic was 55 MB a day, heartbeats and capability records took about 15 MB, the renewal of the juror
+registration every 30 s took 11, and the peer exchange with the founder 8. Pings, dial-backs, checks of the chain and
+the earnings record took 3 to 4 MB each. Each change of the PC's free memory added a registration of 13 kB per pool.
 """
 
 from __future__ import annotations

@@ -126,18 +126,17 @@ def audit_table(folder: Path = RESULTS) -> str:
     return _table(("Job", *verdicts, "Honest distance", "With a false step"), rows)
 
 
-def run_tables(results: Iterable[str], folder: Path = RESULTS) -> str:
-    """Return the runs behind the named results, in one table for each machine."""
-    rows_by_machine: dict[str, list[Sequence[str]]] = {}
+def result_list(results: Iterable[str], folder: Path = RESULTS) -> str:
+    """Return a list of the machines on which the named benchmarks ran, with links to their stored results."""
+    names_by_machine: dict[str, set[str]] = {}
     for name in sorted(set(results)):
         for run in read_result(folder / f"{name}.json").get("runs", []):
-            link = f"[`{run['command']}`](../../benchmarks/results/{name}.json)"
-            row = (link, run["commit"][:8], run["date"], str(run["load_average"]))
-            rows = rows_by_machine.setdefault(run["machine"], [])
-            if row not in rows:
-                rows.append(row)
-    header = ("Command and result", "Commit", "Date", "Load average")
-    return "\n\n".join(f"On {machine}:\n\n{_table(header, rows)}" for machine, rows in rows_by_machine.items())
+            names_by_machine.setdefault(run["machine"], set()).add(name)
+    lines = []
+    for machine, names in names_by_machine.items():
+        links = ", ".join(f"[{name}](../../benchmarks/results/{name}.json)" for name in sorted(names))
+        lines.append(f"- On {machine}: {links}")
+    return "\n".join(lines)
 
 
 def _table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

@@ -30,7 +30,7 @@ AUCTION_PRICE = Figure(
     at_most=1.03,
 )
 AUCTION_WAIT = Figure(
-    "Time from submission to start beyond that matcher's, at the 95th percentile",
+    "Added time from submission to start, against the matcher that runs every 0.2 s",
     "auction",
     "wait_beyond_central_s",
     SECONDS,
@@ -46,15 +46,15 @@ def _with_margin(figure: Figure) -> Figure:
 _AUCTION_FIGURES = [
     AUCTION_PRICE,
     AUCTION_WAIT,
-    Figure("That time itself", "auction", "worst_wait_s", SECONDS),
-    Figure("The time until the winner hears its award", "auction", "worst_award_s", SECONDS),
+    Figure("Time from submission to start in the auction", "auction", "worst_wait_s", SECONDS),
+    Figure("Time from submission until the winner hears its award", "auction", "worst_award_s", SECONDS),
     Figure("Auction traffic per job and node", "auction", "worst_job_kb_per_node", "{:.0f} kB", at_most=60),
     Figure("Mean price with liars, against none", "auction", "price_with_liars", TIMES, at_most=1.03),
     Figure("Jobs sold with liars, against none", "auction", "sold_with_liars", TIMES),
     Figure("Time to the start with liars", "auction", "wait_with_liars_s", SECONDS),
     Figure("Mean price against the matcher that runs every 5 s", "auction", "price_of_central", TIMES, at_most=1.03),
-    Figure("Time to the start against that matcher", "auction", "wait_of_central", TIMES, at_most=1),
-    Figure("Jobs sold against that matcher", "auction", "sold_of_central", TIMES, at_least=1),
+    Figure("Time to the start against the matcher that runs every 5 s", "auction", "wait_of_central", TIMES, at_most=1),
+    Figure("Jobs sold against the matcher that runs every 5 s", "auction", "sold_of_central", TIMES, at_least=1),
 ]
 
 TABLES = {
@@ -68,7 +68,11 @@ TABLES = {
             at_least=0.7,
             at_most=1.4,
         ),
-        Figure("As a share of the real bytes with TCP and IP headers", "network", "simulated_of_real_ip_bytes"),
+        Figure(
+            "Simulated gossip bytes, as a share of the real bytes with TCP and IP headers",
+            "network",
+            "simulated_of_real_ip_bytes",
+        ),
         Figure(
             "One auction among 300 simulated nodes, per node", "network", "job_kb_per_node", "{:.1f} kB", at_most=40
         ),
@@ -78,25 +82,25 @@ TABLES = {
             "settled_of_1000_peers",
             at_least=1,
         ),
-        Figure("CPU time of that simulation", "network", "cpu_s_of_1000_peers", "{:,.0f} s"),
+        Figure("CPU time of simulating 1,000 nodes", "network", "cpu_s_of_1000_peers", "{:,.0f} s"),
         Figure("An idle provider's traffic per day", "network", "idle_mb_per_day", "{:.0f} MB", at_most=40),
-        Figure("Its disk writes per day", "network", "idle_written_mb_per_day", "{:.0f} MB", at_most=10),
-        Figure("Its share of one CPU core", "network", "idle_cpu_percent", "{:.2f}%", at_most=0.4),
-        Figure("Its wake-ups per second", "network", "idle_wakeups_per_s", "{:.1f}"),
+        Figure("An idle provider's disk writes per day", "network", "idle_written_mb_per_day", "{:.0f} MB", at_most=10),
+        Figure("An idle provider's share of one CPU core", "network", "idle_cpu_percent", "{:.2f}%", at_most=0.4),
+        Figure("An idle provider's wake-ups per second", "network", "idle_wakeups_per_s", "{:.1f}"),
         Figure("CPU time per delivered gossip message", "network", "gossip_cpu_ms", "{:.2f} ms"),
-        Figure("The same with py-libp2p's own GossipSub", "network", "libp2p_gossip_cpu_ms", "{:.2f} ms"),
-        Figure("Our time against the library's", "network", "gossip_cpu_of_libp2p", TIMES),
+        Figure("CPU time per message with py-libp2p's own GossipSub", "network", "libp2p_gossip_cpu_ms", "{:.2f} ms"),
+        Figure("CPU time per message, against py-libp2p's own GossipSub", "network", "gossip_cpu_of_libp2p", TIMES),
     ],
     "first run": [
         Figure("`make demo` in a fresh clone", "first_run", "demo_s", "{:.0f} s"),
-        Figure("The same with release 0.7.0", "first_run", "old_demo_s", "{:.0f} s"),
-        Figure("Time against that release", "first_run", "demo_of_release", TIMES, at_most=0.67),
+        Figure("`make demo` in a fresh clone of release 0.7.0", "first_run", "old_demo_s", "{:.0f} s"),
+        Figure("Time of `make demo`, against release 0.7.0", "first_run", "demo_of_release", TIMES, at_most=0.67),
     ],
     "endpoint": [
         OVERHEAD,
         RATE_LIMITED_OVERHEAD,
         Figure(
-            "Longest overhead under that rate limit",
+            "Longest overhead under the shared rate limit",
             "public_endpoint",
             "overhead_together_ms/max",
             SECONDS,
@@ -132,9 +136,9 @@ TABLES = {
             "redraws",
             derive=derived.count_of("false_verified", "jobs"),
         ),
-        Figure("Their share; two draws allow 12.1 % on average", "private_networks", "redraws/share", PERCENT),
+        Figure("Share of half-faked jobs that are delivered as verified", "private_networks", "redraws/share", PERCENT),
         Figure(
-            "Chance of at least that many at a rate of 12.1 %",
+            "Chance of a share at least as high as measured, at the promised 12.1 %",
             "private_networks",
             "redraws/p_value",
             PERCENT,
@@ -189,7 +193,7 @@ TABLES = {
             derive=derived.count_of("ended", "fit"),
         ),
         Figure("Time that a free GPU idles with a ready job", "shared_pcs", "idle_share", PERCENT, at_most=0.05),
-        Figure("The same, counting the loading of models", "shared_pcs", "idle_or_loading_share", PERCENT),
+        Figure("Time that a free GPU idles or loads a model", "shared_pcs", "idle_or_loading_share", PERCENT),
         Figure("Most jobs of one home ahead of a job", "shared_pcs", "most_jobs_of_one_home_ahead", "{}", at_most=1),
         Figure("Longest use of a GPU during a game", "shared_pcs", "longest_use_in_a_game_s", "{} s"),
     ],
@@ -208,9 +212,14 @@ TABLES = {
             PERCENT,
             at_most=0.05,
         ),
-        Figure("The same, counting the loading of models", "shared_pcs_faults", "idle_or_loading_share", PERCENT),
         Figure(
-            "The same, counting instead a node that waits for the chain to start",
+            "Time that a running node's free GPU idles or loads a model",
+            "shared_pcs_faults",
+            "idle_or_loading_share",
+            PERCENT,
+        ),
+        Figure(
+            "Time that a free GPU idles, also while its node waits for the chain to start",
             "shared_pcs_faults",
             "idle_or_not_started_share",
             PERCENT,
@@ -232,7 +241,11 @@ TABLES = {
             at_most=0,
         ),
         Figure(
-            "The same, after the cost of machine time", "promises", "cheats", derive=derived.profiting_cheats, at_most=0
+            "Workers' cheats with significantly more pay after the cost of machine time",
+            "promises",
+            "cheats",
+            derive=derived.profiting_cheats,
+            at_most=0,
         ),
         Figure(
             "Cheats that change the pay by at most two standard errors",

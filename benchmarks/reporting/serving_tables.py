@@ -56,9 +56,9 @@ TABLES = {
     ],
     "banking": [
         Figure("Five categories of Banking77: exact match of the fine-tune", "banking77", "tuned_accuracy", "{:.1%}"),
-        Figure("The lower end of its 95 % confidence interval", "banking77", "tuned_accuracy_low", "{:.1%}"),
-        Figure("The base model", "banking77", "base_accuracy", "{:.1%}"),
-        Figure("Guessing the most common category", "banking77", "guessing_accuracy", "{:.1%}"),
+        Figure("Lower end of the fine-tune's 95 % confidence interval", "banking77", "tuned_accuracy_low", "{:.1%}"),
+        Figure("Exact match of the base model", "banking77", "base_accuracy", "{:.1%}"),
+        Figure("Exact match of guessing the most common category", "banking77", "guessing_accuracy", "{:.1%}"),
     ],
     "editor": [
         Figure(
@@ -76,14 +76,27 @@ TABLES = {
             at_least=50,
         ),
         Figure("Time per token, against llama.cpp alone", "serving", "decode_of_server", TIMES, at_most=1.1),
-        Figure("The same for a fast model with a vocabulary of 150,000", "serving", "fast_decode_of_server", TIMES),
-        Figure("The fast model on llama.cpp alone", "serving", "fast_server_tokens_per_s", "{:.0f} tokens/s"),
-        Figure("CPU time added to each of its tokens", "serving", "added_cpu_ms_per_token", "{:.2f} ms", at_most=1),
-        Figure("Time added to its first token", "serving", "first_token_added_ms", "{:.1f} ms"),
+        Figure("Time per token of the fast model, against llama.cpp alone", "serving", "fast_decode_of_server", TIMES),
+        Figure(
+            "Throughput of the fast model on llama.cpp alone", "serving", "fast_server_tokens_per_s", "{:.0f} tokens/s"
+        ),
+        Figure(
+            "CPU time added to each token of the fast model",
+            "serving",
+            "added_cpu_ms_per_token",
+            "{:.2f} ms",
+            at_most=1,
+        ),
+        Figure("Time added to the first token of the fast model", "serving", "first_token_added_ms", "{:.1f} ms"),
         Figure(
             "Time per token with 8 requests at once, against one", "serving", "batched_of_single", TIMES, at_most=0.65
         ),
-        Figure("The same for llama.cpp alone", "serving", "server_batched_of_single", TIMES),
+        Figure(
+            "Time per token of llama.cpp alone with 8 requests at once, against one",
+            "serving",
+            "server_batched_of_single",
+            TIMES,
+        ),
         Figure(
             "A turn of two alternating chats, against reading the whole prompt",
             "serving",
@@ -94,7 +107,9 @@ TABLES = {
         Figure(
             "First chat after a fine-tuning, against a finished GGUF", "serving", "first_chat_of_load", TIMES, at_most=2
         ),
-        Figure("The same, against starting llama.cpp alone", "serving", "first_chat_of_server", TIMES),
+        Figure(
+            "First chat after a fine-tuning, against starting llama.cpp alone", "serving", "first_chat_of_server", TIMES
+        ),
         Figure(
             "Honest completions that a juror rejects",
             "serving",
@@ -120,7 +135,12 @@ TABLES = {
             TIMES,
             at_most=1.2,
         ),
-        Figure("The same in separate processes", "serving", "separate_of_one", TIMES),
+        Figure(
+            "Memory of an adapter and its base in separate processes, against the base",
+            "serving",
+            "separate_of_one",
+            TIMES,
+        ),
     ],
     "gateway": [
         Figure("Added time to the first token", "gateway", "first_token_added_ms", "{:.1f} ms", at_most=25),

@@ -6,12 +6,12 @@ from functools import partial
 
 from . import derived, network_tables, serving_tables, training_tables, verification_tables
 from .formats import TIMES
-from .markdown import Comparison, Figure, audit_table, comparison_table, count_table, figure_table, run_tables
+from .markdown import Comparison, Figure, audit_table, comparison_table, count_table, figure_table, result_list
 
 _MATCHER = "A central matcher that runs every 0.2 s"
 HEADLINE = [
     Comparison("Time of the fine-tuning above, from command to adapter, with a jury", "TRL", training_tables.WALL_TIME),
-    Comparison("Time of that fine-tuning without a jury", "TRL", training_tables.UNVERIFIED_WALL_TIME),
+    Comparison("Time of the fine-tuning above, without a jury", "TRL", training_tables.UNVERIFIED_WALL_TIME),
     Comparison(
         "CPU time of a fine-tuning of only three steps, with a jury",
         "TRL",
@@ -57,5 +57,5 @@ WRITERS["incomplete jobs"] = partial(
 )
 WRITERS["rerun audits"] = audit_table
 WRITERS["benchmark runs"] = partial(
-    run_tables, ["rerun_audit", *(figure.result for figures in TABLES.values() for figure in figures)]
+    result_list, ["rerun_audit", *(figure.result for figures in TABLES.values() for figure in figures)]
 )

@@ -16,7 +16,11 @@ WALL_TIME = Figure(
     at_most=1.0,
 )
 UNVERIFIED_WALL_TIME = Figure(
-    "The same job without a jury", "end_to_end", "unverified_wall_of_trl", TIMES, at_most=0.75
+    "Wall-clock time of the README's fine-tuning without a jury, against TRL",
+    "end_to_end",
+    "unverified_wall_of_trl",
+    TIMES,
+    at_most=0.75,
 )
 STEP_TIME = Figure(
     "CPU time of one training step of SmolLM2-135M, against TRL", "end_to_end", "step_of_trl", TIMES, at_most=0.65
@@ -47,15 +51,15 @@ TABLES = {
         WALL_TIME,
         UNVERIFIED_WALL_TIME,
         Figure(
-            "A step of that job, against its products with frozen weights",
+            "A step of the README's job, against its matrix products with frozen weights alone",
             "end_to_end",
             "step_of_floor",
             TIMES,
             at_most=2,
         ),
-        Figure("Its trial", "end_to_end", "trial_in_steps", "{:.1f} steps", at_most=4),
+        Figure("The trial of the README's job", "end_to_end", "trial_in_steps", "{:.1f} steps", at_most=4),
         Figure(
-            "Its claim, from the last step to the adapter",
+            "The claim of the README's job, from the last step to the adapter",
             "end_to_end",
             "claim_wall_in_steps",
             "{:.1f} steps",
@@ -69,14 +73,16 @@ TABLES = {
             at_most=2.5,
         ),
         Figure(
-            "The same job with one provider, and so without verification",
+            "CPU time of an unverified three-step fine-tuning, against TRL",
             "end_to_end",
             "unverified_job_of_trl",
             TIMES,
             at_most=1.5,
         ),
         STEP_TIME,
-        Figure("The same step on a node that keeps to AVX2", "end_to_end", "avx2_step_of_trl", TIMES),
+        Figure(
+            "CPU time of one step on a node that keeps to AVX2, against TRL", "end_to_end", "avx2_step_of_trl", TIMES
+        ),
         Figure("Factor between the quoted and the real duration of the README's job", "quote", "factor", at_most=1.5),
         Figure("The worker's CPU time for one claim", "end_to_end", "claim_in_steps", "{:.1f} steps", at_most=10),
         Figure(
@@ -86,9 +92,14 @@ TABLES = {
             TIMES,
             at_most=0.6,
         ),
-        Figure("The same **estimate** for an RTX 3060", "end_to_end", "roofline_of_peft_3060", TIMES),
         Figure(
-            "The **estimate** for an RTX 4090, against PEFT without checkpointing",
+            "**Estimated** time of an 8B QLoRA pass on an RTX 3060, against PEFT",
+            "end_to_end",
+            "roofline_of_peft_3060",
+            TIMES,
+        ),
+        Figure(
+            "**Estimated** time of an 8B QLoRA pass on an RTX 4090, against PEFT without checkpointing",
             "end_to_end",
             "roofline_of_peft_without_checkpointing",
             TIMES,
@@ -117,7 +128,11 @@ TABLES = {
         ),
         Figure("From the command to the script's first line of output", "scripts", "first_line_s", SECONDS, at_most=3),
         Figure(
-            "The same for a project with a lock file, after one edit", "scripts", "second_start_s", SECONDS, at_most=5
+            "From the command to the first line, for a project with a lock file after one edit",
+            "scripts",
+            "second_start_s",
+            SECONDS,
+            at_most=5,
         ),
         Figure(
             "Traffic after one edit in a folder of 500 MB, against its size",
@@ -136,7 +151,13 @@ TABLES = {
     ],
     "vram": [
         QLORA_VRAM,
-        Figure("The same job with bf16 weights", "finetuning", "peak_gb_bf16", GB, at_most=22),
+        Figure(
+            "VRAM for a bf16 LoRA of Llama 3.1 8B on 2 × 2,048 tokens, verification included",
+            "finetuning",
+            "peak_gb_bf16",
+            GB,
+            at_most=22,
+        ),
         Figure(
             "Peak against announced memory, the worst of six jobs",
             "finetuning",
@@ -161,15 +182,31 @@ TABLES = {
     ],
     "table": [
         Figure("CPU time for a million rows", "tables", "plain_cpu_s", "{:.1f} s"),
-        Figure("That time against release 0.7.0", "tables", "slowdown", TIMES, at_most=1.2),
-        Figure("Peak memory", "tables", "plain_peak_mb", "{:.0f} MB"),
-        Figure("CPU time with displayed numbers", "tables", "displayed_cpu_s", "{:.1f} s"),
+        Figure("CPU time for a million rows, against release 0.7.0", "tables", "slowdown", TIMES, at_most=1.2),
+        Figure("Peak memory for a million rows", "tables", "plain_peak_mb", "{:.0f} MB"),
+        Figure(
+            "CPU time for a million rows with numbers as a German spreadsheet displays them",
+            "tables",
+            "displayed_cpu_s",
+            "{:.1f} s",
+        ),
     ],
     "training": [
-        Figure("CNN", "training", "cnn float32/ratio", TIMES, at_most=1.05),
-        Figure("ResNet-18", "training", "resnet18 float32/ratio", TIMES, at_most=1.05),
-        Figure("GPT", "training", "gpt float32/ratio", TIMES, at_most=1.05),
-        Figure("CNN with batches of 4", "training", "cnn_batch4 float32/ratio", TIMES),
+        Figure("Training time of a CNN, against plain PyTorch", "training", "cnn float32/ratio", TIMES, at_most=1.05),
+        Figure(
+            "Training time of ResNet-18, against plain PyTorch",
+            "training",
+            "resnet18 float32/ratio",
+            TIMES,
+            at_most=1.05,
+        ),
+        Figure("Training time of a GPT, against plain PyTorch", "training", "gpt float32/ratio", TIMES, at_most=1.05),
+        Figure(
+            "Training time of a CNN with batches of 4, against plain PyTorch",
+            "training",
+            "cnn_batch4 float32/ratio",
+            TIMES,
+        ),
     ],
     "accelerator": [
         Figure(
@@ -210,9 +247,17 @@ TABLES = {
             TIMES,
             at_most=3,
         ),
-        Figure("The same on 512 tokens", "finetuning", "moe_launches_of_dense_short", TIMES),
         Figure(
-            "The same on 2,048 tokens, with a loop over the experts", "finetuning", "moe_loop_launches_of_dense", TIMES
+            "Kernel launches per layer of Qwen3-30B-A3B on 512 tokens, against Qwen3-8B",
+            "finetuning",
+            "moe_launches_of_dense_short",
+            TIMES,
+        ),
+        Figure(
+            "Kernel launches per layer with a loop over the experts, on 2,048 tokens, against Qwen3-8B",
+            "finetuning",
+            "moe_loop_launches_of_dense",
+            TIMES,
         ),
     ],
     "distributed": [

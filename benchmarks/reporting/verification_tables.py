@@ -18,7 +18,7 @@ JURORS_SHARE = Figure(
     at_most=0.06,
 )
 VERIFICATION_SHARE = Figure(
-    "Whole cost of verifying that job, with the worker's trial and checks",
+    "Whole cost of verifying an 8B LoRA job, with the worker's trial and checks",
     "fees",
     "lora-8b/verification_share",
     PERCENT,
@@ -34,8 +34,13 @@ TABLES = {
     "verification cost": [
         JURORS_SHARE,
         VERIFICATION_SHARE,
-        Figure("The same cost without the trial", "fees", "lora-8b/verification_share_without_trial", PERCENT),
-        Figure("The worker's replays, as a share of that job's price", "fees", "lora-8b/replays_share", PERCENT),
+        Figure(
+            "Cost of verifying an 8B LoRA job, without the trial",
+            "fees",
+            "lora-8b/verification_share_without_trial",
+            PERCENT,
+        ),
+        Figure("The worker's replays, as a share of an 8B LoRA job's price", "fees", "lora-8b/replays_share", PERCENT),
         Figure("Whole cost of verifying a 1B LoRA job", "fees", "lora-1b/verification_share", PERCENT, at_most=0.06),
         Figure("Whole cost of verifying a GPT-2 job", "fees", "gpt2/verification_share", PERCENT, at_most=0.06),
         Figure("Whole cost of verifying a ResNet-50 job", "fees", "resnet50/verification_share", PERCENT, at_most=0.06),
@@ -121,7 +126,7 @@ TABLES = {
             at_least=0.125,
         ),
         Figure(
-            "The same share in the calibration jobs",
+            "Fewest active gradient entries in the calibration jobs",
             "step_limits_calibration",
             ACTIVE_SHARES,
             PERCENT,
@@ -130,7 +135,11 @@ TABLES = {
         ),
         Figure("Share of a ResNet-50's gradient that rounding decides", "edges", "ResNet-50/decided", "{:.2%}"),
         Figure(
-            "The same share with the worker's activation masks", "edges", "ResNet-50/settled", "{:.2%}", at_most=0.05
+            "Share of a ResNet-50's gradient that rounding decides, with the worker's activation masks",
+            "edges",
+            "ResNet-50/settled",
+            "{:.2%}",
+            at_most=0.05,
         ),
     ],
     "half precision": [

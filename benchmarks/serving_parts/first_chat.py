@@ -3,6 +3,10 @@
 A new node trains a LoRA of SmolLM2-135M on one thread, so it needs a second core to convert the base meanwhile. As soon
 as `cyxnode finetune` has ended, `cyxnode chat` is timed from its start to its first text. The reference is the same
 command on the same node, with the base's GGUF file from `models add`. A second ratio compares with llama.cpp alone.
+
+The fine-tuning has ten steps, and there is one such chat. The finished GGUF has its preloaded process ended, so both
+times include joining the network and buying a contract. llama.cpp alone is timed from its process's start, on two
+threads. Both references are medians of three.
 """
 
 from __future__ import annotations

@@ -1,4 +1,12 @@
-"""The memory of served models: reserved against allocated VRAM, and an adapter with its base against one model."""
+"""The memory of served models: reserved against allocated VRAM, and an adapter with its base against one model.
+
+The VRAM figure is the worst of a dense, a sliding-window, a recurrent and an expert model, each with four random layers
+and 32,768 tokens of context. The reference is what the software Vulkan device has allocated after loading, less 34 to
+36 MiB of staging buffers that a real GPU keeps in RAM.
+
+The adapter's figure compares the resident memory of the model processes on the CPU, after a chat with each. The adapter
+has rank 16, and the context is 512 tokens.
+"""
 
 from __future__ import annotations
 

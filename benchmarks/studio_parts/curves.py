@@ -4,6 +4,8 @@ The records are synthetic, and as large as such a run's can be: every step has a
 runs from opening the comparison in the list of runs until the loss chart has five lines and the spike's pixels. It
 includes reading the records and sending all their losses. `curves_all_s` also waits for learning rates and step times.
 Each figure is the median of three new pages.
+
+The benchmark fails unless the spike is visible.
 """
 
 from __future__ import annotations

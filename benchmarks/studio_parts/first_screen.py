@@ -2,6 +2,8 @@
 
 Each visit has a new browser profile, so nothing is cached. The page's own clock stops after the first painted frame in
 which the screen has its inputs and nothing is still loading. The first visit is also the server's first.
+
+The figure is the median of seven visits.
 """
 
 from __future__ import annotations

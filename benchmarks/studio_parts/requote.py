@@ -3,6 +3,8 @@
 Each time runs from the edit until the server has quoted the new value and "Start training" is enabled again, so it
 includes the form's debounce, its check and any polling. `requote_s` is the slowest of ten edits. The model has two
 layers, and the data has 400 rows.
+
+A new quote is scaled from the last capture, and the job is captured again when it starts.
 """
 
 from __future__ import annotations
