@@ -1,7 +1,10 @@
 """Lock files between processes. The system releases a lock when its process ends, so none is ever stale.
 
 They are `flock`s, which earlier releases take too. Windows has none, so SQLite's file locks are used there: unlike
-`msvcrt.locking` and the `filelock` package, they have the shared mode that a probe needs.
+`msvcrt.locking`, they have the shared mode that a probe needs.
+
+The `filelock` package has a shared mode too (`ReadWriteLock`). But it uses SQLite, and acquires a file that our `flock`
+holds, so on POSIX it would not exclude processes of earlier releases.
 """
 
 from __future__ import annotations
