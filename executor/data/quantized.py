@@ -2,6 +2,10 @@
 
 bitsandbytes' 4-bit types, MXFP4 and FP8 all store a weight as codes and scales, in several tensors. These are called
 the weight's components, and an `Encoding` says how to read them.
+
+A node parses bitsandbytes' `quant_state` itself, at most 1 kB of JSON per weight, since the buyer would need a request
+for each. Headers lack the shape of such a weight, so the buyer takes it from the model, and the converter from the
+hidden size. Loading compares it with the `quant_state`.
 """
 
 from __future__ import annotations

@@ -6,6 +6,11 @@ worker could shrink the last layer until all other gradients are negligible, and
 
 The juror tries its cheapest comparison first, and computes more only while the step does not pass. Nothing here depends
 on the shapes of tensors, so it may pass a sample of each.
+
+The limits of bf16 also depend on how far the gradient of half a batch lies from the whole batch's. A step beyond the
+limits of float32 passes at once only within a quarter of that distance. The measured limit is cut to half that
+distance, but never below 1.3 times the rounding error. A tensor's limit is at least four times its own error, so a
+tensor whose gradient is both tiny and mostly rounding is not checked.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Loads and launches the kernels through the CUDA driver, in torch's context and on torch's current stream."""
+"""Loads and launches the kernels through the CUDA driver, in torch's context and on torch's current stream.
+
+Tests run the same kernel bodies on the CPU as coroutines, so they use no warp intrinsics or atomics.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 In a segment of the graph, autograd gets an empty handle for each tensor that it saves. When the backward pass asks for
 one, the segment runs again from a copy of its inputs, with the random numbers and buffers that it had, and fills them
 all. The autograd graph is the ordinary one, so every sum keeps its order. `peak.py` chooses the segments.
+
+A recomputed segment never begins at an activation that is later modified in place. If such a write is missed, it
+counts as a fault of the device and not of the order, since another node would find none.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ state, states rebuilt for jurors, and the checkpoints that the buyer ordered.
 
 The evidence for every claim includes the state before the last step, so that state is stored instead of replayed. It
 takes one of the slots for rebuilt states. A job that stops early has overwritten it by then, and replays it.
+
+Checkpoints need no `fsync`, because each is checked against its hash after a restart.
 """
 
 from __future__ import annotations

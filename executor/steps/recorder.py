@@ -3,6 +3,8 @@
 A recorder computes the step's Merkle leaf, reads its metrics, checks that it is finite and not dead, and writes a
 checkpoint when one is due. Only states of successful steps are stored. Since the optimizer works in place, a recorder
 may read the state only during the next forward and backward passes; `release_state` orders the next update after that.
+
+On a GPU, the host runs 2 to 32 steps ahead, bounded by 2 s of device time.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 Recent transactions are in memory. Jurors' registrations are frequent and soon worthless, so they have a window of their
 own and displace nothing else. When a contract's transaction leaves memory, it moves to an archive on disk, so that its
 receipt can be checked for as long as the chain exists.
+
+A local or private chain archives a contract's transactions when they leave memory, indexed by contract alone. Old
+chains need no migration, and no query reads more than one contract from disk.
 """
 
 from __future__ import annotations

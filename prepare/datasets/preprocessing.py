@@ -1,6 +1,8 @@
 """Scales a table's numbers, one-hot encodes its categories and fills its gaps, by statistics of the training rows.
 
 A job's result carries these statistics as a tensor, so that the trained model can take raw rows anywhere.
+
+Exported code reads the statistics and names as JSON, so no text of a table becomes code.
 """
 
 from __future__ import annotations

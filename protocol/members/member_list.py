@@ -2,6 +2,9 @@
 
 The founder's bootstrap node signs it, and any member may pass it on. A higher sequence number replaces a lower one, and
 no clock is involved.
+
+A removal raises the sequence number by much more than an addition does. Otherwise, after the founder is restored from a
+backup, a removed member could add keys until the restored list outranked its removal.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The fields of a job's stage, from which each view words its detail."""
+"""The fields of a job's stage, from which each view words its detail.
+
+Job logs and run records store these facts, and each view writes its own text from them.
+"""
 
 from __future__ import annotations
 

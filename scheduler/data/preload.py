@@ -2,6 +2,9 @@
 
 That is all of a model's loading that depends only on its files. A sandboxed process maps the same page cache, so it
 does not wait for the disk. The graph, quantization and the upload to a GPU need the order, and stay in that process.
+
+Checking and mapping the 269 MB of SmolLM2-135M-Instruct then takes 0.03 s instead of 1.4 to 1.6 s. These are medians of
+five runs of `BlobStore.lend` followed by a read of each mapped page, on a virtual machine with a 2 GHz Xeon.
 """
 
 from __future__ import annotations

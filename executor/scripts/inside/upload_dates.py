@@ -7,6 +7,9 @@ installer's own option for a date would not do, because it keeps whatever versio
 
 PyTorch is never bounded. Neither are the packages of `--with`, nor what they need in a newer version. Without a commit,
 the pins may be far older than the code, so the packages that the project names without a pin are treated like those.
+
+Today's versions are taken if the day is less than 30 days ago, has no solution, or would cost the node's PyTorch, and
+if the project has its own index or the index states no upload times.
 """
 
 from __future__ import annotations

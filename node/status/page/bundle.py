@@ -4,6 +4,9 @@
 
 Only a checkout has the sources; a wheel holds the finished page. This module imports nothing of cyxnode, because the
 wheel's build hook runs it before cyxnode is installed.
+
+The page records a hash of its sources, and a checkout rebuilds it when that differs. An outdated page is never served
+or packaged, since it may not match the routes.
 """
 
 from __future__ import annotations

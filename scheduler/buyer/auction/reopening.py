@@ -10,6 +10,9 @@ worthless: the chain contradicts it, its key is ignored, or its node withdraws, 
 In a burst of jobs, honest nodes withdraw all the time, because another buyer was faster. Waiting for each would slow
 every sale, so a node that was heard to win another job causes no reopening. Such an award may be fake. The silenced
 nodes then stop believing that key, as `worker/bidding/distrust.py` explains.
+
+A dishonest buyer can state any cost, and so draw one bid from every provider, as repeated announces do too. A provider
+cannot check that cost against the bids that it knows, since liars can make it miss or forget them.
 """
 
 from __future__ import annotations

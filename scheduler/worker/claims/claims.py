@@ -36,6 +36,10 @@ A claim can also end in these ways:
 - The buyer accepts the instalment, at any stage. Its signature pays without jurors or the device.
 
 A contract without a jury needs no stage after CHECKING, since its `Claim` pays immediately.
+
+A worker sends a claim before it restores the claim's states, if this process has computed them. A juror on the same GPU
+leaves the registry while the model is loaded, so the opposite order would never get a jury. After a restart or a device
+error, the worker tries the replay first, since unclaimed work can still be computed again.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A shortage of disk or memory is waited for. A device error leads to the next plainer mode, and so do FAILURES_MAX kills.
 FAILURES_MAX failures in the plainest mode end the job. Failures count only until the job gets further than before.
+
+Resetting the count at each new checkpoint would not do: a device error discards the checkpoints, so an error at one
+fixed step would repeat for ever.
 """
 
 from __future__ import annotations

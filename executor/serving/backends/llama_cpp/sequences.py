@@ -1,6 +1,8 @@
 """Assigns requests to the server's sequences, so that each chat finds its earlier tokens in the KV cache.
 
 The choice affects only speed. The model process itself clears a sequence whose tokens belong to another salt.
+
+Each sequence has a KV cache of its own. A shared one is smaller, but when it is full, all requests fail.
 """
 
 from __future__ import annotations
