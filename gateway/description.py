@@ -45,7 +45,7 @@ SECTIONS = {
     ),
     "Status": declared_in([page, network, answers, metrics, sys.modules[__name__]]),
 }
-"""The routes by their heading in the manual, in the order in which they are matched."""
+"""The routes by their section of the API, in the order in which they are matched."""
 DECLARATIONS = [declaration for section in SECTIONS.values() for declaration in section]
 
 if __name__ == "__main__":

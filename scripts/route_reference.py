@@ -14,9 +14,11 @@ from cyxnode.gateway.routes.declaration import Declaration, OwnerOnly
 
 
 def route_reference() -> str:
-    """Return one Markdown list of routes for each section of the API."""
+    """Return one Markdown list of routes for each section of the API. Only `/openapi.json` lists the studio's."""
     parts = []
     for heading, declarations in SECTIONS.items():
+        if heading == "Studio":
+            continue
         entries = [_entry(declaration) for declaration in declarations if not declaration.private]
         parts += [f"## {heading}", "\n".join(entries)]
     return "\n\n".join(parts)
