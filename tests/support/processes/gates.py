@@ -141,8 +141,8 @@ def _patch_local_network(gates):
 
     class Popen(subprocess.Popen):
         def __init__(self, command, *arguments, **options):
-            if command[1:3] == ["-m", "cyxnode.cli.main"] and "--stake" in command:
-                command = [*gates.program, *command[3:]]
+            if "cyxnode.cli.main" in command and "--stake" in command:
+                command = [*gates.program, *command[command.index("cyxnode.cli.main") + 1 :]]
             super().__init__(command, *arguments, **options)
 
     subprocess.Popen = Popen
