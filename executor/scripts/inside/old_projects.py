@@ -207,7 +207,7 @@ def _say_changes(old_requirements: list[Requirement], new_requirements: list[Req
     ]
     if changes:
         python = platform.python_version()
-        say(f"The pins cannot be installed on the node's Python {python}, so these move forward: {', '.join(changes)}.")
+        say(f"The requirements do not resolve on Python {python}, so these move forward: {', '.join(changes)}.")
 
 
 def _movable(project: Unlocked) -> list[Requirement]:

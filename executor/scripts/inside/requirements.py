@@ -41,6 +41,14 @@ _VARIABLES_FOR_BOTH = {
     "PIP_INDEX_URL",
     "PIP_NO_INPUT",
 }
+_REAL_NAMES = {
+    "cv2": "opencv-python-headless",
+    "pil": "pillow",
+    "pytorch": "torch",
+    "skimage": "scikit-image",
+    "sklearn": "scikit-learn",
+    "yaml": "pyyaml",
+}
 _AS_PIP = {"UV_INDEX_STRATEGY": "unsafe-best-match"}  # It takes the best version of all indexes.
 _RELATIVE_CONSTRAINTS = re.compile(r"(?m)^(-c\s*|--constraint[\s=]+)(?![\s/]|\w+:)")
 _INCLUDE = re.compile(r"(?:-r\s*|--requirement[\s=]+)(\S+)")
@@ -91,8 +99,21 @@ def read_requirements(metadata: str | None, file: Path | None, packages: Sequenc
     has_runner = tuple(packages[-len(NOTEBOOK_PACKAGES) :]) == NOTEBOOK_PACKAGES
     added_packages = packages[: -len(NOTEBOOK_PACKAGES)] if has_runner else packages
     packages = [*([] if metadata is None else _dependencies(metadata)), *packages]
-    file_lines = list(_read_lines(file, ())) if file else []
+    written_lines = list(_read_lines(file, ())) if file else []
+    file_lines = list(map(_with_real_name, written_lines))
+    file = file if file_lines == written_lines else None
     return Requirements(packages, file_lines, file, origins, added_packages=added_packages, may_be_dated=True)
+
+
+def _with_real_name(line: str) -> str:
+    """Replace a well-known package's informal name, which no index can install. `sklearn==0.0` has no real version."""
+    requirement = next(parse_requirements([line]), None)
+    if requirement is None or requirement.url or (name := _REAL_NAMES.get(requirement.name.lower())) is None:
+        return line
+    requirement.name = name
+    if name != "torch":
+        requirement.specifier = SpecifierSet()
+    return str(requirement)
 
 
 def install_requirements(requirements: Requirements, node_folders: list[str]) -> list[str]:

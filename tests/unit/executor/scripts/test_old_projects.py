@@ -11,6 +11,7 @@ import pytest
 from packaging.requirements import Requirement
 
 from cyxnode.executor.scripts.inside.old_projects import numpy_1_reason
+from cyxnode.executor.scripts.inside.requirements import read_requirements
 from support.processes.script_packages import VERSIONS, indexed_node, use_tiny_packages, write_wheel
 from support.processes.script_sandbox import needs_bubblewrap
 
@@ -72,6 +73,26 @@ def declaring(file: str, requirements: str) -> dict[str, str]:
 async def test_pins_move_to_the_oldest_versions_that_can_be_installed(node, file, requirements, names, versions):
     assert await node.versions(names, files=declaring(file, requirements)) == versions
     assert not [path for path in node.requests if path.startswith(("/numpy/", "/pandas/")) and path.endswith(".gz")]
+
+
+@pytest.mark.parametrize(
+    ("written", "meant"),
+    [
+        ("pytorch >= 1.0.0  # for the model", "torch>=1.0.0"),
+        ("PyTorch", "torch"),
+        ("sklearn==0.0", "scikit-learn"),
+        ('PIL; os_name == "posix"', 'pillow; os_name == "posix"'),
+        ("pytorch-lightning", "pytorch-lightning"),
+        ("sklearn @ https://example.org/sklearn.whl", "sklearn @ https://example.org/sklearn.whl"),
+    ],
+)
+def test_an_informal_name_in_a_requirements_file_means_the_real_package(tmp_path, written, meant):
+    (file := tmp_path / "requirements.txt").write_text(written)
+    assert read_requirements(None, file, ()).lines == [meant]
+
+
+async def test_a_file_that_names_pytorch_gets_the_nodes_torch(node):
+    assert await node.versions("torch tool", files=declaring("requirements.txt", "pytorch>=1 tool==1.0")) == "2.0 1.0"
 
 
 async def test_the_log_names_what_has_moved(node):
