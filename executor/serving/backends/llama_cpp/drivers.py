@@ -15,7 +15,7 @@ _ENVIRONMENT = {
     "OPENBLAS_NUM_THREADS": "1",
     "RAYON_NUM_THREADS": "1",
     "MALLOC_ARENA_MAX": "4",
-    "GOMP_SPINCOUNT": "3000",  # outlasts the wake-up of a thread; `spinning.py` shortens it on a busy machine
+    "GOMP_SPINCOUNT": "100000",  # outlasts the pause between two tokens; `spinning.py` shortens it on a busy machine
 }
 
 

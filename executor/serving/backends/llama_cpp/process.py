@@ -40,7 +40,7 @@ from .messages import (
     StartServer,
 )
 from .options import SEQUENCES_MAX, GpuDevice, Placement
-from .spinning import SpinGovernor, load_openmp, shorten_spinning
+from .spinning import SpinGovernor, SpinTimer, load_openmp, shorten_spinning
 from .startup import finish_log, first_error, gpu_devices, import_library, offloaded, server_parameters, start_server
 from .template import prepare_template, supports_tools
 from .vocabulary import Vocabulary
@@ -62,8 +62,7 @@ class ModelProcess:
         self._threads = [ThreadPoolExecutor(1) for _ in range(SEQUENCES_MAX)]
         self._requests = dict[int, ActiveRequest]()
         self._batch_timer = BatchTimer()
-        self._spin_lock = threading.Lock()
-        self._spin_governor: SpinGovernor
+        self._spin_timer: SpinTimer
         self._engine: TextEngine | EmbeddingEngine
 
     def run(self) -> None:
@@ -88,7 +87,6 @@ class ModelProcess:
         if command.caches_kernels:
             kernel_cache.restore(command.kernel_cache)
         load_openmp(hardware.threads)
-        self._spin_governor = SpinGovernor(hardware.threads, shorten_spinning)
         xllamacpp = import_library()
         gpus = gpu_devices(xllamacpp) if uses_gpu else ()
         if not command.path:
@@ -104,8 +102,11 @@ class ModelProcess:
             seccomp.confine(gpu=uses_gpu, listens=command.query is None)
         if command.query is not None:
             return measure_needs(xllamacpp, command, command.query)
+        self._spin_timer = SpinTimer(SpinGovernor(hardware.threads, shorten_spinning))
+        threading.Thread(target=self._spin_timer.run, daemon=True).start()
         try:
-            loaded = self._load(xllamacpp, command, gpus)
+            with self._spin_timer.computing():  # Loading ends with a few tokens.
+                loaded = self._load(xllamacpp, command, gpus)
         except (RuntimeError, ValueError):
             cause = first_error(finish_log(xllamacpp.xllamacpp.__file__))
             raise ExecutionFailed(f"llama.cpp cannot load {command.path}: {cause}") from None
@@ -172,17 +173,12 @@ class ModelProcess:
 
     def _submit(self, command: RunRequest) -> None:
         request_id = command.request_id
-        if not self._requests:
-            with self._spin_lock:
-                self._spin_governor.start_window(time.monotonic(), time.process_time())
         emit = partial(self._send_chunk, request_id)
         self._requests[request_id] = ActiveRequest(command.request, command.sequence, emit)
         self._threads[command.sequence].submit(self._serve, request_id)
 
     def _send_chunk(self, request_id: int, chunk: TokensGenerated) -> None:
         self._send(RequestChunk(request_id, chunk))
-        with self._spin_lock:
-            self._spin_governor.observe(time.monotonic(), time.process_time())
 
     def _serve(self, request_id: int) -> None:
         """Run one request. Its failure leaves all others running."""
@@ -191,7 +187,7 @@ class ModelProcess:
         try:
             if active.cancelled.is_set():
                 return
-            with self._batch_timer.batching(active.emit) as emit:
+            with self._spin_timer.computing(), self._batch_timer.batching(active.emit) as emit:
                 batched = replace(active, emit=emit)
                 if claim is None:
                     done = RequestDone(request_id, responses=self._engine.generate(batched))

@@ -1,8 +1,8 @@
 """Lets llama.cpp's compute threads spin while each has a core, and sleep while other programs need the cores.
 
-The threads wait for each other after every operation, hundreds of times per token. If they spin for less time than a
-wake-up takes, one that has slept is late for the next operation, and so puts the others to sleep too. But on a busy
-machine, a spinning thread takes the core from the one that it waits for, which makes a model several times slower.
+The threads wait for each other after every operation, and for the sampling after every token. One that falls asleep
+meanwhile is late for the next operation, which costs a small model a fifth of its speed. But on a busy machine, a
+spinning thread takes the core from the one that it waits for, and a single token can then take a second.
 
 libgomp reads GOMP_SPINCOUNT only once. As its manual says, however, it spins just 100 times while the process has more
 OpenMP threads than CPUs. So it is shown one CPU per compute thread, and one more, idle thread shortens the spinning.
@@ -15,10 +15,10 @@ import math
 import os
 import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 
-WINDOW_S = 0.25  # over which the use of the cores is measured
+WINDOW_S = 0.1  # over which the use of the cores is measured
 SHORT_SPINNING_S = 2.0  # after this time, the threads try again whether the cores are free
 _CORE_SHARE_MIN = 0.7  # threads that spin on free cores use about 0.9 of them, and beside another model about half
 
@@ -48,6 +48,40 @@ class SpinGovernor:
                 self._short_until_s = now_s + SHORT_SPINNING_S
                 self._shorten()
             self.start_window(now_s, cpu_s)
+
+
+class SpinTimer:
+    """Lets a governor observe the process while it computes, however slowly tokens come. One thread must call `run`."""
+
+    def __init__(self, governor: SpinGovernor) -> None:
+        self._governor = governor
+        self._computations = 0
+        self._changed = threading.Condition()
+
+    @contextmanager
+    def computing(self) -> Iterator[None]:
+        """Count the process as computing within this block. Blocks of several threads may overlap."""
+        self._add_computations(1)
+        try:
+            yield
+        finally:
+            self._add_computations(-1)
+
+    def _add_computations(self, count: int) -> None:
+        with self._changed:
+            was_idle = not self._computations
+            self._computations += count
+            if was_idle or not self._computations:
+                self._changed.notify()
+
+    def run(self) -> None:
+        """Observe once per WINDOW_S, and sleep while nothing is computed, for as long as the process lives."""
+        with self._changed:
+            while True:
+                self._changed.wait_for(lambda: self._computations)
+                self._governor.start_window(time.monotonic(), time.process_time())
+                while not self._changed.wait(WINDOW_S) and self._computations:
+                    self._governor.observe(time.monotonic(), time.process_time())
 
 
 def load_openmp(threads: int) -> None:

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import math
 import subprocess
 import sys
+import threading
 from collections.abc import Callable
 from ctypes.util import find_library
 
 import pytest
 
-from cyxnode.executor.serving.backends.llama_cpp.spinning import SHORT_SPINNING_S, WINDOW_S, SpinGovernor
+from cyxnode.executor.serving.backends.llama_cpp.spinning import SHORT_SPINNING_S, WINDOW_S, SpinGovernor, SpinTimer
 from support.harness.patience import HANG_S
 
-STEP_S = WINDOW_S / 4
+STEP_S = 1 / 64  # exact in binary
+WINDOW_END_S = STEP_S * math.ceil(WINDOW_S / STEP_S)
 PROGRAM = """
 import ctypes, os, threading, time
 from cyxnode.executor.serving.backends.llama_cpp import spinning
@@ -57,11 +60,12 @@ def test_threads_with_free_cores_keep_spinning_and_a_single_one_waits_for_nobody
 
 
 def test_threads_that_share_their_cores_try_long_spinning_only_briefly() -> None:
-    assert shortenings(4, lambda _: 2, 5) == [WINDOW_S + count * (SHORT_SPINNING_S + WINDOW_S) for count in range(3)]
+    period_s = SHORT_SPINNING_S + WINDOW_END_S
+    assert shortenings(4, lambda _: 2, 5) == [WINDOW_END_S + count * period_s for count in range(3)]
 
 
 def test_the_low_cpu_time_of_sleeping_threads_does_not_prolong_the_short_spinning() -> None:
-    assert shortenings(4, lambda now_s: 2 if now_s < WINDOW_S + SHORT_SPINNING_S else 3.6, 10) == [WINDOW_S]
+    assert shortenings(4, lambda now_s: 2 if now_s < WINDOW_END_S + SHORT_SPINNING_S else 3.6, 10) == [WINDOW_END_S]
 
 
 def test_the_pause_between_requests_is_not_taken_for_a_busy_machine() -> None:
@@ -69,6 +73,16 @@ def test_the_pause_between_requests_is_not_taken_for_a_busy_machine() -> None:
     governor.start_window(0, 0)
     governor.start_window(60, 0.2)
     governor.observe(61, 2)
+
+
+def test_a_computation_that_gets_no_cpu_time_is_noticed_although_it_gives_no_token() -> None:
+    shortened = threading.Event()
+    timer = SpinTimer(SpinGovernor(1_000, shortened.set))
+    threading.Thread(target=timer.run, daemon=True).start()
+    with timer.computing():
+        with timer.computing():
+            pass
+        assert shortened.wait(HANG_S)
 
 
 @pytest.mark.slow
