@@ -19,7 +19,7 @@ from reporting.store import store_result
 
 PARTS = ("wall_clock", "whole_job", "real_steps", "claim_cost", "large_data", "roofline")
 LIMITS = {
-    "wall_of_trl": 1.0,
+    "wall_of_trl": 0.9,
     "unverified_wall_of_trl": 0.75,
     "step_of_floor": 2,
     "trial_in_steps": 4,

@@ -6,9 +6,7 @@ its process. Half an hour is measured after the start has settled, which include
 Three such networks run side by side. Each figure is their median, and `_min` and `_max` give its range.
 This needs `unshare`, `nsenter` and `ip`, and a temporary folder on a real disk.
 
-When the traffic was 55 MB a day, heartbeats and capability records took about 15 MB, the renewal of the juror
-registration every 30 s took 11, and the peer exchange with the founder 8. Pings, dial-backs, checks of the chain and
-the earnings record took 3 to 4 MB each. Each change of the PC's free memory added a registration of 13 kB per pool.
+Run nothing that takes much memory meanwhile: each change of the PC's free memory adds a registration of 13 kB per pool.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ WALL_TIME = Figure(
     "end_to_end",
     "wall_of_trl",
     TIMES,
-    at_most=1.0,
+    at_most=0.9,
 )
 UNVERIFIED_WALL_TIME = Figure(
     "Wall-clock time of the README's fine-tuning without a jury, against TRL",
