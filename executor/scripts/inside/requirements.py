@@ -100,13 +100,16 @@ def read_requirements(metadata: str | None, file: Path | None, packages: Sequenc
     added_packages = packages[: -len(NOTEBOOK_PACKAGES)] if has_runner else packages
     packages = [*([] if metadata is None else _dependencies(metadata)), *packages]
     written_lines = list(_read_lines(file, ())) if file else []
-    file_lines = list(map(_with_real_name, written_lines))
-    file = file if file_lines == written_lines else None
+    has_own_source = not all(map(_PUBLIC_INDEX.fullmatch, source_options(written_lines)))  # It may have such names.
+    file_lines = written_lines if has_own_source else list(map(_with_real_name, written_lines))
+    if renamings := [f"{old} read as {new}" for old, new in zip(written_lines, file_lines, strict=True) if old != new]:
+        origins[origins.index(str(file))] += f" ({', '.join(renamings)})"
+        file = None
     return Requirements(packages, file_lines, file, origins, added_packages=added_packages, may_be_dated=True)
 
 
 def _with_real_name(line: str) -> str:
-    """Replace a well-known package's informal name, which no index can install. `sklearn==0.0` has no real version."""
+    """Replace a well-known package's informal name, which PyPI cannot install. `sklearn==0.0` has no real version."""
     requirement = next(parse_requirements([line]), None)
     if requirement is None or requirement.url or (name := _REAL_NAMES.get(requirement.name.lower())) is None:
         return line

@@ -78,6 +78,7 @@ class ModelProcess:
         self._send(report)
         if isinstance(report, ModelLoaded):
             threading.Thread(target=self._batch_timer.run, daemon=True).start()
+            threading.Thread(target=self._spin_timer.run, daemon=True).start()
             self._watch_cancellations()
 
     def _start(self, command: StartServer) -> ModelLoaded | DeviceList | MemoryReport:
@@ -87,6 +88,7 @@ class ModelProcess:
         if command.caches_kernels:
             kernel_cache.restore(command.kernel_cache)
         load_openmp(hardware.threads)
+        self._spin_timer = SpinTimer(SpinGovernor(hardware.threads, shorten_spinning))
         xllamacpp = import_library()
         gpus = gpu_devices(xllamacpp) if uses_gpu else ()
         if not command.path:
@@ -102,11 +104,8 @@ class ModelProcess:
             seccomp.confine(gpu=uses_gpu, listens=command.query is None)
         if command.query is not None:
             return measure_needs(xllamacpp, command, command.query)
-        self._spin_timer = SpinTimer(SpinGovernor(hardware.threads, shorten_spinning))
-        threading.Thread(target=self._spin_timer.run, daemon=True).start()
         try:
-            with self._spin_timer.computing():  # Loading ends with a few tokens.
-                loaded = self._load(xllamacpp, command, gpus)
+            loaded = self._load(xllamacpp, command, gpus)
         except (RuntimeError, ValueError):
             cause = first_error(finish_log(xllamacpp.xllamacpp.__file__))
             raise ExecutionFailed(f"llama.cpp cannot load {command.path}: {cause}") from None

@@ -104,4 +104,5 @@ def shorten_spinning() -> None:
             ctypes.CDLL("libgomp.so.1").GOMP_parallel(ctypes.CDLL(None).getpid, None, 2, 0)
             time.sleep(SHORT_SPINNING_S)
 
-    threading.Thread(target=keep_team, daemon=True).start()
+    with suppress(RuntimeError):  # At the sandbox's limit of threads, the governor's next call tries again.
+        threading.Thread(target=keep_team, daemon=True).start()

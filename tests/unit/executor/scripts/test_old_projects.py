@@ -91,8 +91,16 @@ def test_an_informal_name_in_a_requirements_file_means_the_real_package(tmp_path
     assert read_requirements(None, file, ()).lines == [meant]
 
 
-async def test_a_file_that_names_pytorch_gets_the_nodes_torch(node):
-    assert await node.versions("torch tool", files=declaring("requirements.txt", "pytorch>=1 tool==1.0")) == "2.0 1.0"
+@pytest.mark.parametrize("source", ["--no-index", "-f wheels", "--extra-index-url https://lab.example/simple"])
+def test_a_file_with_a_source_of_its_own_keeps_its_names(tmp_path, source):
+    (file := tmp_path / "requirements.txt").write_text(f"{source}\ncv2==1.0")
+    assert read_requirements(None, file, ()).lines == [source, "cv2==1.0"]
+
+
+async def test_a_file_that_names_pytorch_gets_the_nodes_torch_and_the_log_says_so(node):
+    files = declaring("requirements.txt", "pytorch>=1 tool==1.0")
+    assert await node.versions("torch tool", files=files) == "2.0 1.0"
+    assert "requirements.txt (pytorch>=1 read as torch>=1)" in await node.output("", files)
 
 
 async def test_the_log_names_what_has_moved(node):
