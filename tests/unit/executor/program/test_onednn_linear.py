@@ -114,7 +114,8 @@ def test_a_juror_with_the_other_library_approves(computation, worker_uses_onednn
 
 
 def test_a_jurors_noise_reaches_the_product():
-    x, weight = torch.randn(5, 24), torch.randn(7, 24)
+    x = torch.randn(5, 24)
+    weight = torch.randn(7, 24)
     with PerturbedOperands(Noise(1, 1e-3)):
         perturbed = frozen_linear(x, weight)
     assert 1e-4 < (perturbed - x @ weight.T).norm() / perturbed.norm() < 1e-2
