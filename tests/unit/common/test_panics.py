@@ -12,6 +12,7 @@ from cyxnode.executor.serving.backends.llama_cpp.batching import BatchTimer
 from cyxnode.executor.serving.backends.llama_cpp.engine import ActiveRequest
 from cyxnode.executor.serving.backends.llama_cpp.messages import ModelRequest
 from cyxnode.executor.serving.backends.llama_cpp.process import ModelProcess
+from cyxnode.executor.serving.backends.llama_cpp.spinning import SpinGovernor, SpinTimer, shorten_spinning
 from cyxnode.ledger.server.http import answer
 from cyxnode.protocol.inference import InferTask
 from support.harness.panics import panic
@@ -31,6 +32,7 @@ def test_a_model_process_ends_a_request_that_panics():
     reports = []
     request = ActiveRequest(ModelRequest(InferTask(prompts=("a",))), 0, reports.append)
     engine = SimpleNamespace(generate=panic)
-    process = SimpleNamespace(_requests={1: request}, _engine=engine, _send=reports.append, _batch_timer=BatchTimer())
+    timers = {"_batch_timer": BatchTimer(), "_spin_timer": SpinTimer(SpinGovernor(1, shorten_spinning))}
+    process = SimpleNamespace(_requests={1: request}, _engine=engine, _send=reports.append, **timers)
     ModelProcess._serve(process, 1)
     assert "PanicException" in reports[0].failure.message
