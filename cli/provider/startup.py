@@ -46,6 +46,7 @@ from ..options.serving import print_ready
 from .consent import confirm
 from .options import UpConfig
 from .running import summary
+from .script_limits import report_hosts_at_start
 
 if TYPE_CHECKING:
     from ...protocol.messages.presence import Capability
@@ -94,6 +95,7 @@ class Startup:
         self.options.profile.identity()
         if not self.options.local:
             self._agree_on_stake()
+        report_hosts_at_start(self._folder, self.options)
         if self.options.service:
             self._start_service()
         else:

@@ -34,7 +34,6 @@ from .script_limits import (
     LIMIT_KEYS,
     change_running_limits,
     limit_choices,
-    report_hosts_at_start,
     report_running_hosts,
     with_added_hosts,
 )
@@ -118,7 +117,6 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
         message = f"the saved price of {saved.chosen['rate']} CYX was chosen for the GPU"
         raise LocalError(message, field="rate", fix="add --rate with a price for the CPU, such as 0.02")
     saved.chosen |= explicit_options | limit_choices(options, explicit_options)
-    report_hosts_at_start(folder, options)
     try:
         Startup(ctx, options, saved).run()
     except NodeIsRunning:  # another `up` was quicker

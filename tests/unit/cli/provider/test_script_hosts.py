@@ -2,10 +2,10 @@
 
 import os
 import socket
-from types import SimpleNamespace
 
 import pytest
 
+from cyxnode.cli.provider import startup
 from cyxnode.cli.provider import up as up_command
 from cyxnode.client.profile import Profile
 from cyxnode.client.seeds import SeedSources
@@ -33,7 +33,10 @@ def group(tmp_path, home, monkeypatch):
     monkeypatch.setenv("CYXNODE_HOME", str(group.home))
     monkeypatch.setattr(script_hosts, "resolve", resolve)
     monkeypatch.setattr(script_hosts, "LOOKUP_TIMEOUT_S", 3_600)
-    monkeypatch.setattr(up_command, "Startup", lambda *_: SimpleNamespace(run=lambda: None))
+    for step in ("_require_link", "_follow_network", "_peers", "_choose_listen", "_check_machine", "_agree_on_stake"):
+        monkeypatch.setattr(startup.Startup, step, lambda *_: None)
+    monkeypatch.setattr(startup, "wait_for_founder", lambda _: True)
+    monkeypatch.setattr(startup, "run_node", lambda *_: None)
     return group
 
 
@@ -44,6 +47,11 @@ def test_a_start_warns_only_if_scripts_are_allowed_and_confirms_an_added_host(gr
     assert WARNING in error_text and "up --add-script-host pypi.org`" in error_text
     error_text = command("up", "--add-script-host", "pypi.org").err
     assert WARNING not in error_text and "scripts will reach the default hosts, pypi.org" in error_text
+
+
+def test_a_refused_start_says_nothing_about_hosts(group, command):
+    error_text = command("up", "--local", "--add-script-host", "example.org").err
+    assert "error: local" in error_text and "scripts" not in error_text
 
 
 def test_a_running_node_gets_the_warning_until_the_host_is_added(group, command, monkeypatch):
