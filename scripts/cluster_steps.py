@@ -25,7 +25,7 @@ from cyxnode.protocol.contract.accounts import Contract, OpenClaim, Terms
 from cyxnode.protocol.contract.money import earned
 from cyxnode.protocol.contract.statements import FLOAT32, acceptance_message, award_message, job_id
 from cyxnode.protocol.envelope.identity import KeyPair
-from cyxnode.protocol.errors import ChainRejected, CyxError
+from cyxnode.protocol.errors import ChainRejected, CyxError, LocalError
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.units import JobId, Lamports, MicroCyx, base58, format_cyx, format_sol
 
@@ -95,12 +95,24 @@ class ClusterRun:
         terms = ("--create-mint", "--treasury", base58(treasury.node_id))
         deployment = json.loads(await self._command("deploy", "chain", "deploy", *keys, *terms, "--json"))
         participants = [self.key(name) for name in (*NODES, BUYER)]
+        await self._wait_for_program()
         mint = (await self.ledger.config()).mint
         await fund(self.rpc, load_key(self.payer_file), mint, participants, PARTICIPANT_LAMPORTS, PARTICIPANT_MICRO_CYX)
         return (
             f"program {base58(program.node_id)}, {deployment['bytes']} bytes, SHA-256 {deployment['verified_sha256']}, "
             f"mint {deployment['mint']}"
         )
+
+    async def _wait_for_program(self) -> None:
+        """Wait until our own client sees the program. Another process has deployed it, and a server may lag behind."""
+        with trio.move_on_after(SETTLEMENT_TIMEOUT_S):
+            while True:
+                try:
+                    await self.ledger.config()
+                except LocalError:  # If it lasts, the caller's own read reports it.
+                    await trio.sleep(1)
+                else:
+                    return
 
     async def start_nodes(self) -> str:
         """Start a bootstrap node and the staked nodes, which find the cluster through the environment."""
