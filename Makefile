@@ -158,7 +158,7 @@ setup-core: $(PYTEST_READY)
 # A sandbox cannot write bytecode, so it would compile the modules that only workers import at each start.
 setup-suite: $(MODELS_READY) page
 	scripts/install_system_packages.sh
-	$(BIN)/python -m compileall -q executor
+	$(BIN)/python -m compileall -q executor extensions
 
 setup-programs: setup-suite $(RAY_READY) $(PROGRAMS)/.ready
 	PYTHONPATH=tests $(BIN)/python tests/support/programs/vulkan.py

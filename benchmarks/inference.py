@@ -46,9 +46,9 @@ from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.text import generation
 from cyxnode.executor.text.decoder import LOGITS
 from cyxnode.executor.text.draw import Draw
-from cyxnode.executor.text.model import ModelFiles
 from cyxnode.prepare.capture.use import capture_model
 from cyxnode.protocol.inference import Generated, InferTask, TokensGenerated
+from cyxnode.protocol.language_model import ModelFiles
 from support.models.inference_models import TEXT, Talker, decode_tokens, files, random_model, trained_model
 
 T = TypeVar("T")

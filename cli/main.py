@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import atexit
 import gc
-import importlib
 import sys
 import warnings
 from contextlib import suppress
@@ -19,6 +18,7 @@ from typing import Any
 import click
 
 from .. import __version__
+from ..common.extensions import declarations, load
 from ..common.frame_stack import reserves_frames
 from ..common.platforms import is_linux
 from ..common.postponed import enable_postponing
@@ -34,13 +34,13 @@ from ..protocol.errors import (
     first_error,
 )
 from ..protocol.problems import Problem
+from .extension import extend_command
 from .help import install_help
 from .legacy import extend
 from .linux_only import LINUX_COMMANDS, LinuxOnlyCommand, replace_linux_subcommands
 
-COMMAND_GROUPS = {
+CORE_COMMANDS = {
     "Get started": {
-        "studio": ("studio.studio:studio", "Fine-tune, compare runs and chat in a browser."),
         "demo": ("demo.demo:demo", "Start a complete network on this machine and run one paid job on it."),
         "doctor": ("doctor.doctor:doctor", "Check whether a node can run on this machine."),
         "config": ("config:config", "Show the settings that are in force, and where they come from."),
@@ -50,12 +50,8 @@ COMMAND_GROUPS = {
         "submit": ("submit.train:submit", "Submit a training, prediction, inference or script job."),
         "job": ("job.job:job", "List, watch and cancel jobs, and download their results."),
         "queue": ("job.queue:queue", "Show whose job runs where, who is next, and when."),
-        "export": ("models.export:export", "Merge an adapter into its model, for transformers or GGUF."),
         "data": ("data.data:data", "Store, inspect and export named datasets."),
-        "chat": ("chat.chat:chat", "Chat with a model on the network."),
-        "eval": ("chat.evaluate:evaluate", "Score an adapter and its base model on a file."),
-        "gateway": ("gateway.gateway:gateway", "Serve OpenAI-, Anthropic- and Ollama-compatible APIs."),
-        "market": ("models.market:market", "List the nodes and models on the network, with their prices."),
+        "market": ("market:market", "List the nodes and models on the network, with their prices."),
         "receipt": ("job.receipt:receipt", "Show or verify a receipt."),
     },
     "Sell compute": {
@@ -65,7 +61,6 @@ COMMAND_GROUPS = {
         "resume": ("node.pause:resume", "Let a paused node work again."),
         "evict": ("node.evict:evict", "Remove one running or queued job from the node."),
         "run": ("node.run:run", "Run a node that sells compute and verifies other nodes' work."),
-        "models": ("models.models:models", "Manage the language models that your nodes serve, and their prices."),
         "status": ("dashboard.dashboard:status", "Show slots, jobs and earnings, and why a node has no work."),
         "dashboard": ("dashboard.dashboard:dashboard", "Show slots, jobs, earnings and loss curves in a browser."),
     },
@@ -81,8 +76,23 @@ COMMAND_GROUPS = {
         "sim": ("sim.sim:sim", "Simulate a network of real nodes in virtual time."),
     },
 }
-COMMANDS = {name: entry for group in COMMAND_GROUPS.values() for name, entry in group.items()}
 JOB_WITHOUT_RESULT = 7
+
+
+def _with_extensions(core_commands: dict[str, tuple[str, str]]) -> dict[str, tuple[str, str]]:
+    """Return the "module:name" and the summary of each command in one group, in the order of the help."""
+    added_commands = {name: command for extension in declarations() for name, command in extension.commands.items()}
+    commands = {}
+    for core_name, (target, summary) in core_commands.items():
+        for name, command in added_commands.items():
+            if command.before == core_name:
+                commands[name] = command.target, command.summary
+        commands[core_name] = f"cyxnode.cli.{target}", summary
+    return commands
+
+
+COMMAND_GROUPS = {role: _with_extensions(commands) for role, commands in CORE_COMMANDS.items()}
+COMMANDS = {name: entry for group in COMMAND_GROUPS.values() for name, entry in group.items()}
 
 
 class LazyGroup(click.Group):
@@ -98,9 +108,9 @@ class LazyGroup(click.Group):
             return None
         if not is_linux() and cmd_name in LINUX_COMMANDS:
             return LinuxOnlyCommand(cmd_name)
-        module, _, name = COMMANDS[cmd_name][0].partition(":")
-        command = getattr(importlib.import_module(f".{module}", __package__), name)
+        command = load(COMMANDS[cmd_name][0])
         assert isinstance(command, click.Command)
+        extend_command(cmd_name, command)
         extend(cmd_name, command)
         install_help(command, cmd_name)
         if not is_linux():

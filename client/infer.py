@@ -10,10 +10,10 @@ import msgspec
 from msgspec import Meta
 
 from ..common.screen import print_notes
-from ..executor.text.model import check_task
 from ..protocol.errors import LocalError
 from ..protocol.evidence.verification import NOT_VERIFIED
 from ..protocol.inference import InferTask
+from ..protocol.language_model import check_task
 from ..protocol.limits.compute import PREDICT_MAX, PROMPTS_MAX, TEMPERATURE_MICRO_MAX
 from ..protocol.limits.shared import MICRO
 from ..scheduler.buyer.terms import JobTerms, terms_of

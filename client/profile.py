@@ -20,6 +20,7 @@ from ..protocol.errors import LocalError, file_errors
 from ..protocol.units import parse_id
 
 DEFAULT_RPC = "http://127.0.0.1:8899"
+MODELS_FOLDER = "models"  # the registry of language models, in a home or in an identity's folder
 
 
 def program_id(text: str | None) -> bytes:

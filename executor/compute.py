@@ -11,7 +11,7 @@ from ..protocol.order import ProgramOrder, decode_order
 from ..protocol.ports.compute import Finding, JudgingTask, Models, Order, RevealState, WorkSession
 from ..protocol.slots import DeviceSlot, main_slot
 from ..protocol.units import Buffer
-from .serving.answers.compute import AnswerCompute
+from .answers.compute import AnswerCompute
 from .slot_set import SlotSet
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ..common.extensions import EXTENSIONS
 from ..protocol.limits.data import HUB_FILES_MAX
 from ..protocol.limits.shared import STATE_MAX_BYTES
 
@@ -54,7 +55,9 @@ THREADS_PER_CORE = 4
 THREAD_STACK_BYTES = 8 * 1024**2
 GPU_RETRY_S = 60.0  # delay before retrying a GPU on which a worker failed to start
 WORKER_NICENESS = 5
-WORKER_PACKAGE_PARTS = ("executor", "protocol", "common", "install.py", "constraints.txt")  # visible in the sandbox
+_EXTENSION_FOLDERS = tuple(dict.fromkeys(package.partition(".")[0] for package in EXTENSIONS))
+WORKER_PACKAGE_PARTS = ("executor", "protocol", "common", *_EXTENSION_FOLDERS, "install.py", "constraints.txt")
+"""The files and folders of this package that are visible in the sandbox."""
 WORKER_START_TIMEOUT_S = 120.0
 WORKER_FORK_TIMEOUT_S = 30.0  # a fork server that takes longer to fork a worker is considered hung
 WORKER_HEARTBEAT_TIMEOUT_S = 300.0

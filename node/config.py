@@ -21,7 +21,6 @@ from ..common.listen import parse_listen
 from ..common.options import Heading, section, setting
 from ..common.text import plain_name
 from ..executor.limits import SLOT_THREADS_MAX
-from ..executor.ray_cluster.address import checked_ray_address
 from ..executor.sandbox.sandbox_layers import LAYER_RISKS, SandboxLayer
 from ..p2p.admission.deny_list import DenyList
 from ..protocol.contract.footprint import mbit_text
@@ -31,8 +30,9 @@ from ..protocol.limits.trade import POOL_MIN_JURORS, UPLINK_DEFAULT_BYTES_PER_S
 from ..protocol.ports.compute import ComputeMode
 from ..protocol.units import MicroCyx, NodeId, parse_cyx, parse_id
 from .owner.config import OwnerConfig
+from .ray_address import checked_ray_address
 from .reachability import parse_public_address
-from .scripts.config import ScriptConfig
+from .script_options import ScriptConfig
 from .uplink import checked_uplink
 
 if TYPE_CHECKING:

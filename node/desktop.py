@@ -4,17 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import partial
 
 import trio
 
 from ..executor.sandbox.runner import ProcessRunner
-from ..executor.serving.models.registry import ModelRegistry
-from ..executor.serving.models.slot import ModelSlot
 from ..executor.slot_set import SlotSet
+from ..protocol.ports.compute import Models
 from ..protocol.slots import main_slot
 from ..scheduler.node import Node
 from ..scheduler.wire.supervision import plain_nursery
+from .extension import ServedModels
 from .owner.enforcer import RuleEnforcer
 from .sleep.inhibitor import SleepInhibitor
 from .sleep.watcher import follow_sleep
@@ -31,16 +30,21 @@ class Devices:
 
     slots: SlotSet
     runners: Sequence[ProcessRunner] = ()
-    models: ModelRegistry | None = None
-    model_slot: ModelSlot | None = None
+    served: ServedModels | None = None
+
+    @property
+    def models(self) -> Models | None:
+        return None if self.served is None else self.served.models
+
+    def used_servers(self) -> set[str]:
+        """See `ServedModels.used_servers`."""
+        return set() if self.served is None else self.served.used_servers()
 
     def share_with(self, node: Node) -> None:
         """Let the models and the node's jobs take each other's memory into account."""
-        if self.models is not None and self.model_slot is not None:
-            self.model_slot.demand = partial(node.sharing.demand, self.model_slot.capacity.slot().name)
-            node.sharing.model_fits = self.models.fits
-        if node.scripts is not None:
-            node.scripts.make_room = self._unload_models
+        if self.served is not None:
+            self.served.share_with(node)
+        node.kind_context.make_room = self._unload_models
 
     async def _unload_models(self, slot_names: Sequence[str]) -> None:
         for runner in self.runners:
@@ -90,8 +94,8 @@ class Desktop:
             async with plain_nursery() as nursery:
                 for runner in self.devices.runners:
                     nursery.start_soon(runner.block_gpu)
-                if self.devices.models is not None:
-                    nursery.start_soon(self.devices.models.unload_idle)
+                if self.devices.served is not None:
+                    nursery.start_soon(self.devices.served.unload_idle)
 
     def resume(self) -> None:
         for runner in self.devices.runners:
@@ -107,5 +111,5 @@ class Desktop:
     def _apply_pauses(self) -> None:
         paused_slots = self.node.juror.capacity.paused_slots
         self.devices.slots.set_released(paused_slots)
-        if self.devices.models is not None:
-            self.devices.models.set_paused(main_slot(self.node.compute.slots).name in paused_slots)
+        if self.devices.served is not None:
+            self.devices.served.set_paused(main_slot(self.node.compute.slots).name in paused_slots)

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import structlog
 import trio
 
+from ..cli.models.text import registry_json, registry_lines
+from ..client.local.models import registry_folders
 from ..executor.device.cores import default_threads
 from ..executor.device.memory import host_memory
 from ..executor.local_slots import SlotPlan
@@ -21,6 +26,12 @@ from ..executor.serving.models.registry import ModelRegistry, open_registry
 from ..executor.serving.models.served import ServedModel
 from ..executor.serving.models.slot import ModelSlot
 from ..protocol.limits.shared import MICRO
+from ..scheduler.node import Node
+from .config import ProviderConfig
+from .extension import ModelServing, ServedModels
+from .hosting.early_download import EarlyDownloader
+from .hosting.service import serve_on_demand
+from .hub import HttpHub
 from .legacy.models import migrate_models
 
 MODELS_MEMORY_PPM = 500_000
@@ -46,21 +57,6 @@ def model_slot(runner: ProcessRunner, plan: SlotPlan) -> ModelSlot:
     return ModelSlot(runner.capacity, placement)
 
 
-class UsedServers:
-    """Tells which model servers have worked for the node. It only reads, so a rule's thread may call it."""
-
-    def __init__(self, registry: ModelRegistry | None) -> None:
-        self._registry = registry
-        self._last_use_s = dict[ServedModel, float]()
-
-    def since_last_call(self) -> set[str]:
-        """Return the URLs of the servers that are in use, or have been since the last call."""
-        entries = () if self._registry is None else self._registry.served
-        used_entries = [entry for entry in entries if entry.users or entry.used_s != self._last_use_s.get(entry, 0.0)]
-        self._last_use_s = {entry: entry.used_s for entry in entries}
-        return {entry.registered.record.server for entry in used_entries} - {""}
-
-
 @asynccontextmanager
 async def open_models(
     runner: ProcessRunner,
@@ -75,3 +71,49 @@ async def open_models(
     sources = {kind: backend.open(runner, sandbox) for kind, backend in BACKENDS.items()}
     async with open_registry(folders, sources, budget=budget, ahead=True, slot=slot) as registry:
         yield registry
+
+
+@dataclass(slots=True)
+class RegistryOnSlot:
+    """The `ServedModels` of a provider: its registry, and the slot that the models share with its jobs."""
+
+    models: ModelRegistry
+    slot: ModelSlot
+    _last_use_s: dict[ServedModel, float] = field(default_factory=dict)
+
+    def share_with(self, node: Node) -> None:
+        self.slot.demand = partial(node.sharing.demand, self.slot.capacity.slot().name)
+        node.sharing.model_fits = self.models.fits
+
+    def used_servers(self) -> set[str]:
+        entries = self.models.served
+        used_entries = [entry for entry in entries if entry.users or entry.used_s != self._last_use_s.get(entry, 0.0)]
+        self._last_use_s = {entry: entry.used_s for entry in entries}
+        return {entry.registered.record.server for entry in used_entries} - {""}
+
+    def set_paused(self, is_paused: bool) -> None:
+        self.models.set_paused(is_paused)
+
+    async def unload_idle(self) -> None:
+        await self.models.unload_idle()
+
+    def report_lines(self) -> list[str]:
+        return registry_lines(self.models)
+
+    def report_json(self) -> list[dict[str, Any]]:
+        return registry_json(self.models)
+
+
+class RegistryServing(ModelServing):
+    @asynccontextmanager
+    async def open(self, config: ProviderConfig, runner: ProcessRunner, plan: SlotPlan) -> AsyncIterator[ServedModels]:
+        folders = registry_folders(config.profile.home, config.profile.name)
+        budget = config.owner.memory_share(memory_budget(config.models_memory))
+        slot = model_slot(runner, plan)
+        async with open_models(runner, folders, budget, config.sandbox, slot) as registry:
+            yield RegistryOnSlot(registry, slot)
+
+    def start(self, config: ProviderConfig, node: Node, served: ServedModels | None, hubs: Sequence[HttpHub]) -> None:
+        registry = served.models if isinstance(served, RegistryOnSlot) else None
+        serve_on_demand(node, registry, hubs, config.on_demand, config.sandbox)
+        EarlyDownloader(node, hubs, config.on_demand).start()

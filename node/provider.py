@@ -11,10 +11,10 @@ import structlog
 
 from ..bootstrap.discovery import DiscoveryModes, open_discovery
 from ..client.compose import Endpoints, as_measured_transport
-from ..client.local.models import registry_folders
 from ..client.network.following import AddressFollower
 from ..client.profile import program_id
 from ..client.seeds import seeds
+from ..common.extensions import parts, required_part
 from ..common.options import filled_from
 from ..executor.compute import NodeCompute
 from ..executor.device.determinism import CpuSettings, choose_instructions
@@ -22,29 +22,27 @@ from ..executor.device.sensors import Sensors
 from ..executor.inprocess.simulated import SimulatedCompute
 from ..executor.local_slots import SlotPlan, open_local_slots
 from ..executor.sandbox.capacity import default_memory_bytes
+from ..executor.sandbox.runner import ProcessRunner
 from ..executor.sandbox.sandbox_layers import LAYER_RISKS
-from ..executor.serving.models.registry import ModelRegistry
 from ..executor.slot_set import SlotSet
 from ..ledger.client.policy import SendPolicy
 from ..ledger.legacy.journal_migration import FIRST_RELEASE_KEY
 from ..p2p.upnp import PortForwarding
 from ..protocol.errors import LocalError
 from ..protocol.limits.shared import MICRO
-from ..protocol.ports.compute import Compute
+from ..protocol.ports.compute import Compute, Models
 from ..protocol.ports.price_rule import PriceRule
 from ..scheduler.node import Node, NodeSettings, Ports, open_node
 from ..scheduler.wire.supervision import plain_nursery
-from ..scheduler.worker.scripts.host import ScriptHost
+from ..scheduler.worker.extension import KindHost
 from .config import ProviderConfig
 from .decoys import DecoyCompute, is_marked
 from .desktop import Desktop, Devices
 from .expected_gpu import DeviceRecord, GpuMissing, gpu_required, has_gpu
-from .hosting.early_download import EarlyDownloader
-from .hosting.service import serve_on_demand
+from .extension import KindHosting, ModelServing, RemoteSlots, ServedModels
 from .hub import allowed_hubs
 from .lan import wants_lan
 from .legacy.wallet import affordable_stake
-from .models import UsedServers, memory_budget, model_slot, open_models
 from .monitor import open_monitor
 from .owner.enforcer import RuleEnforcer
 from .owner.eviction import serve_evictions
@@ -52,9 +50,7 @@ from .owner.rules import Rule, rules_for
 from .ports import open_ports
 from .price_rule import open_price_rule
 from .qualification import measure_cpu, qualify_gpus
-from .ray_slots import open_configured_slots
 from .reachability import forward_port, report_reachability
-from .scripts.host import open_script_host
 from .status.node import NodeObserver
 from .uplink import uplink_bytes_per_s
 
@@ -69,7 +65,7 @@ class Provider:
 
     node: Node
     ports: Ports
-    models: ModelRegistry | None
+    served: ServedModels | None
     observer: NodeObserver
     url: str
     forwarding: PortForwarding  # The state of the port forwarding at startup.
@@ -122,9 +118,7 @@ async def open_provider(
 
     async def final_settings(ports: Ports, compute: Compute, price_rule: PriceRule | None) -> NodeSettings:
         # An unreadable sensor must fail before anything is staked.
-        rules.extend(
-            rules_for(config.owner, folder, compute.slots, Sensors(), UsedServers(devices.models).since_last_call)
-        )
+        rules.extend(rules_for(config.owner, folder, compute.slots, Sensors(), devices.used_servers))
         node_settings = replace(await adjust(settings, compute) if adjust else settings, price_rule=price_rule)
         if config.simulated is None and config.ray is None:
             DeviceRecord(folder).save(compute.slots)
@@ -139,9 +133,9 @@ async def open_provider(
             as_measured_transport(ports.transport), config.listen, config.upnp, notify, config.public_address
         ) as forwarding,
         _open_compute(config, notify) as (compute, devices),
-        _open_scripts(config, folder, ports) as scripts,
+        _open_kind_hosts(config, folder, ports) as kind_hosts,
         open_node(
-            ports, compute, await final_settings(ports, compute, price_rule), devices.models, is_audit, scripts
+            ports, compute, await final_settings(ports, compute, price_rule), devices.models, is_audit, kind_hosts
         ) as node,
         RuleEnforcer(node, compute if isinstance(compute, NodeCompute) else None, rules, notify).running() as enforcer,
         open_discovery(
@@ -159,8 +153,8 @@ async def open_provider(
         nursery.start_soon(
             report_reachability, as_measured_transport(ports.transport), notify, node.presence.announce_capability, port
         )
-        serve_on_demand(node, devices.models, hubs, config.on_demand, config.sandbox)
-        EarlyDownloader(node, hubs, config.on_demand).start()
+        for serving in parts(ModelServing):
+            serving.start(config, node, devices.served, hubs)
         nursery.start_soon(serve_evictions, node, folder)
         if follower is not None:
             nursery.start_soon(follower.run, node.presence)
@@ -168,7 +162,7 @@ async def open_provider(
         if config.simulated is None and config.ray is None and not config.judge_only and cpu is not None:
             nursery.start_soon(measure_cpu, node.leaser, cpu, cpu_settings_of(config), lambda: bool(node.offers.paused))
         sleep_warning = await Desktop(node, enforcer, devices).start(nursery, allow_sleep=config.owner.allow_sleep)
-        yield Provider(node, ports, devices.models, observer, url, forwarding, sleep_warning)
+        yield Provider(node, ports, devices.served, observer, url, forwarding, sleep_warning)
         nursery.cancel_scope.cancel()
 
 
@@ -199,30 +193,24 @@ def cpu_settings_of(config: ProviderConfig) -> CpuSettings:
     return CpuSettings(choose_instructions(config.instructions), config.threads or 1)
 
 
-def _open_scripts(config: ProviderConfig, folder: Path, ports: Ports) -> AbstractAsyncContextManager[ScriptHost | None]:
-    if config.judge_only or config.simulated is not None:
-        return nullcontext()
-    disk_bytes = config.owner.disk_share
-    return open_script_host(
-        folder, ports.members, config.scripts, disk_bytes=disk_bytes, is_on_ray=bool(config.ray), store=ports.store
-    )
+@asynccontextmanager
+async def _open_kind_hosts(config: ProviderConfig, folder: Path, ports: Ports) -> AsyncIterator[list[KindHost]]:
+    hostings = [] if config.judge_only or config.simulated is not None else parts(KindHosting)
+    async with AsyncExitStack() as stack:
+        yield [await stack.enter_async_context(hosting.open(config, folder, ports)) for hosting in hostings]
 
 
 @asynccontextmanager
 async def _open_compute(
     config: ProviderConfig, notify: Callable[[str], None]
 ) -> AsyncIterator[tuple[Compute, Devices]]:
-    """Open the sandboxed compute slots and the model registry, or a simulated adapter with --simulated.
-
-    The registry has this identity's models and those that the home's nodes share.
-    """
-
+    """Open the sandboxed compute slots and the language models, or a simulated adapter with --simulated."""
     if config.simulated is not None:
         log.warning("SIMULATED: this node does no real training")
         yield SimulatedCompute(unit_s=config.simulated), Devices(SlotSet())
         return
 
-    def make_compute(models: ModelRegistry | None) -> Compute:
+    def make_compute(models: Models | None) -> Compute:
         if config.decoys:
             return DecoyCompute(slots, models, folder)
         return NodeCompute(slots, models)
@@ -246,7 +234,11 @@ async def _open_compute(
     expects_gpu = config.ray is None and config.device != "cpu" and DeviceRecord(folder).kind == "cuda"
     if expects_gpu and plan.cpu_slots is None:
         plan = replace(plan, device="cuda")
-    slots_context = open_local_slots(plan) if config.ray is None else open_configured_slots(config, plan, notify)
+    slots_context: AbstractAsyncContextManager[tuple[SlotSet, list[ProcessRunner]]]
+    if config.ray is None:
+        slots_context = open_local_slots(plan)
+    else:
+        slots_context = required_part(RemoteSlots).open(config, plan, notify)
     async with AsyncExitStack() as stack:
         with gpu_required() if expects_gpu else nullcontext():
             slots, runners = await stack.enter_async_context(slots_context)
@@ -254,11 +246,9 @@ async def _open_compute(
         if expects_gpu and not has_gpu(slots.slots):
             raise GpuMissing(slots.description.get("gpu_problem") or slots.slots[0].failure or "none is visible")
         runner = next(runner for runner in runners if not runner.slot.failure)
-        if config.no_models:
-            yield make_compute(None), Devices(slots, runners)
-            return
-        folders = registry_folders(config.profile.home, config.profile.name)
-        budget = owner.memory_share(memory_budget(config.models_memory))
-        slot = model_slot(runner, plan if config.ray is None else replace(plan, device="cpu"))
-        async with open_models(runner, folders, budget, config.sandbox, slot) as registry:
-            yield make_compute(registry), Devices(slots, runners, registry, slot)
+        served = None
+        if not config.no_models and parts(ModelServing):
+            local_plan = plan if config.ray is None else replace(plan, device="cpu")
+            served = await stack.enter_async_context(required_part(ModelServing).open(config, runner, local_plan))
+        devices = Devices(slots, runners, served)
+        yield make_compute(devices.models), devices

@@ -16,22 +16,24 @@ from ..executor.slot_set import SlotSet
 from ..protocol.errors import LocalError
 from ..protocol.limits.shared import MICRO
 from .config import ProviderConfig
+from .extension import RemoteSlots
 from .ray_agent import agent_arguments
 
 
-def open_configured_slots(
-    options: ProviderConfig, plan: SlotPlan, notify: Callable[[str], None]
-) -> AbstractAsyncContextManager[tuple[SlotSet, list[ProcessRunner]]]:
-    """Open the cluster of --ray. Raises LocalError for an owner's rule that cannot be enforced remotely."""
-    assert options.ray is not None
-    for flag, value in (("max-temperature", options.owner.max_temperature), ("max-power", options.owner.max_power)):
-        if value is not None:
-            fix = f"leave out --{flag}, and limit the GPUs on their machines with `nvidia-smi --power-limit`"
-            raise LocalError("the sensors of a Ray cluster's machines are not read", field=flag, fix=fix)
-    memory_bytes = options.memory and options.memory * MICRO
-    if options.owner.max_memory is not None:
-        memory_bytes = options.owner.memory_share(memory_bytes or options.owner.max_memory)
-    return open_ray_slots(options.ray, notify, plan, memory_bytes)
+class RaySlots(RemoteSlots):
+    def open(
+        self, config: ProviderConfig, plan: SlotPlan, notify: Callable[[str], None]
+    ) -> AbstractAsyncContextManager[tuple[SlotSet, list[ProcessRunner]]]:
+        """Open the cluster of --ray. Raises LocalError for an owner's rule that cannot be enforced remotely."""
+        assert config.ray is not None
+        for flag, value in (("max-temperature", config.owner.max_temperature), ("max-power", config.owner.max_power)):
+            if value is not None:
+                fix = f"leave out --{flag}, and limit the GPUs on their machines with `nvidia-smi --power-limit`"
+                raise LocalError("the sensors of a Ray cluster's machines are not read", field=flag, fix=fix)
+        memory_bytes = config.memory and config.memory * MICRO
+        if config.owner.max_memory is not None:
+            memory_bytes = config.owner.memory_share(memory_bytes or config.owner.max_memory)
+        return open_ray_slots(config.ray, notify, plan, memory_bytes)
 
 
 @asynccontextmanager

@@ -2,7 +2,7 @@
 
 A task fixes every sampling parameter, including the seed, so that its result can be verified
 (docs/internals/verification.md). The types declare the bounds once. The codec enforces them for peers. For users,
-`check_task` in `executor/text/model.py` enforces them along with the rules that span several fields. There are no
+`check_task` in `protocol/language_model.py` enforces them along with the rules that span several fields. There are no
 floats: `_micro` fields have a scale of 10^6.
 """
 

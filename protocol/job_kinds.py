@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from .pool_ids import SCRIPT_POOL
 from .units import JobKind
 
 
@@ -13,12 +14,18 @@ class KindTraits:
 
     unit: tuple[str, str] = ("unit", "units")
     """The singular and plural of what its contract counts."""
+    pool: bytes = b""
+    """The pool in which it alone is sold, if it has one. That hides it from the nodes of releases that lack it."""
     is_interactive: bool = False
     """Its buyer stays, and signs for each response. So it has no jury, no plan, and no other process can resume it."""
     has_instalments: bool = False
     """It is claimed and paid in parts. So another worker can resume it."""
     is_queued: bool = False
     """It can wait in a member's queue."""
+    needs_queue: bool = False
+    """Only a queue admits it, so no bid for it travels by gossip."""
+    runs_buyers_code: bool = False
+    """It runs an uploaded folder as a program. So it needs a closed member list, and the consent of a node's owner."""
     is_movable: bool = True
     """Its buyer gives notice to a silent or late worker, and sells what that has left to another."""
     is_tried_first: bool = True
@@ -53,7 +60,10 @@ KINDS: dict[JobKind, KindTraits] = {
     "converse": KindTraits(is_interactive=True, is_tried_first=False, is_verifiable=False, counts_tokens=True),
     "script": KindTraits(
         unit=("second", "seconds"),
+        pool=SCRIPT_POOL,
         is_queued=True,
+        needs_queue=True,
+        runs_buyers_code=True,
         is_movable=False,
         is_tried_first=False,
         is_verifiable=False,
@@ -66,6 +76,16 @@ _UNKNOWN = KindTraits()
 def traits(kind: str) -> KindTraits:
     """Return a kind's properties. A job whose submission cannot be read has the kind "", and none of them."""
     return next((declared for name, declared in KINDS.items() if name == kind), _UNKNOWN)
+
+
+def kind_of_pool(pool: bytes) -> JobKind | None:
+    """Return the kind that has a pool to itself. A contract on the chain names its pool, but not its kind."""
+    return next((name for name, declared in KINDS.items() if pool and declared.pool == pool), None)
+
+
+def pool_traits(pool: bytes) -> KindTraits:
+    """Return the properties of the kind that has a pool to itself, and the defaults for any other pool."""
+    return traits(kind_of_pool(pool) or "")
 
 
 def unit_word(kind: str, *, plural: bool = True) -> str:

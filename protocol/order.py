@@ -78,6 +78,16 @@ class _Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field=
         return getattr(self, "first_step", 0) + getattr(self, "first_batch", 0)
 
     @property
+    def noun(self) -> str:
+        """The word before the `title` in a job's description."""
+        return self.kind
+
+    @property
+    def title(self) -> str:
+        """What the order runs, if it has a name for that which reveals nothing confidential."""
+        return ""
+
+    @property
     def survives_pause(self) -> bool:
         """Whether a worker can interrupt the order, and continue it later."""
         return True
@@ -282,6 +292,10 @@ class ScriptOrder(_Order, frozen=True, kw_only=True, tag="script"):
         return command[0]
 
     @property
+    def noun(self) -> str:
+        return self.runs
+
+    @property
     def survives_pause(self) -> bool:
         return self.restart
 
@@ -293,7 +307,8 @@ class ScriptOrder(_Order, frozen=True, kw_only=True, tag="script"):
 
 ProgramOrder = TrainOrder | PredictOrder  # the orders that run a captured graph
 SlotOrder = ProgramOrder | ScriptOrder  # the orders that any node's slots can run, as opposed to a model's servers
-AnyOrder = SlotOrder | AnswerOrder | ConversationOrder
+ClaimedOrder = SlotOrder | AnswerOrder  # the orders that have a number of units, and are paid by claims
+AnyOrder = ClaimedOrder | ConversationOrder
 _DECODER = msgspec.msgpack.Decoder(AnyOrder)
 
 

@@ -20,7 +20,7 @@ SCRIPT_POOL = pool_id("script")
 
 
 def model_pool(model: bytes) -> bytes:
-    """Return the pool of a language model's conversations, given its `model_id` (`executor/text/model.py`)."""
+    """Return the pool of a language model's conversations, given its `model_id` (`protocol/language_model.py`)."""
     return pool_id(model.hex())
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import ChainMap
-from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -12,15 +12,17 @@ from typing import Any
 import structlog
 import trio
 
+from ..common.extensions import required_part
 from ..common.ticks import next_tick
 from ..protocol.contract.accounts import Contract
 from ..protocol.contract.pools import is_large
 from ..protocol.errors import CyxError
+from ..protocol.job_kinds import pool_traits, traits
 from ..protocol.limits.compute import IDLE_SLOTS_POLL_S, OFFERS_POLL_S
 from ..protocol.limits.deal import RESTORE_CHECK_S, STAKE_RETRY_S
 from ..protocol.messages.queue import QueueRequest
-from ..protocol.order import ConversationOrder, decode_order
-from ..protocol.pool_ids import SCRIPT_POOL, model_pool
+from ..protocol.order import decode_order
+from ..protocol.pool_ids import model_pool
 from ..protocol.ports.compute import Compute, Models, Order
 from ..protocol.ports.ledger import Faucet
 from ..protocol.ports.machine import Randomness
@@ -31,6 +33,7 @@ from .buyer.bookkeeper import Bookkeeper
 from .contract.funding import fill_purse, keep_sol
 from .contract.market import MarketTopics
 from .contract.ports import Ports, registered_nodes
+from .contract.record_keys import INTERACTIVE_PREFIX
 from .contract.records import ContractStore
 from .contract.retention import prune_periodically
 from .contract.stake import StakeKeeper
@@ -56,12 +59,10 @@ from .worker.bidding.rule_pricing import RulePricer
 from .worker.bidding.throughput import Throughput
 from .worker.claims.cooldown import BuyerCooldown
 from .worker.claims.policy import WorkerPolicy
-from .worker.conversations.conversation import ConversationWorker, open_worker, stored_conversations
+from .worker.extension import InteractiveSelling, InteractiveWorker, KindContext, KindHost
 from .worker.queue.queue import JobQueue
 from .worker.queue_bids import QueueBidder, suitable_slots
 from .worker.queue_listing import QueueListing
-from .worker.scripts.host import ScriptHost
-from .worker.scripts.service import ScriptService
 from .worker.slot_sharing import SlotSharing
 from .worker.training.session import SessionHandle
 from .worker.worker import Worker
@@ -85,16 +86,16 @@ class Duties:
 
 
 class Node:
-    """The bidding, working and verification services of one key. `conversations` is None unless it serves models."""
+    """The bidding, working and verification services of one key. `interactive` is None unless it serves models."""
 
     def __init__(
         self,
         records: ContractStore,
         compute: Compute,
         settings: NodeSettings,
-        conversations: ConversationWorker | None,
+        interactive: InteractiveWorker | None,
         faucet: Faucet | None = None,
-        script_host: ScriptHost | None = None,
+        kind_hosts: Sequence[KindHost] = (),
     ) -> None:
         chain = records.chain
         data = records.data
@@ -105,12 +106,12 @@ class Node:
         self.records = records
         self.compute = compute
         self.settings = settings
-        self.conversations = conversations
+        self.interactive = interactive
         self.preloader = Preloader(self._spare_ram_bytes)
         self.juror = Juror(chain, records, compute, JudgingCapacity(compute), self.preloader, settings.rate_micro_per_s)
         stake_keeper = StakeKeeper(party.ledger, settings.stake_grows and faucet is not None, faucet)
         self.registrar = JurorRegistrar(chain, self.juror.capacity, data.store, settings.judges_least)
-        self.offers = OfferSource(settings, data, conversations is not None, lambda: self.worker.shortage())
+        self.offers = OfferSource(settings, data, interactive is not None, lambda: self.worker.shortage())
         throughput = Throughput(party.journal, party.wire.clock, settings.mflop_per_s, main_slot(compute.slots).kind)
         self.leaser = self.offers.leaser = SlotLeaser(party.wire, compute, self.offers.offer, throughput, chain.config)
         chain_cache = ChainCache(party)
@@ -147,7 +148,7 @@ class Node:
             self.offers.pause_reason,
             partial(suitable_slots, self.leaser),
             self.juror.needs_device,
-            conversations,
+            interactive,
         )
         self.queued = QueuedContracts(
             self.queue, party, self.leaser, settings.compute_mode, lambda award: queue_bidder.check_award(award)
@@ -184,19 +185,14 @@ class Node:
         self._selling = dict[bytes, trio.CancelScope]()
         for service in (data, records, self.worker, self.juror):
             service.start()
-        self.scripts = None if script_host is None else self._start_scripts(script_host)
-
-    def _start_scripts(self, host: ScriptHost) -> ScriptService:
-        worker = self.worker
-        scripts = ScriptService(
-            host, self.party, self.records, lambda: self.compute.slots, worker.end_for_owner, worker.stop_request
+        self.kind_context = KindContext(
+            party, records, lambda: self.compute.slots, self.worker.end_for_owner, self.worker.stop_request
         )
-        worker.scripts = scripts
-        self.queued.scripts = scripts
-        self.quoter.script_obstacle = scripts.why_declined
-        self.leaser.has_script_host = True
-        scripts.start()
-        return scripts
+        self.kind_services = {host.kind: host.start_service(self.kind_context) for host in kind_hosts}
+        self.worker.kind_services = self.kind_services
+        self.queued.kind_services = self.kind_services
+        self.quoter.kind_obstacles = {kind: service.why_declined for kind, service in self.kind_services.items()}
+        self.leaser.hosted_kinds = tuple(self.kind_services)
 
     def update_pools(self) -> None:
         """Join the pools that this node's slots and models currently qualify for, and leave all others.
@@ -213,7 +209,7 @@ class Node:
                 self.party.nursery.start_soon(self._sell, pool, self._selling[pool])
         offers = self.compute.offers()
         unverified_pools = {pool for offer in offers for pool in offer.pools if pool != offer.job_pool}
-        unverified_pools.add(SCRIPT_POOL)
+        unverified_pools.update(pool for pool in pools if not pool_traits(pool).is_verifiable)
         # Release 0.4.0 may have left a registration there, and a juror who cannot verify holds up honest claims.
         self.registrar.leave({model_pool(offer.model) for offer in offers if offer.engine})
         slots = [slot for slot in self.compute.slots if not slot.failure]
@@ -241,12 +237,12 @@ class Node:
         """Carry out a contract that this node has started on the chain."""
         self.party.counts["jobs_started"] += 1
         decoded = decode_order(order.encoded)
-        ignore_list = self.quoter.ignored["converse"]
         began_ms = self.bidder.now_ms()
-        if not isinstance(decoded, ConversationOrder):
+        if not traits(decoded.kind).is_interactive:
             return await self.worker.fulfil(contract, order, session)
-        assert self.conversations is not None, "a conversation was sold without models"
-        if await self.conversations.serve(contract, decoded, self.leaser):
+        assert self.interactive is not None, "an interactive job was sold without models"
+        ignore_list = self.quoter.ignored[decoded.kind]
+        if await self.interactive.serve(contract, decoded, self.leaser):
             return ignore_list.record_success(contract.requester)
         ignore_list.record_failure(contract.requester, self.bidder.now_ms(), began_ms)
 
@@ -258,7 +254,9 @@ class Node:
             await self.presence.duplicate_guard.duplicate_detected.wait()
 
     async def _resume_now(self) -> None:
-        served = dict.fromkeys(stored_conversations(self.party.journal))
+        served = {
+            JobId(key.removeprefix(INTERACTIVE_PREFIX)): None for key, _ in self.party.journal.items(INTERACTIVE_PREFIX)
+        }
         # Pass a live view: before a slow endpoint responds, we may start a new contract that its response lists.
         await self.worker.resume(but=ChainMap[JobId, Any](self.leaser.active_leases, self.queued.jobs, served))
         await supervised(NO_JOB, self.queued.resume, self.awards.serve)
@@ -302,8 +300,8 @@ class Node:
         self.queue.dispatch()
         if not self.offers.is_leaving:
             self.worker.pause({name: paused[name] for name in hand_over}, paused.keys() - hand_over)
-        if self.conversations is not None and main_slot(slots).name in paused:
-            self.conversations.interrupt("the worker's owner paused it")
+        if self.interactive is not None and main_slot(slots).name in paused:
+            self.interactive.interrupt("the worker's owner paused it")
         self.juror.capacity.set_paused(hand_over)
         self.registrar.set_paused(bool(hand_over) and all(slot.failure or slot.name in hand_over for slot in slots))
 
@@ -327,8 +325,8 @@ class Node:
         async with plain_nursery() as nursery:
             nursery.start_soon(self.registrar.retire)
             nursery.start_soon(partial(self.worker.suspend, reason, may_claim=drain))
-            if self.conversations is not None:
-                nursery.start_soon(self.conversations.leave)
+            if self.interactive is not None:
+                nursery.start_soon(self.interactive.leave)
 
     def duties(self) -> Duties:
         return Duties(sum(run.needs_node for run in self.worker.runs.values()), len(self.juror.active_verifications()))
@@ -383,18 +381,18 @@ async def open_node(
     settings: NodeSettings,
     models: Models | None = None,
     is_audit: Callable[[bytes], bool] = lambda order: False,
-    scripts: ScriptHost | None = None,
+    kind_hosts: Sequence[KindHost] = (),
 ) -> AsyncIterator[Node]:
     """Run a node while the context is open.
 
     The context is entered once the node is listening for jobs. With `models`, the node also serves conversations,
-    and with `scripts` it runs those that its owner allows. `is_audit` is passed to the Worker.
+    and it sells the job kind of each of the `kind_hosts`. `is_audit` is passed to the Worker.
     """
     await fill_purse(ports.ledger, "stake", "the stake is short by", stake=settings.stake, faucet=ports.faucet)
     async with plain_nursery() as nursery:
         records = await ports.open_contracts(nursery)
-        conversations = None if models is None else await open_worker(records.chain, models)
-        node = Node(records, compute, settings, conversations, ports.faucet, scripts)
+        interactive = None if models is None else await required_part(InteractiveSelling).start(records.chain, models)
+        node = Node(records, compute, settings, interactive, ports.faucet, kind_hosts)
         node.worker.policy.is_audit = is_audit
         node.update_pools()
         await nursery.start(node.presence.run)

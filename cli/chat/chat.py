@@ -15,9 +15,9 @@ from msgspec import UNSET, structs
 from ...client.limits import FAILED_WORKERS_MAX
 from ...common.options import Heading, option
 from ...common.text import plain_lines
-from ...executor.text.model import check_task
 from ...protocol.errors import CyxError, LocalError, PromptError, TransientError
 from ...protocol.inference import Image, InferTask, Turn, max_billable_tokens
+from ...protocol.language_model import check_task
 from ...protocol.limits.compute import PREDICT_MAX
 from ...protocol.units import MicroCyx, base58, format_cyx
 from ...scheduler.buyer.auction.sellers import Sellers

@@ -12,7 +12,7 @@ from operator import add
 
 from ...client.record.states import JobState
 from ...common.text import aligned, duration_text, plain
-from ...node.status.script_grants import scripts_text
+from ...node.status.extension import scripts_text
 from ...node.status.status import Amounts, Earnings, IdentityStatus, JobRow, SlotRow, Status
 from ...protocol.evidence.verification import NOT_VERIFIED
 from ...protocol.job_kinds import traits

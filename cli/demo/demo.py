@@ -21,6 +21,7 @@ import trio
 
 from ...client.local.network import NODES_MAX, balances, open_network
 from ...client.network.display import MARKET
+from ...common.extensions import required_part
 from ...protocol.errors import LocalError
 from ...protocol.units import base58
 from ...scheduler.wire.supervision import plain_nursery
@@ -28,7 +29,7 @@ from ..options.endpoint import endpoint_option
 from ..options.serving import interruptible
 from .ending import keep_running, show_balances, show_checks
 from .examples import example, example_order
-from .infer import MODEL, demo_task, prepare_inference
+from .extension import MODEL, InferenceDemo
 
 if TYPE_CHECKING:
     from ...protocol.inference import InferTask
@@ -58,7 +59,7 @@ def demo(
         raise LocalError(
             "cannot be combined with --infer, which trains its own model", field="order", fix="leave it out"
         )
-    job = demo_task(prompt) if infer else order or example_order()
+    job = required_part(InferenceDemo).task(prompt) if infer else order or example_order()
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     home = Path(tempfile.mkdtemp(prefix="cyxnode-demo-"))
     try:
@@ -126,7 +127,7 @@ async def _demo(home: Path, nodes: int, keep: bool, job: Path | InferTask, endpo
             request = (
                 training_requests[0]
                 if isinstance(job, Path)
-                else await prepare_inference(network, service, training_requests[0], job, report)
+                else await required_part(InferenceDemo).prepare(network, service, training_requests[0], job, report)
             )
             before = await balances(network, key_pair.node_id)
             async with plain_nursery() as nursery:

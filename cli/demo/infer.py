@@ -13,46 +13,49 @@ from ...protocol.errors import ExecutionFailed
 from ...scheduler.buyer.terms import JobTerms
 from ..submit.prompts import make_task, read_prompts
 from .examples import example
+from .extension import MODEL, InferenceDemo
 
 if TYPE_CHECKING:
     from ...protocol.inference import InferTask
     from ...scheduler.buyer.request import JobRequest
     from ...scheduler.buyer.service import BuyerService
 
-MODEL = "tiny-lm"
 PROMPT = "A harbour at "
 NUM_PREDICT = 50  # Together with PROMPT, this fills 63 of the 64 tokens of the model's context.
 
 
-def demo_task(prompt: str | None) -> InferTask:
-    """Return the demo's inference task. Raises LocalError if the prompt is invalid."""
-    prompts = (PROMPT,) if prompt is None else read_prompts(prompt, None)
-    return make_task(prompts, system="", temperature="0", top_k=40, num_predict=NUM_PREDICT, seed=0)
+class TinyModelDemo(InferenceDemo):
+    def task(self, prompt: str | None) -> InferTask:
+        prompts = (PROMPT,) if prompt is None else read_prompts(prompt, None)
+        return make_task(prompts, system="", temperature="0", top_k=40, num_predict=NUM_PREDICT, seed=0)
 
+    async def prepare(
+        self,
+        network: DemoNetwork,
+        service: BuyerService,
+        training: JobRequest,
+        task: InferTask,
+        report: Callable[[str], None],
+    ) -> JobRequest:
+        from ...client.asking import FIND_REGISTERED_TIMEOUT_S, find_model, inference_request
+        from ...executor.serving.models.kinds.captured import draft_torch
+        from ...executor.serving.models.record import write_record
+        from ...prepare.jobs.text_model import captured_text_model
+        from ..models.text import registry_folder
 
-async def prepare_inference(
-    network: DemoNetwork, service: BuyerService, training: JobRequest, task: InferTask, report: Callable[[str], None]
-) -> JobRequest:
-    """Train the model, wait until all nodes serve it, and return the job request that runs `task` on it."""
-    from ...client.asking import FIND_REGISTERED_TIMEOUT_S, find_model, inference_request
-    from ...executor.serving.models.kinds.captured import draft_torch
-    from ...executor.serving.models.record import write_record
-    from ...prepare.jobs.text_model import captured_text_model
-    from ..models.text import registry_folder
-
-    result = await service.submit(training)
-    if result.result is None:
-        raise ExecutionFailed(
-            f"there is no model to query: its training job ended as {result.phase.value}, {result.reason}"
+        result = await service.submit(training)
+        if result.result is None:
+            raise ExecutionFailed(
+                f"there is no model to query: its training job ended as {result.phase.value}, {result.reason}"
+            )
+        weights = network.home / f"{MODEL}.safetensors"
+        weights.write_bytes(result.result)
+        blobs = captured_text_model(example("tiny_lm.py"), weights)
+        draft = draft_torch(MODEL, *blobs)
+        registered = write_record(
+            registry_folder(network.home, None), draft.record, program=draft.program, weights=draft.weights
         )
-    weights = network.home / f"{MODEL}.safetensors"
-    weights.write_bytes(result.result)
-    blobs = captured_text_model(example("tiny_lm.py"), weights)
-    draft = draft_torch(MODEL, *blobs)
-    registered = write_record(
-        registry_folder(network.home, None), draft.record, program=draft.program, weights=draft.weights
-    )
-    report(f"model      {MODEL} {registered.short_id}, {len(result.result)} bytes, registered on all nodes")
-    providers = await find_model(service, MODEL, nodes=len(network.nodes), within_s=FIND_REGISTERED_TIMEOUT_S)
-    report(f"offered    by {len(providers.nodes)} nodes")
-    return inference_request(providers, task, JobTerms())
+        report(f"model      {MODEL} {registered.short_id}, {len(result.result)} bytes, registered on all nodes")
+        providers = await find_model(service, MODEL, nodes=len(network.nodes), within_s=FIND_REGISTERED_TIMEOUT_S)
+        report(f"offered    by {len(providers.nodes)} nodes")
+        return inference_request(providers, task, JobTerms())

@@ -13,6 +13,7 @@ import trio
 from ...client.account import Account
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
+from ...common.extensions import part_for_kind
 from ...common.text import plain
 from ...protocol.errors import ChainUnreachable, CyxError, LocalError, RpcRefused, with_fix
 from ...protocol.job_kinds import traits
@@ -20,6 +21,7 @@ from ..options.display import current_display
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from .accounts import account_for, show_session
+from .extension import KindCommands
 
 if TYPE_CHECKING:
     from ...client.requester.result import Result
@@ -128,10 +130,8 @@ def _cancel_detached(account: Account, job_log: JobLog) -> None:
 
 
 def _show_result(result: Result, job_log: JobLog) -> None:
-    if traits(job_log.kind).counts_seconds:
-        from ..submit.script_view import script_lines
-
-        return click.echo("\n".join(script_lines(result, current_display())))
+    if (kind_commands := part_for_kind(KindCommands, job_log.kind)) is not None:
+        return click.echo("\n".join(kind_commands.summary_lines(result)))
     files = "".join(f"\n{label:13} {path}" for label, path in result.files.items())
     cost = f"; it cost {result.money}" if current_display().shows_prices else ""
     click.echo(f"{result.job} is {result.view.label}{cost}{files}")

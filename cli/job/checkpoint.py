@@ -11,6 +11,7 @@ import trio
 
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
+from ...common.extensions import part_for_kind
 from ...common.text import plain
 from ...protocol.errors import ChainUnreachable, LocalError, RpcRefused, file_errors
 from ...protocol.job_kinds import traits, unit_word
@@ -18,7 +19,7 @@ from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from ..submit.placing import WITHOUT_RESULT
 from .accounts import account_for
-from .script_files import save_script_files
+from .extension import KindCommands
 
 if TYPE_CHECKING:
     from ...client.requester.checkpoint import Checkpoint
@@ -59,8 +60,8 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
 
     with open_job_index(profile.home, profile.name) as job_index:
         job_log = job_index.find(job_id)
-    if traits(job_log.kind).counts_seconds:
-        return save_script_files(profile, bootstrap, job_index.script(job_log), output, as_json=as_json)
+    if (kind_commands := part_for_kind(KindCommands, job_log.kind)) is not None:
+        return kind_commands.checkpoint(profile, bootstrap, job_index, job_log, output, as_json=as_json)
     policy = joined_policy(profile.home, profile.rpc)
     has_ended = LocalError(
         f"has ended: {job_log.phase.value}", field="job_id", fix=f"cyxnode job result {job_log.name}"

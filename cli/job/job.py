@@ -9,13 +9,10 @@ from .audit import audit
 from .cancel import cancel
 from .checkpoint import checkpoint
 from .decide import accept, retry
-from .discard import discard
-from .logs import logs
 from .look import explain, list_jobs, status, trace
 from .metrics import metrics
 from .rerun import rerun
 from .result import result
-from .sync import sync
 from .watch import watch
 
 
@@ -30,7 +27,6 @@ def job() -> None:
 for command in (
     list_jobs,
     status,
-    logs,
     metrics,
     explain,
     trace,
@@ -38,8 +34,6 @@ for command in (
     result,
     rerun,
     checkpoint,
-    sync,
-    discard,
     adapter,
     cancel,
     accept,

@@ -22,7 +22,7 @@ from .script_files import open_wire
 
 if TYPE_CHECKING:
     from ...client.requester.job_index import JobIndex
-    from ...client.scripts.stored import StoredScript
+    from ...client.requester.script_results import StoredScript
 
 
 @click.command()
@@ -86,7 +86,7 @@ def logs(job_id: str, follow: bool, tail: int | None, profile: Profile, bootstra
 
 def _newest_of_name(job_index: JobIndex, text: str) -> str:
     """Return the id of the newest script if several jobs have the name `text`, and say so. Otherwise return `text`."""
-    from ...client.scripts.stored import is_script
+    from ...client.requester.script_results import is_script
 
     job_logs = job_index.named(text)
     newest = next((job_log for job_log in job_logs if is_script(job_log.kind)), None)

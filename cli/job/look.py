@@ -17,18 +17,19 @@ import click
 
 from ...client.json_keys import with_standard_keys
 from ...client.limits import JOBS_LISTED_MAX
+from ...common.extensions import part_for_kind
 from ...protocol.errors import LocalError
 from ...protocol.job_kinds import traits
 from ..options.display import current_display
 from ..options.settings import Command, home_option, name_option, program_option, rpc_option
 from .accounts import endpoint_options, given_rpc, updated_job_index
 from .detached import read_reports
+from .extension import JobDetails, KindCommands
 
 if TYPE_CHECKING:
     from ...client.requester.explanation import Explanation
     from ...client.requester.job_index import JobIndex
     from ...client.requester.summary import JobPart, PhaseSpan
-    from ...client.scripts.script_command import ScriptCommand
     from ...scheduler.buyer.log.job_log import JobLog
 
 JOBS_LISTED = 20
@@ -50,18 +51,18 @@ def now_unix_ms() -> int:
 
 def _read_jobs(
     home: Path, name: str, rpc: str | None, program: str | None, select: Callable[[JobIndex], list[JobLog]]
-) -> tuple[JobIndex, list[JobLog], dict[int, ScriptCommand]]:
-    """Return what `updated_job_index` does, and the scripts' commands by job number, which need an open journal."""
-    from ...client.scripts.script_command import script_command
+) -> tuple[JobIndex, list[JobLog], dict[int, JobDetails]]:
+    """Return what `updated_job_index` does, and the details that need an open journal, by job number."""
+    details = {}
 
-    commands = {}
-
-    def select_with_commands(job_index: JobIndex) -> list[JobLog]:
+    def select_with_details(job_index: JobIndex) -> list[JobLog]:
         jobs = select(job_index)
-        commands.update({job_log.number: command for job_log in jobs if (command := script_command(job_log))})
+        for job_log in jobs:
+            if (kind_commands := part_for_kind(KindCommands, job_log.kind)) is not None:
+                details[job_log.number] = kind_commands.details(job_log)
         return jobs
 
-    return *updated_job_index(home, name, rpc, program, select_with_commands), commands
+    return *updated_job_index(home, name, rpc, program, select_with_details), details
 
 
 @click.command("list")
@@ -78,10 +79,9 @@ def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None,
     """List this buyer's jobs, newest first, with what each is doing and the command that it needs next."""
     from ...client.record.states import JobState
     from ...client.requester.summary import summarise
-    from ...client.scripts.script_command import command_json
     from .text import list_lines
 
-    job_index, jobs, commands = _read_jobs(home, name, rpc, program, lambda index: index.latest(limit))
+    job_index, jobs, details = _read_jobs(home, name, rpc, program, lambda index: index.latest(limit))
     reports = read_reports(job_index, jobs, program)
     summaries = [
         summarise(job_log, running=job_index.running(job_log), report=reports.get(job_log.number)) for job_log in jobs
@@ -89,11 +89,12 @@ def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None,
     if as_json:
         for summary in summaries:
             fields = with_standard_keys(asdict(summary))
-            if traits(summary.kind).counts_seconds:
-                fields |= command_json(commands.get(summary.number))
+            if summary.number in details:
+                fields |= details[summary.number].fields
             click.echo(json.dumps({**fields, "cancel_pending": summary.job_state == JobState.CANCELLING}))
     elif summaries:
-        click.echo("\n".join(list_lines(summaries, current_display(), commands)))
+        descriptions = {number: job_details.description for number, job_details in details.items()}
+        click.echo("\n".join(list_lines(summaries, current_display(), descriptions)))
         if len(summaries) == limit:
             click.echo(f"older ones: --limit {min(JOBS_LISTED_MAX, 10 * limit)}", err=True)
     else:
@@ -110,15 +111,13 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
     from ...client.requester.job_index import RESULT_FILES, is_share
     from ...client.requester.result import logged_result
     from ...client.requester.summary import summarise
-    from ...client.scripts.script_command import command_json
-    from ..submit.script_view import advice_lines, script_fields
-    from .record_text import command_lines, record_lines
+    from .record_text import record_lines
     from .text import status_lines
 
-    job_index, (job_log,), commands = _read_jobs(
+    job_index, (job_log,), details = _read_jobs(
         home, name, rpc, program, lambda index: [index.find(job_id, whole_run=True)]
     )
-    command = commands.get(job_log.number)
+    kind_commands = part_for_kind(KindCommands, job_log.kind)
     running = job_index.running(job_log)
     files = job_index.results(job_log)
     report = read_reports(job_index, [job_log], program).get(job_log.number)
@@ -134,18 +133,15 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
     summary = summarise(job_log, running=running, record=record, report=report)
     if as_json:
         paths = {label: files.get(label, "") for label in RESULT_FILES}
-        if traits(summary.kind).counts_seconds:
-            run_fields |= script_fields(logged_result(job_log, files)) | command_json(command)
+        if kind_commands is not None:
+            run_fields |= kind_commands.status_fields(logged_result(job_log, files)) | details[job_log.number].fields
         click.echo(json.dumps({**with_standard_keys(asdict(summary)), **paths, **run_fields}))
     else:
         lines = status_lines(summary, files, current_display())
         if traits(summary.kind).has_weights:
             lines += record_lines(record, summary.job_id)
-        if command is not None:
-            lines += command_lines(command)
-        if "manifest" in files:
-            result = logged_result(job_log, files)
-            lines += [f"exit code     {result.exit_code}", *advice_lines(result)]
+        if kind_commands is not None:
+            lines += details[job_log.number].lines + kind_commands.status_lines(logged_result(job_log, files))
         click.echo("\n".join(lines))
 
 

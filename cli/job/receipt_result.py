@@ -11,9 +11,9 @@ import msgspec
 from msgspec import UNSET
 
 from ...client.requester.job_index import RESULTS
+from ...client.requester.local_paths import file_places
 from ...client.requester.saved_checkpoints import checkpoint_files, read_index
-from ...client.scripts.download import file_places
-from ...client.scripts.stored import SCRIPT_FILES, read_stored_result
+from ...client.requester.script_results import SCRIPT_FILES, read_stored_result
 from ...common.files import read_or_map
 from ...protocol.envelope import codec
 from ...protocol.envelope.cid import cid_of
@@ -21,10 +21,9 @@ from ...protocol.errors import LocalError, RemoteError, file_errors
 from ...protocol.evidence.frozen.protocol1 import Answered
 from ...protocol.evidence.receipt import RECEIPT_MAX_BYTES, format_of, open_receipt
 from ...protocol.evidence.replies import Replies, Reply
-from ...protocol.evidence.responses import SignedResponse
+from ...protocol.evidence.responses import ResponseOutput, SignedResponse
 from ...protocol.inference import ToolCall
 from ...protocol.scripts import ScriptResult
-from ...scheduler.contract.usage import ResponseOutput
 
 _FIX = "give this job's own result with --result; its buyer gets it with cyxnode job result JOB"
 

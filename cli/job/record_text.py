@@ -7,7 +7,6 @@ import json
 from ...client.record.reader import with_dead_step_rule
 from ...client.record.store import RunRecord
 from ...client.record.views import NOT_RECORDED
-from ...client.scripts.script_command import ScriptCommand
 from ...common.text import plain
 
 VALUE_WIDTH = 200  # A chat template is cut here, and --json has all of it.
@@ -29,11 +28,6 @@ def record_lines(record: RunRecord | None, job: str) -> list[str]:
     for index, (name, description) in enumerate(settings.objects.items()):
         lines.append(f"{'' if index else 'objects':13} {name} = {_value_text(description)}")
     return [plain(line) for line in lines]
-
-
-def command_lines(command: ScriptCommand) -> list[str]:
-    rows = {"command": command.line, "variables": command.assignments, "commit": command.commit}
-    return [plain(f"{label:13} {text}") for label, text in rows.items() if text]
 
 
 def _value_text(value: object) -> str:

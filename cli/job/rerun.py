@@ -11,17 +11,18 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
+from ...common.extensions import part_for_kind
 from ...common.options import Heading, option
 from ...common.text import plain
 from ...prepare.spec import UNSET, FinetuneSpec, GraphSpec, TrainSpec
 from ...prepare.spec.terms import TERM_SETTINGS
 from ...protocol.errors import LocalError
-from ...protocol.job_kinds import traits
 from ..options.spec import override_options
 from ..submit.finetune import submit_finetuning
 from ..submit.startup import importing, show_phases
 from ..submit.train import TrainOptions, submit_training, training_options
-from .rerun_script import ScriptFlags, rerun_script, script_flags
+from .extension import KindCommands
+from .script_flags import ScriptFlags, script_flags
 
 if TYPE_CHECKING:
     from ...client.record.repeating import Rerun
@@ -60,20 +61,20 @@ def rerun(
     replaces the earlier one."""
     from ...client.record.repeating import Rerun
     from ...client.requester.job_index import open_job_index
-    from ...client.scripts.recipe import read_recipe
 
     with open_job_index(options.profile.home, options.profile.name) as job_index:
         job_log = job_index.find(job_id, whole_run=True)
         used_names = job_index.run_names()
-        recipe = read_recipe(job_log) if traits(job_log.kind).counts_seconds else None
+        kind_commands = part_for_kind(KindCommands, job_log.kind)
+        rerunner = None if kind_commands is None else kind_commands.rerunner(job_index, job_log)
     # The home's config.toml replaces no setting of the run. It only adds terms to a training, such as a new cost limit.
     source_of = click.get_current_context().get_parameter_source
     configured = {
         name for name in changes if source_of(name) is ParameterSource.DEFAULT_MAP and changes[name] is not UNSET
     }
-    if recipe is not None:
+    if rerunner is not None:
         flags = {name: value for name, value in changes.items() if name not in configured}
-        return rerun_script(job_index.script(job_log), recipe, script_flags, flags, options, used_names)
+        return rerunner(script_flags, flags, options, used_names)
     if job_log.placed is not None and job_log.placed.kind != "train":
         raise LocalError("is not a training job", field="job_id", fix="repeat the command that submitted it")
     script_flags.refuse()

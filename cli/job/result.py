@@ -6,22 +6,23 @@ import json
 import sys
 from collections.abc import Mapping
 from dataclasses import asdict, replace
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
+from ...common.extensions import part_for_kind
 from ...common.text import plain
 from ...protocol.errors import LocalError
+from ..extension import adapter_hints
 from ..options.display import current_display
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from ..submit.options import pin_option
 from ..submit.placing import WITHOUT_RESULT
 from .accounts import account_for, given_rpc, show_session, updated_job_index, wait_for_chain
-from .script_files import script_result
+from .extension import KindCommands
 
 if TYPE_CHECKING:
     from ...client.requester.job_index import JobIndex
@@ -52,7 +53,6 @@ def result(
     from ...client.requester.pinning import check_pin
     from ...client.requester.progress import comparison_lines, loss_lines
     from ...client.requester.saved_checkpoints import read_index
-    from ...client.scripts.stored import is_script
     from ...scheduler.buyer.log.phases import JobPhase
 
     check_pin(pin)
@@ -66,11 +66,10 @@ def result(
     files = job_index.results(job_log)
     for note in damage:
         click.echo(f"warning: {plain(note)}, and is fetched again", err=True)
-    if is_script(job_log.kind):
-        if pin:
-            raise LocalError("does not apply to a script job", field="pin", fix="add its folder with `ipfs add -r`")
-        find_account = partial(account_for, profile, bootstrap, job_log)
-        return script_result(find_account, job_log, files, running=running, checkpoints=checkpoints, as_json=as_json)
+    if (kind_commands := part_for_kind(KindCommands, job_log.kind)) is not None:
+        return kind_commands.result(
+            profile, bootstrap, job_index, job_log, pin=pin, checkpoints=checkpoints, as_json=as_json
+        )
     if checkpoints:
         raise LocalError("applies only to script jobs", field="checkpoints", fix="leave it out")
     has_result = "receipt" in files and len(files) > 1 and (running or not read_index(folder, job_log.name).missing)
@@ -168,8 +167,6 @@ def print_result(job_result: Result, *, as_json: bool, more_json: Mapping[str, o
             lines.append(f"outcome       {job_result.outcome}")
         lines.append(f"verification  {job_result.verification}")
         if "adapter" in files:
-            from ..submit.render import adapter_hints
-
             lines += adapter_hints(files["adapter"])
         click.echo("\n".join(lines if has_result else [*lines, "result        not available"]))
     return 0 if has_result and state != "failed" else WITHOUT_RESULT

@@ -22,7 +22,7 @@ from ..options.display import current_display
 from .accounts import account_for, show_session, wait_for_chain
 
 if TYPE_CHECKING:
-    from ...client.scripts.stored import StoredScript
+    from ...client.requester.script_results import StoredScript
     from ...scheduler.buyer.log.job_log import JobLog
     from ...scheduler.wire.wire import Wire
 

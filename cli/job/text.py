@@ -19,18 +19,14 @@ from ...client.requester.job_index import RESULTS
 from ...client.requester.progress import comparison_lines
 from ...client.requester.status_words import status_text
 from ...client.requester.summary import JobPart, JobSummary, PhaseSpan
-from ...client.scripts.script_command import ScriptCommand
 from ...common.text import aligned, elapsed_text, plain, unmarked, utc_text
 from ...protocol.evidence.frozen.protocol1 import AuditedAward
-from ...protocol.job_kinds import traits
+from ...protocol.job_kinds import pool_traits, traits
 from ...protocol.loss_curve import metric_text
-from ...protocol.pool_ids import SCRIPT_POOL
 from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.job_log import JobLog
 
 BAR_WIDTH = 40
-COMMAND_LISTED_CHARS = 400  # `job status` has all of a longer one.
-COMMIT_LISTED_CHARS = 8
 WIDTH = 180
 ACTORS = {"time": "time", "buyer": "you", "owner": "a provider's owner", "founder": "the network's founder"}
 PART_LABELS = {"purse": "deposit", "sale": "auction", "judging": "verification"}
@@ -64,19 +60,18 @@ def wide_console() -> Console:
 
 
 def list_lines(
-    jobs: list[JobSummary], display: Display = MARKET, commands: Mapping[int, ScriptCommand] | None = None
+    jobs: list[JobSummary], display: Display = MARKET, descriptions: Mapping[int, str] | None = None
 ) -> list[str]:
     """Return a table with one row per job. An open job's details and next command get a line below its row.
 
-    `commands` has the commands of scripts, by the job's number.
+    `descriptions` replace those of some jobs, by their number.
     """
     locked = ("locked (CYX)",) if any(summary.locked_micro_cyx for summary in jobs) else ()
     headings = ("cost (CYX)", *locked) if display.shows_prices else ("worker", "verification")
     rows = [("id", "kind", "state", "submitted", *headings, "what")]
     for summary in jobs:
         has_ended = summary.outcome is not None
-        script = (commands or {}).get(summary.number)
-        description = summary.what if script is None else _command_cell(script)
+        description = (descriptions or {}).get(summary.number) or summary.what
         if summary.name:
             description = f"{summary.name}: {description}"
         if display.shows_prices:
@@ -110,14 +105,6 @@ def list_lines(
             command = "" if summary.waiting else f"({next_command})"
             lines.append(" " * (ID_SHOWN + 2) + f"{detail}  {command}".strip())
     return [plain(line) for line in lines]
-
-
-def _command_cell(command: ScriptCommand) -> str:
-    text = f"{command.assignments} {command.line}".lstrip()
-    if len(text) > COMMAND_LISTED_CHARS:
-        text = f"{text[:COMMAND_LISTED_CHARS]}..."
-    commit_hash, dash, suffix = command.commit.partition("-")
-    return f"{text}  # {commit_hash[:COMMIT_LISTED_CHARS]}{dash}{suffix}" if command.commit else text
 
 
 def _cost_cell(summary: JobSummary) -> str:
@@ -322,7 +309,7 @@ def audit_lines(award: AuditedAward) -> list[str]:
         f"job id       {base58(award.job)}",
         f"winner       {base58(award.worker)}: number {award.place + 1} of {len(award.ranking)} bids{skipped_note}",
         f"bid          {price} for the time limit of {award.terms.units} seconds; only the running time is paid"
-        if award.terms.pool == SCRIPT_POOL
+        if pool_traits(award.terms.pool).counts_seconds
         else f"paid         {price} for all {award.terms.units} units, as it bid",
         f"time value   {format_cyx(time_value)} CYX per second to the buyer"
         if time_value

@@ -20,8 +20,8 @@ from ...protocol.envelope.envelope import Signed
 from ...protocol.envelope.gossip import STATUS_KINDS, job_topic
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
+from ...protocol.job_kinds import kind_of_pool, pool_traits
 from ...protocol.messages.deal import Moment, Progress
-from ...protocol.pool_ids import SCRIPT_POOL
 from ...protocol.ports.ledger import Ledger
 from ...protocol.units import JobId, base58, format_cyx, parse_id
 from ...scheduler.buyer.request import Measured, Stage
@@ -227,9 +227,9 @@ def contract_text(contract: Contract | None, display: Display = MARKET) -> str:
         f"paid, {format_cyx(contract.spent)} of {format_cyx(terms.price)} CYX" if display.shows_prices else "delivered"
     )
     parts = [_state(contract), f"{contract.paid_units} of {terms.units} units {paid}"]
-    if terms.pool == SCRIPT_POOL:
+    if pool_traits(terms.pool).counts_seconds:
         work = f"{contract.paid_units} s {paid}" if contract.paid_units else f"for at most {duration_text(terms.units)}"
-        parts[1] = f"a script, {work}, not verified"
+        parts[1] = f"a {kind_of_pool(terms.pool)}, {work}, not verified"
     if claim is not None:
         jurors = "1 juror" if len(claim.jury) == 1 else f"{len(claim.jury)} jurors"
         parts.append(f"an instalment of {claim.units} awaits {jurors if claim.jury else 'its jury'}")
@@ -267,7 +267,7 @@ def show_contract(view: JobView, contract: Contract | None) -> None:
     stage = "completed"
     if contract is not None and not contract.closed:
         view.progress.total = contract.terms.units
-        view.progress.counts_seconds = contract.terms.pool == SCRIPT_POOL
+        view.progress.counts_seconds = pool_traits(contract.terms.pool).counts_seconds
         view.progress.is_verified = bool(contract.terms.fee)
         stage = "started"
         if contract.claim is not None:

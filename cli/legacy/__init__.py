@@ -11,8 +11,8 @@ from importlib import import_module
 
 import click
 
-_MODULES = {name: name for name in ("chain", "job", "models", "sim", "submit", "wallet")} | {
-    "demo": "submit", "market": "models", "run": "node", "up": "node",
+_MODULES = {name: name for name in ("chain", "job", "market", "sim", "submit", "wallet")} | {
+    "demo": "submit", "run": "node", "up": "node",
 }  # fmt: skip
 """Maps a top-level command to the module that defines `extend_<command>`."""
 

@@ -1,4 +1,4 @@
-"""Release 0.1.0's --gguf and separate token prices in `models`, and its JSON keys of `market models`."""
+"""Release 0.1.0's --gguf and separate token prices in `models`."""
 
 from __future__ import annotations
 
@@ -13,9 +13,8 @@ from ...node.legacy.models import read_migrated
 from ...protocol.errors import LocalError
 from ...protocol.units import format_cyx, parse_cyx
 from ..notices import warn
-from .extending import Callback, Json, add_keys, add_option, is_given, make_optional, subcommand, wrap
-
-PROMPT_DIVISOR = 4  # A prompt token costs a quarter of a generated token.
+from .extending import Callback, add_option, is_given, make_optional, subcommand, wrap
+from .market import PROMPT_DIVISOR
 
 
 def extend_models(group: click.Command) -> None:
@@ -28,10 +27,6 @@ def extend_models(group: click.Command) -> None:
     make_optional(price, "price")
     wrap(add, _add)
     wrap(price, _price)
-
-
-def extend_market(group: click.Command) -> None:
-    add_keys(subcommand(group, "models"), _rate_keys)
 
 
 def _add(
@@ -78,8 +73,3 @@ def _one_price(prompt_price: str | None, generated_price: str) -> str:
 def _check_prompt_price(text: str, price: int) -> None:
     if parse_cyx(text, field="prompt-price") != price // PROMPT_DIVISOR:
         warn("--prompt-price has no effect: a prompt token always costs a quarter of a generated one")
-
-
-def _rate_keys(output: Json) -> Json:
-    prices = output["price_micro_cyx"]
-    return {"prompt_rate_micro_cyx": [price // PROMPT_DIVISOR for price in prices], "generated_rate_micro_cyx": prices}

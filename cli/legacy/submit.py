@@ -1,9 +1,8 @@
-"""Release 0.1.0's flags of `submit train` and `submit infer`, and its JSON keys of their results and of `demo`."""
+"""Release 0.1.0's flags of `submit train`, and its JSON keys of a job's result and of `demo`."""
 
 from __future__ import annotations
 
 import json
-import time
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
@@ -11,36 +10,24 @@ from typing import Any
 
 import click
 import msgspec
-import trio
 
-from ...client.profile import program_id
-from ...client.seeds import SeedSources, current_sources, no_peers_error, seeds
 from ...common.toml import load_toml
-from ...protocol.errors import LocalError
 from ...protocol.limits.compute import GENERATED_TOKEN_UNITS, PROMPT_TOKEN_UNITS
 from ...protocol.stored import FIRST_RELEASE
 from ..notices import note
-from ..options.seeding import IN_HOME, seed_options
-from ..submit.cancelling import JOB_TIMEOUT_S
-from ..submit.placing import WITHOUT_RESULT
-from .extending import Callback, Json, add_keys, add_option, add_removed_option, is_given, subcommand, wrap
-
-MARKET_POLL_S = 10.0
-"""How long each poll of the market listens for offers."""
+from .extending import Callback, Json, add_keys, add_removed_option, is_given, subcommand, wrap
 
 
 def extend_submit(group: click.Command) -> None:
     train = subcommand(group, "train")
-    infer = subcommand(group, "infer")
-    for command in (train, infer):
-        add_removed_option(command, "--allow-unsandboxed", "nodes without a sandbox may always bid", is_flag=True)
-        add_keys(command, result_keys)
-    jurors = "the Solana program draws up to seven jurors, of whom a majority has to agree"
-    add_removed_option(infer, "--k", jurors, type=click.Choice(["3", "5", "7"]), default="3")
-    add_option(infer, "--work-seconds", type=click.IntRange(10, 30 * 86_400), default=None)
-    add_option(infer, "--wait-seconds", type=click.IntRange(0, 86_400), default=60)
+    extend_any_submit(train)
     wrap(train, _train)
-    wrap(infer, _infer)
+
+
+def extend_any_submit(command: click.Command) -> None:
+    """Add what `submit train` and `submit infer` have in common."""
+    add_removed_option(command, "--allow-unsandboxed", "nodes without a sandbox may always bid", is_flag=True)
+    add_keys(command, result_keys)
 
 
 def extend_demo(command: click.Command) -> None:
@@ -51,7 +38,7 @@ def _train(proceed: Callback, **parameters: Any) -> Any:
     order = None if parameters["job"] is None else _old_order(parameters["job"])
     if order is not None or is_given("allow_unsandboxed"):
         terms = (order or {}).get("job")
-        _limit_cost(parameters, parameters["budget"] or (terms.get("budget_cyx") if isinstance(terms, dict) else None))
+        limit_cost(parameters, parameters["budget"] or (terms.get("budget_cyx") if isinstance(terms, dict) else None))
     return proceed(**parameters)
 
 
@@ -66,50 +53,12 @@ def _old_order(path: Path) -> Json | None:
     return None
 
 
-def _limit_cost(parameters: Json, budget: object) -> None:
+def limit_cost(parameters: Json, budget: object) -> None:
     """Use the budget as the default of --max-cost, because in release 0.1.0 it included the jurors' fees."""
     if isinstance(budget, str | int | float) and parameters["max_cost"] is None:
         parameters["max_cost"] = str(budget)
         click.get_current_context().set_parameter_source("max_cost", click.core.ParameterSource.DEFAULT_MAP)
         note(f"as in release {FIRST_RELEASE}, the budget also has to cover the jurors' fees; --max-cost overrides that")
-
-
-def _infer(proceed: Callback, work_seconds: int | None, wait_seconds: int, **parameters: Any) -> Any:
-    if any(map(is_given, ("k", "allow_unsandboxed", "work_seconds", "wait_seconds"))):
-        _limit_cost(parameters, parameters["budget"])
-    if work_seconds is not None and parameters["detach"]:
-        raise LocalError("cannot be enforced with --detach", field="work-seconds", fix="leave out one of them")
-    if wait_seconds and is_given("wait_seconds") and not _wait_for_model(wait_seconds=wait_seconds, **parameters):
-        reason = f"no node has offered the model within {wait_seconds} s"
-        unsold = {"job_id": "", "status": "unsold", "reason": reason, "cost_micro_cyx": 0}
-        click.echo(json.dumps(unsold) if parameters["as_json"] else f"status        unsold: {reason}")
-        return WITHOUT_RESULT
-    reset_token = JOB_TIMEOUT_S.set(work_seconds)
-    try:
-        return proceed(**parameters)
-    finally:
-        JOB_TIMEOUT_S.reset(reset_token)
-
-
-@seed_options(IN_HOME)
-def _wait_for_model(
-    model: str, wait_seconds: int, home: Path, rpc: str, program: str | None, bootstrap: SeedSources, **_: Any
-) -> bool:
-    from ...client.asking import model_named
-    from ..models.market import observe
-
-    if not (peers := seeds(home, current_sources(home, rpc, bootstrap))):
-        raise no_peers_error(home)
-    deadline = time.monotonic() + wait_seconds
-    while (remaining_s := deadline - time.monotonic()) > 0:
-        if (
-            model_named(
-                model, trio.run(observe, home, rpc, program_id(program), peers, min(MARKET_POLL_S, remaining_s))
-            )
-            is not None
-        ):
-            return True
-    return False
 
 
 def result_keys(output: Json) -> Json:

@@ -8,7 +8,8 @@ import click
 
 from ...client.profile import Profile
 from ...common.options import unlisted
-from ...node.owner.pausing import has_scripts, pause_node, pause_state, resume_node, server_notes
+from ...node.owner.pausing import pause_node, pause_state, resume_node
+from ...node.status.extension import has_jobs_that_a_pause_ends, pause_notes
 from ..options.paying import sends_no_transaction
 from ..options.settings import profile_options
 
@@ -29,7 +30,7 @@ def pause(profile: Profile, after_job: bool, as_json: bool) -> None:
     use --after-job to let it finish.
     """
     folder = profile.home / profile.name
-    stops_scripts = has_scripts(folder)
+    stops_scripts = has_jobs_that_a_pause_ends(folder)
     changed = pause_node(folder, after_job=after_job)
     if pause_state(folder) == "after_job":
         message = "the node finishes the jobs that have begun, and then pauses until `cyxnode resume`"
@@ -41,7 +42,7 @@ def pause(profile: Profile, after_job: bool, as_json: bool) -> None:
             "would have let it finish); other jobs save a checkpoint and free the device"
         )
     _report(as_json, f"{message}; `cyxnode resume` ends the pause", paused=True, changed=changed)
-    for note in server_notes(folder):
+    for note in pause_notes(folder):
         click.echo(f"note: {note}", err=True)
 
 

@@ -15,13 +15,14 @@ import trio
 
 from ...client.network.display import Display
 from ...common.disk_space import ignoring_full_disk
+from ...common.extensions import parts
 from ...common.options import options_from
 from ...common.text import plain
 from ...node.expected_gpu import start_with_gpu
 from ...node.owner.chosen_hours import describe_override, forget_chosen_hours
 from ...node.process import NodeProcess
 from ...node.reachability import reachability_line
-from ...node.status.script_grants import script_consent, scripts_text
+from ...node.status.extension import script_consent, scripts_text
 from ...p2p.limits.transport import STOP_TIMEOUT_S
 from ...protocol.contract.footprint import mbit_text
 from ...protocol.limits.deal import LEAVING_S
@@ -31,8 +32,8 @@ from ..options.paying import send_policy
 from ..options.serving import print_ready, run_with_graceful_stop
 from .chain_wait import wait_for_founder
 from .config import NodeConfig
+from .extension import RunOptions
 from .listening import FIRST_PORT, PORTS_TRIED, join_lines, listen_address
-from .script_consent import apply_script_consent
 from .wsl import check_when_idle
 
 if TYPE_CHECKING:
@@ -48,7 +49,8 @@ log = structlog.get_logger()
 def run(options: NodeConfig) -> None:
     """Run a node: it stakes, bids for jobs, runs them, verifies the work of others, and is paid."""
     ctx = click.get_current_context()
-    apply_script_consent(ctx, options)
+    for run_options in parts(RunOptions):
+        run_options.apply(ctx, options)
     check_when_idle(options, is_new=ctx.get_parameter_source("when_idle") is click.core.ParameterSource.COMMANDLINE)
     is_fixed = ctx.get_parameter_source("stake") is not click.core.ParameterSource.DEFAULT
     if ctx.get_parameter_source("rate") is not click.core.ParameterSource.DEFAULT:
@@ -150,11 +152,10 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
     from ...client.compose import as_measured_transport
     from ...executor.sandbox.sandbox import NO_SANDBOX
     from ...node.qualification import slot_lines
-    from ..models.text import registry_json, registry_lines
 
     ports = provider.ports
     node = provider.node
-    registry = provider.models
+    served = provider.served
     url = provider.url
     node_id = base58(ports.key.node_id)
     description = node.compute.description
@@ -187,7 +188,7 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
         *join_lines(options, addresses),
         *filter(None, [str(provider.forwarding)]),
         reach,
-        *(registry_lines(registry) if registry else ()),
+        *(served.report_lines() if served else ()),
         f"dashboard {url}",
         *([f"metrics {url}/metrics"] if options.metrics else ()),
     ]
@@ -203,7 +204,7 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
         dashboard=url,
         reach=reach,
         upnp=str(provider.forwarding),
-        models=registry_json(registry) if registry else [],
+        models=served.report_json() if served else [],
         rate_micro_per_s=rate,
         **({} if options.price_rule is None else {"price_rule": str(options.price_rule.absolute())}),
         hours=None if options.owner.hours is None else str(options.owner.hours),

@@ -21,6 +21,7 @@ from ...protocol.errors import LocalError, TransientError
 from ...protocol.members.fingerprint import parse_fingerprint
 from ...protocol.units import parse_id
 from ..chain.session import on_terminal
+from .extension import RunOptions
 
 if TYPE_CHECKING:
     from ...protocol.members.member_list import Home
@@ -158,3 +159,8 @@ async def _update_member_list(home: Path) -> None:
 def _tell(text: str) -> None:
     for line in text.splitlines():
         click.echo(plain(line), err=True)
+
+
+class ConsentOptions(RunOptions):
+    def apply(self, ctx: click.Context, options: NodeConfig) -> None:
+        apply_script_consent(ctx, options)

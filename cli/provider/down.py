@@ -18,9 +18,9 @@ from ...node.network import local, staking
 from ...node.network.provider_service import UserService
 from ...node.network.staking import StakeReport, cyx, duration
 from ...node.network.stopping import stop_node
-from ...node.owner.pausing import has_scripts
 from ...node.process import DRAIN_MAX_S, NodeProcess
 from ...node.saved_choices import SavedChoices
+from ...node.status.extension import has_jobs_that_a_pause_ends
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, LocalError
 from ..chain.session import open_wallet
@@ -57,7 +57,7 @@ def down(profile: Profile, unstake: bool, timeout: int, as_json: bool) -> None:
     if record is not None:
         drain_note = ": it saves its work and finishes its juries first" if timeout else ""
         notify(f"stopping the node (process {record.pid}){drain_note}")
-        if has_scripts(folder):
+        if has_jobs_that_a_pause_ends(folder):
             notify("a running script ends for good unless its buyer chose --restart; its files wait for `cyxnode up`")
         stop_node(process, timeout)
     removed = UserService(profile.home, profile.name).remove()

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 from functools import partial
+from typing import Any
 
 from ...common.listen import parse_listen
 from ...common.options import Heading, setting
-from ...node.scripts.config import parse_hosts
+from ...node.script_options import parse_hosts
 from ..node.config import NodeConfig
 from ..node.listening import FIRST_PORT
 from ..options.configured import select_settings
 from ..options.lingering import linger_setting
+
+LIMIT_KEYS = ("script_host", "add_script_host", "script_time_limit")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,3 +52,17 @@ class UpConfig(NodeConfig):
         callback=select_settings,
     )
     keep_stake: bool = setting(False, "Start with the stake that there is, and add none.", env=False, hidden=True)
+
+
+def with_added_hosts(options: UpConfig) -> UpConfig:
+    """Return the options with the hosts of --add-script-host among those of --script-host."""
+    hosts = tuple(dict.fromkeys((*options.scripts.script_host, *options.add_script_host)))
+    return replace(options, scripts=replace(options.scripts, script_host=hosts))
+
+
+def limit_choices(options: UpConfig, values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return what `up.toml` is to keep of the limits that this command gives. `values` is from `options_given`."""
+    choices = {key: values[key] for key in LIMIT_KEYS if key in values}
+    if options.add_script_host:
+        choices["script_host"] = list(options.scripts.script_host)
+    return choices

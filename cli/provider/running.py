@@ -10,7 +10,7 @@ from ...common.text import plain
 from ...node.network import staking
 from ...node.network.provider_service import UserService
 from ...node.process import ProcessRecord
-from ...node.status.script_grants import script_consent, scripts_text
+from ...node.status.extension import script_consent, scripts_text
 from ..options.display import current_display
 from ..options.lingering import offer_lingering
 from ..options.serving import print_ready

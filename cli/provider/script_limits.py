@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -13,24 +12,28 @@ import click
 from ...common.text import duration_text
 from ...node.saved_choices import SavedChoices
 from ...node.scripts.current_limits import ScriptLimits, read_limits, write_limits
-from ...node.status.script_grants import script_consent
-from .options import UpConfig
-
-LIMIT_KEYS = ("script_host", "add_script_host", "script_time_limit")
-
-
-def with_added_hosts(options: UpConfig) -> UpConfig:
-    """Return the options with the hosts of --add-script-host among those of --script-host."""
-    hosts = tuple(dict.fromkeys((*options.scripts.script_host, *options.add_script_host)))
-    return replace(options, scripts=replace(options.scripts, script_host=hosts))
+from ...node.status.extension import script_consent
+from ...node.status.script_grants import withdraw_all
+from .extension import UpSteps
+from .options import LIMIT_KEYS, UpConfig, limit_choices
 
 
-def limit_choices(options: UpConfig, values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return what `up.toml` is to keep of the limits that this command gives. `values` is from `options_given`."""
-    choices = {key: values[key] for key in LIMIT_KEYS if key in values}
-    if options.add_script_host:
-        choices["script_host"] = list(options.scripts.script_host)
-    return choices
+class ScriptSteps(UpSteps):
+    def reset(self, folder: Path) -> None:
+        withdraw_all(folder)
+
+    def report_start(self, folder: Path, options: UpConfig) -> None:
+        report_hosts_at_start(folder, options)
+
+    def change_running_node(
+        self, folder: Path, pid: int, options: UpConfig, values: Mapping[str, Any], changed: list[str]
+    ) -> list[str]:
+        if change_running_limits(folder, pid, options, values):
+            changed = [key for key in changed if key not in LIMIT_KEYS]
+        elif options.add_script_host:
+            changed = [*changed, "add_script_host"]
+        report_running_hosts(folder, pid)
+        return changed
 
 
 def change_running_limits(folder: Path, pid: int, options: UpConfig, values: Mapping[str, Any]) -> bool:

@@ -16,6 +16,7 @@ from ...client.config import UP
 from ...client.profile import program_id
 from ...client.seeds import SeedSources, current_sources, seeds
 from ...common import wsl
+from ...common.extensions import parts
 from ...common.links import lacks_address
 from ...common.systemd import is_service
 from ...ledger.client.routes import token_of
@@ -44,9 +45,9 @@ from ..options.late_link import wait_for_address, wait_for_chain
 from ..options.lingering import offer_lingering
 from ..options.serving import print_ready
 from .consent import confirm
+from .extension import UpSteps
 from .options import UpConfig
 from .running import summary
-from .script_limits import report_hosts_at_start
 
 if TYPE_CHECKING:
     from ...protocol.messages.presence import Capability
@@ -95,7 +96,8 @@ class Startup:
         self.options.profile.identity()
         if not self.options.local:
             self._agree_on_stake()
-        report_hosts_at_start(self._folder, self.options)
+        for steps in parts(UpSteps):
+            steps.report_start(self._folder, self.options)
         if self.options.service:
             self._start_service()
         else:
@@ -310,7 +312,7 @@ class Startup:
         return replace(settings, rate_micro_per_s=proposal.rate, mflop_per_s=default_throughput)
 
     async def _observe_market(self, peers: tuple[str, ...], market: list[Capability]) -> None:
-        from ..models.market import observe
+        from ..market import observe
 
         profile = self.options.profile
         if peers and not self.options.local:

@@ -13,6 +13,7 @@ from click.core import ParameterSource
 
 from ...client.config import SAVED_FILE
 from ...client.profile import identity_folder
+from ...common.extensions import parts
 from ...common.options import options_from, unlisted
 from ...common.systemd import require_systemd
 from ...node.expected_gpu import DeviceRecord
@@ -21,22 +22,15 @@ from ...node.network.starting import wait_until_ready
 from ...node.owner.chosen_hours import describe_override
 from ...node.process import NodeIsRunning, NodeProcess
 from ...node.saved_choices import SavedChoices
-from ...node.status.script_grants import withdraw_all
 from ...protocol.errors import LocalError
-from ..node.script_consent import apply_script_consent
+from ..node.extension import RunOptions
 from ..node.wsl import check_when_idle
 from ..options.configured import DISPLAY_NAME, JOIN_RESULT, select_settings
 from ..options.lingering import check_linger
-from .options import UpConfig
+from .extension import UpSteps
+from .options import UpConfig, limit_choices, with_added_hosts
 from .running import report_already_running, report_invite_effect, update_service
 from .saved import options_given
-from .script_limits import (
-    LIMIT_KEYS,
-    change_running_limits,
-    limit_choices,
-    report_running_hosts,
-    with_added_hosts,
-)
 from .startup import Startup
 
 HARDWARE_KEYS = {"device", "instructions", "slots", "threads", "ray"}  # after a change, the price is proposed again
@@ -91,16 +85,15 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
     if is_overridden and "hours" in explicit_options and "hours" not in changed:
         changed.append("hours")
     if options.reset and NodeProcess(folder).find() is None:
-        withdraw_all(folder)
-    apply_script_consent(ctx, options)
+        for steps in parts(UpSteps):
+            steps.reset(folder)
+    for run_options in parts(RunOptions):
+        run_options.apply(ctx, options)
     check_linger(options.linger, service=options.service)
     check_when_idle(options, is_new="when_idle" in changed)
     if (record := wait_until_ready(NodeProcess(folder), notify)) is not None:
-        if change_running_limits(folder, record.pid, options, explicit_options):
-            changed = [key for key in changed if key not in LIMIT_KEYS]
-        elif options.add_script_host:
-            changed.append("add_script_host")
-        report_running_hosts(folder, record.pid)
+        for steps in parts(UpSteps):
+            changed = steps.change_running_node(folder, record.pid, options, explicit_options, changed)
         report_already_running(options, record, changed)
         report_invite_effect(ctx.meta.get(JOIN_RESULT))
         update_service(options)

@@ -17,9 +17,9 @@ from typing import BinaryIO
 import click
 import msgspec
 
-from ...executor.text.model import check_task
 from ...protocol.errors import LocalError, file_errors
 from ...protocol.inference import InferTask
+from ...protocol.language_model import check_task
 from ...protocol.limits.compute import MODEL_NAME_MAX_CHARS, PROMPT_MAX_BYTES, PROMPTS_MAX, TEMPERATURE_MICRO_MAX
 from ...protocol.limits.shared import MICRO
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import ExitStack, asynccontextmanager
-from pathlib import Path
 
 import trio
 from rich.console import Console
@@ -17,12 +16,12 @@ from ...client.requester.saved_checkpoints import checkpoints_json
 from ...client.requester.status_words import status_text
 from ...client.requester.summary import cost_rows
 from ...client.runs.events import Estimated, Note, RunEvent
-from ...common.installer import shell_line
 from ...common.screen import Show, elapsed_s, print_notes, terminal_bar
 from ...common.text import elapsed_text, plain, unmarked
 from ...scheduler.buyer.log.blocker import RUNNING, BlockerCause, stage_of_cause
 from ...scheduler.buyer.log.phases import FINAL, JobPhase
 from ...scheduler.buyer.request import JobUpdate, Stage
+from ..extension import adapter_hints
 from ..options.display import current_display
 from .prices import show_estimate
 
@@ -219,22 +218,6 @@ def last_lines(result: Result, display: Display = MARKET, validation_step: int |
         lines += [f"{label:13} {text}" for label, text in loss_lines(result.training_loss)]
     lines += comparison_lines(result.start_comparison)
     return lines + (adapter_hints(files["adapter"]) if "adapter" in files else [])
-
-
-def adapter_hints(folder: str) -> list[str]:
-    """Return the commands that work with an adapter. The last is the chat, if any node can serve it."""
-    from ...client.chat.adapter_folder import has_hub_base, read_limitations
-
-    adapter = shell_line(folder)
-    limitations = read_limitations(Path(folder))
-    if limitations.gguf:
-        return [f"to merge it   cyxnode export {adapter} --output FOLDER"]
-    can_chat = has_hub_base(Path(folder)) and not limitations.chat
-    hints = [
-        f"to serve it   cyxnode models add NAME --from {adapter}",
-        f"for Ollama    cyxnode export {adapter} --format gguf --output NAME.gguf",
-    ]
-    return [*hints, f"to chat       cyxnode chat --model {adapter}"] if can_chat else hints
 
 
 def _end_metrics(result: Result) -> list[str]:

@@ -13,11 +13,10 @@ from msgspec import UNSET
 from ...client.network.display import Display
 from ...client.requester.progress import Line
 from ...client.requester.result import Result
+from ...client.requester.script_results import SCRIPT_FILES, adapter_folders, read_stored_result
 from ...client.requester.summary import cost_rows
-from ...client.scripts.download import adapter_folders
 from ...client.scripts.hints import failure_hints
 from ...client.scripts.job import shortened_list
-from ...client.scripts.stored import SCRIPT_FILES, read_stored_result
 from ...client.scripts.terminal import OutputFilter
 from ...common.installer import shell_line
 from ...common.text import plain, size_text

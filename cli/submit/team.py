@@ -22,9 +22,9 @@ from ...protocol.errors import LocalError
 from ...protocol.loss_curve import metric_text
 from ...protocol.units import format_cyx
 from ...scheduler.contract.start_comparison import comparison_json
+from ..extension import adapter_hints
 from .options import SubmitOptions
 from .prices import estimate_json
-from .render import adapter_hints
 
 _NOT_WITH_NODES = {
     "detach": "this process combines the weights after each round",

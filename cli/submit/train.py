@@ -18,11 +18,9 @@ from ...protocol.errors import LocalError
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import Command, bundled, faucet_option, profile_options
 from ..options.spec import spec_options
-from .infer import submit_infer
 from .options import SubmitOptions, detach_option
 from .placing import conclude, estimate_job, show_run
 from .predict import submit_predict
-from .script import submit_script
 from .startup import importing, show_phases
 
 if TYPE_CHECKING:
@@ -227,5 +225,3 @@ def submit_training(
 
 
 submit.add_command(submit_predict)
-submit.add_command(submit_infer)
-submit.add_command(submit_script)

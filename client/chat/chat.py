@@ -12,10 +12,10 @@ import msgspec
 from msgspec import UNSET, Meta
 
 from ...common.screen import print_notes
-from ...executor.text.model import check_task
 from ...protocol.contract.money import earned
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask, Turn
+from ...protocol.language_model import check_task
 from ...protocol.limits.compute import PREDICT_MAX, TEMPERATURE_MICRO_MAX
 from ...protocol.limits.shared import MICRO
 from ...protocol.units import base58

@@ -15,6 +15,7 @@ from ...protocol.inference import InferTask
 from ...protocol.units import MicroCyx, NodeId
 from ...scheduler.buyer.auction.sellers import ANYBODY, Sellers
 from ...scheduler.buyer.conversation import Conversation, ConversationEnded
+from ...scheduler.buyer.converse import converse
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.contract.usage import MeteredResponse
 from ..asking import HostedModel, ModelProviders, conversation_request
@@ -51,7 +52,7 @@ class ChatConnector:
 
             async def buy(providers: ModelProviders) -> tuple[ModelProviders, Conversation]:
                 request = conversation_request(providers, budget, await self.fitted(providers, budget, task))
-                return providers, await stack.enter_async_context(self.service.converse(request))
+                return providers, await stack.enter_async_context(converse(self.service, request))
 
             if isinstance(self.model, ModelProviders):
                 yield await buy(replace(self.model, sellers=replace(self.model.sellers, last=self.sellers.last)))

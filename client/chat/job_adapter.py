@@ -21,9 +21,8 @@ from ..record.entries import RunLink
 from ..requester.adapter import AdapterPlan, plan_of_job, write_adapter_config, write_adapter_weights
 from ..requester.integrity import set_aside_damaged
 from ..requester.job_index import JobIndex
+from ..requester.script_results import adapter_folders, is_script
 from ..requester.session import JobSession
-from ..scripts.download import adapter_folders
-from ..scripts.stored import is_script
 from .adapter_folder import base_of, read_adapter
 
 _SUFFIX = re.compile(r"(.+):(?:base|(?:checkpoint|ckpt-step)-([0-9]{1,9}))")

@@ -10,11 +10,11 @@ from typing import Annotated, Any, cast
 import msgspec
 from msgspec import Meta
 
-from ...executor.text.model import check_task
 from ...prepare.datasets.eval_cases import CASES_DEFAULT, CaseDraw, EvalCase, TrainedPrompts, without_reasoning
 from ...prepare.spec import FinetuneSpec
 from ...protocol.errors import LocalError, PromptError
 from ...protocol.inference import InferTask, Turn
+from ...protocol.language_model import check_task
 from ...protocol.limits.compute import PREDICT_MAX
 from . import scoring
 from .scoring import Metric, Score

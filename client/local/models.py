@@ -10,14 +10,13 @@ import trio
 from ...executor.serving.models.record import read_registry
 from ...protocol.causes import cause_of_exit
 from ...protocol.errors import LocalError
-
-FOLDER = "models"
+from ..profile import MODELS_FOLDER
 
 
 def registry_folders(home: Path, name: str | None) -> list[Path]:
     """Return the model registries in order of precedence: the identity's own, then the home's shared one."""
-    shared = home / FOLDER
-    return [shared] if name is None else [home / name / FOLDER, shared]
+    shared = home / MODELS_FOLDER
+    return [shared] if name is None else [home / name / MODELS_FOLDER, shared]
 
 
 def is_model_registered(home: Path, model: str) -> bool:

@@ -14,6 +14,7 @@ from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
+from ...common.extensions import required_part
 from ...common.phases import begin_phase
 from ...prepare.datasets.homes import datasets_in
 from ...prepare.request import capture_request, prepare_request
@@ -29,10 +30,9 @@ from ..loop import OpenContext, call, call_async, share
 from ..record.describing import prepared_settings
 from ..record.reader import RecordedRun
 from ..record.store import RunRecord
-from ..scripts.job import ScriptJob, script_job_request
-from ..scripts.logs import LogReader
 from .cancelling import deliver_without_session, store_cancellation_of, warn_of_undelivered
 from .estimate import Estimate
+from .extension import ExtensionJob, LogReading
 from .finishing import warn_if_worse, warn_of, warn_of_errors
 from .job_index import open_job_index
 from .queue import NetworkQueue
@@ -47,16 +47,16 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _estimated_request(order: Orderable | ScriptJob, identity: Path, budget: str | float | None) -> JobRequest:
-    if isinstance(order, ScriptJob):
-        return script_job_request(order, terms_of({"budget": budget}), identity, is_estimate=True)
+def _estimated_request(order: Orderable | ExtensionJob, identity: Path, budget: str | float | None) -> JobRequest:
+    if isinstance(order, ExtensionJob):
+        return order._request(terms_of({"budget": budget}), identity, is_estimate=True)
     with datasets_in(identity.parent):
         return prepare_request(order, budget=budget)
 
 
-def _request_for(order: Orderable | ScriptJob, identity: Path, **terms: object) -> JobRequest:
-    if isinstance(order, ScriptJob):
-        return script_job_request(order, terms_of(terms), identity)
+def _request_for(order: Orderable | ExtensionJob, identity: Path, **terms: object) -> JobRequest:
+    if isinstance(order, ExtensionJob):
+        return order._request(terms_of(terms), identity)
     with datasets_in(identity.parent):
         request, prepared = capture_request(order, **terms)
         if isinstance(order, str | PathLike) and request.terms.report_to not in (None, (), ("none",)):
@@ -168,7 +168,7 @@ class Client(BaseClient):
         """Disconnect. Unfinished jobs are detached, and `result` resumes them later."""
         call(self._leave)
 
-    def estimate(self, order: Orderable | ScriptJob, *, budget: str | float | None = None) -> Estimate:
+    def estimate(self, order: Orderable | ExtensionJob, *, budget: str | float | None = None) -> Estimate:
         """Estimate the price and duration of anything that `submit` takes, on the live nodes. It is free."""
         self._check_before_capture(order)
         request = _estimated_request(order, self.account.folder, budget)
@@ -176,7 +176,7 @@ class Client(BaseClient):
 
     def submit(
         self,
-        order: Orderable | ScriptJob,
+        order: Orderable | ExtensionJob,
         *,
         budget: str | float | None = None,
         max_cost: str | float | None = None,
@@ -240,7 +240,7 @@ class Client(BaseClient):
         Control codes are removed, except for colours and those that progress bars need. With `tail`, the output begins
         with that many last lines, as a terminal would show them.
         """
-        reader = LogReader(job, follows=follow, tail=tail)
+        reader = required_part(LogReading).open(job, follows=follow, tail=tail)
         while not reader.is_finished:
             if text := self._call_session(JobSession.read_log, reader):
                 yield text
@@ -280,7 +280,7 @@ class Client(BaseClient):
         """Return the funds that this identity can spend."""
         return self._call_session(JobSession.balance)
 
-    def _check_before_capture(self, order: Orderable | ScriptJob) -> None:
+    def _check_before_capture(self, order: Orderable | ExtensionJob) -> None:
         if not isinstance(order, JobRequest):
             check_reachable(self)
 
@@ -332,7 +332,7 @@ class AsyncClient(BaseClient):
         """Disconnect. Unfinished jobs are detached, and `result` resumes them later."""
         await call_async(self._leave)
 
-    async def estimate(self, order: Orderable | ScriptJob, *, budget: str | float | None = None) -> Estimate:
+    async def estimate(self, order: Orderable | ExtensionJob, *, budget: str | float | None = None) -> Estimate:
         """Estimate a job's price and duration, like `Client.estimate`. Capturing the model blocks the event loop."""
         await call_async(self._join)  # a missing network is reported before the capture
         request = _estimated_request(order, self.account.folder, budget)
@@ -340,7 +340,7 @@ class AsyncClient(BaseClient):
 
     async def submit(
         self,
-        order: Orderable | ScriptJob,
+        order: Orderable | ExtensionJob,
         *,
         budget: str | float | None = None,
         max_cost: str | float | None = None,
@@ -386,7 +386,7 @@ class AsyncClient(BaseClient):
 
     async def logs(self, job: str, *, follow: bool = False, tail: int | None = None) -> AsyncIterator[str]:
         """Yield a script's output in pieces of text, like `Client.logs`."""
-        reader = LogReader(job, follows=follow, tail=tail)
+        reader = required_part(LogReading).open(job, follows=follow, tail=tail)
         while not reader.is_finished:
             if text := await self._call_session(JobSession.read_log, reader):
                 yield text

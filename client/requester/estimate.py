@@ -6,8 +6,9 @@ from dataclasses import dataclass, replace
 
 from ...common.text import duration_text, plain_name
 from ...protocol.errors import LocalError, with_fix
+from ...protocol.job_kinds import traits
 from ...protocol.messages.presence import Capability
-from ...protocol.order import ProgramOrder, ScriptOrder
+from ...protocol.order import ProgramOrder
 from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.quote import Quote
 from ...scheduler.buyer.service import BuyerService
@@ -121,7 +122,7 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
         estimate = replace(estimate, providers=tuple(sorted(providers)), shows_prices=display.shows_prices)
     if jury is not None and not jury.min_jury:
         estimate = replace(estimate, not_verified=jury.cause)
-    if isinstance(request.order, ScriptOrder):
+    if traits(request.kind).runs_buyers_code:
         return replace(estimate, not_verified="no juror can verify a script", needs_consent=True)
     if not isinstance(request.order, ProgramOrder):
         return estimate

@@ -10,8 +10,8 @@ from typing import Any
 from ...common.files import read_or_map, set_aside
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import file_errors
-from ..scripts.stored import read_stored_result
 from .saved_checkpoints import read_index
+from .script_results import read_stored_result
 
 DAMAGED_SUFFIX = ".damaged"
 _LENGTH_BYTES = 8

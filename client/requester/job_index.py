@@ -29,8 +29,8 @@ from ..programs import ProgramFiles
 from ..record.entries import RunLink
 from ..record.store import RunRecord
 from ..record.writer import JobWriter
-from ..scripts.stored import SCRIPT_FILES, StoredScript
 from .locations import resolve_location
+from .script_results import SCRIPT_FILES, StoredScript
 
 FIX_ID = "see cyxnode job list; --home and --name select the buyer; job watch takes the full id of anybody's job"
 

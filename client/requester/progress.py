@@ -76,7 +76,7 @@ def stage_text(stage: Stage | RunEvent, display: Display, unit_name: str = "unit
 
     `unit_name` is for the work of a checkpoint. A claim is counted as the chain bills it, which can exceed its steps.
     """
-    is_time = unit_name == unit_word("script")
+    is_time = unit_name == "seconds"
     unit_name = unit_name if stage.name == "checkpoint" or is_time else "units"
     name = stage.outcome or stage.name
     label = stage_label(name, unverified=stage.unverified)

@@ -21,11 +21,10 @@ from ..record.activity import JobActivity
 from ..record.comparison import comparison_of
 from ..record.run_view import RunView, step_counts
 from ..record.states import JobState
-from ..scripts.download import missing_checkpoints
-from ..scripts.stored import read_stored_result
 from ..world import SystemClock
 from .pinning import ANSWERS_FIX, pin_result
 from .saved_checkpoints import checkpoint_files, read_index
+from .script_results import missing_checkpoints, read_stored_result
 from .worker_figures import worker_figures
 
 

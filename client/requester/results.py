@@ -23,12 +23,12 @@ from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.request import JobResult
 from ...scheduler.contract.start_comparison import comparison_json
 from ..json_keys import with_standard_keys
-from ..scripts.stored import SCRIPT_FILES
 from .delivery import deliver
 from .integrity import json_object
 from .job_index import RESULT_FILES, RESULTS
 from .result import Result
 from .saved_checkpoints import checkpoints_json, write_checkpoints
+from .script_results import SCRIPT_FILES
 
 _FOLDER_FIX = "free some disk space, or choose another folder"
 RESULT_KINDS: Mapping[JobKind, str] = {

@@ -12,15 +12,15 @@ from pathlib import Path
 import structlog
 import trio
 
+from ...common.extensions import part_for_kind
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import LocalError
 from ...protocol.job_kinds import traits
-from ...protocol.order import ScriptOrder, SlotOrder, TrainOrder
+from ...protocol.order import SlotOrder, TrainOrder
 from ...protocol.units import Precision, base58, format_cyx, format_sol
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.job_run import JobRun
 from ...scheduler.buyer.log.blocker import BlockerCause, stage_of_cause
-from ...scheduler.buyer.log.commands import write_command
 from ...scheduler.buyer.log.job_log import JobLog, newest_numbers, numbers_named, read_job_log
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.purchase.unpaid import AcceptedWork
@@ -49,14 +49,11 @@ from ..record.run_view import RunView, needs_report
 from ..record.states import DELAYS
 from ..record.store import RunRecord
 from ..record.writer import JobWriter
-from ..scripts.download import download_result
-from ..scripts.logs import LogReader
-from ..scripts.secret_consent import secrets_warning
-from ..scripts.stored import StoredScript, is_script
 from .adapter import plan_of_job, with_home
 from .cancelling import store_cancellation, warn_of_undelivered
 from .estimate import Estimate, estimate_of
-from .finishing import finish, keep_checkpoint, warn_of
+from .extension import KindClient, LogSource
+from .finishing import finish, keep_checkpoint
 from .followed import FollowedJob
 from .integrity import set_aside_damaged
 from .job_index import RESULTS, JobIndex
@@ -65,6 +62,7 @@ from .queue import NetworkQueue, read_queue, with_own_jobs
 from .result import Result, read_result
 from .results import check_free_space, ensure_writable, result_saver, save_result
 from .saved_checkpoints import written_checkpoints
+from .script_results import StoredScript
 from .summary import JobSummary, summarise
 from .worker_reports import ask_workers
 
@@ -175,12 +173,13 @@ class JobSession:
         job = replace(job, request=request) if isinstance(job, Quote) else request
 
         writer = JobWriter(self.folder, request.run) if request.run else None
+        kind_client = part_for_kind(KindClient, request.kind)
 
         def on_priced(quote: Quote) -> None:
             if writer is not None and isinstance(quote.request.order, TrainOrder):
                 writer.set_order(quote.request.order)
-            if warning := secrets_warning(self.service, quote.request):
-                warn_of(warning, "name the members who may run the job, with --node or node=")
+            if kind_client is not None:
+                kind_client.on_priced(self.service, quote.request)
 
         async def work(run: JobRun) -> JobResult:
             return await run.submit(job, stored_location(folder, self.folder), detach=detach, on_priced=on_priced)
@@ -195,9 +194,9 @@ class JobSession:
                 await followed_job.run.stop_handled.wait()
             raise
         finally:
-            if isinstance(request.order, ScriptOrder) and (number := followed_job.run.recorder.job_log.number):
+            if kind_client is not None and (number := followed_job.run.recorder.job_log.number):
                 with suppress(LocalError):  # A full disk must not hide the id of a job that has been placed.
-                    write_command(self.service.party.journal, number, request.order, request.recipe)
+                    kind_client.on_placed(self.service.party.journal, number, request)
 
     async def wait_for_provider(self, request: JobRequest) -> JobRequest:
         """Wait as `BuyerService.wait_for_provider` does, and tell the observer why. The caller has opened a draft."""
@@ -405,8 +404,9 @@ class JobSession:
         can_fetch = not (traits(job_log.kind).is_interactive or job_log.is_deleted) and job_log.archived is None
         if can_fetch and (damage or is_missing or (fetch_again and "manifest" not in files)):
             await self._resume(job_log).wait_finished()
-        if can_fetch and is_script(job_log.kind):
-            await self._download_files(self.job_index.script(job_log), self.observe, checkpoints=checkpoints)
+        if can_fetch:
+            results = self.job_index.results_folder(job_log)
+            await self._download_files(job_log, results, self.observe, checkpoints=checkpoints)
         if not job_log.account.is_final:
             await self.service.funds.bookkeeper.try_update(job_log.number)
             job_log.read_costs()
@@ -426,18 +426,22 @@ class JobSession:
         """Return the current state of a script job. Raises LocalError for another kind of job."""
         return self.job_index.script(self.job_index.find(name))
 
-    async def read_log(self, reader: LogReader) -> str:
+    async def read_log(self, reader: LogSource) -> str:
         """Return the next text of a script's log."""
         return await reader.read(self.service.party.wire, self.script)
 
     async def _download_files(
-        self, script: StoredScript, observe: Callable[[JobUpdate], None] | None, *, checkpoints: bool = False
+        self, job_log: JobLog, results: Path, observe: Callable[[JobUpdate], None] | None, *, checkpoints: bool = False
     ) -> None:
+        """Download the files that a job's result names, if its kind has any."""
+
         def report(detail: str) -> None:
             if observe is not None:
                 observe(Stage(FILES, self.service.party.wire.clock.unix_ms(), detail))
 
-        await download_result(self.service.purchases.records.data, script, report, checkpoints=checkpoints)
+        if (kind_client := part_for_kind(KindClient, job_log.kind)) is not None:
+            data = self.service.purchases.records.data
+            await kind_client.download(data, job_log, results, report, checkpoints=checkpoints)
 
     async def balance(self) -> Balance:
         """Read the identity's funds from the chain."""
@@ -536,8 +540,7 @@ class JobSession:
             with job.scope, self.service.routing_events(job.run):
                 result = await work(job.run)
                 save_result(result, results)
-                if is_script(result.kind):
-                    await self._download_files(StoredScript(job.run.job.log, results), job.run.recorder.observe)
+                await self._download_files(job.run.job.log, results, job.run.recorder.observe)
                 job.encoded_answers = result.result if result.kind == "infer" else None
                 failure = None
         except Exception as error:

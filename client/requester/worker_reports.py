@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.errors import RemoteError, TransientError
+from ...protocol.job_kinds import kind_of_pool
 from ...protocol.messages.queue import QueueList
-from ...protocol.pool_ids import SCRIPT_POOL
 from ...protocol.units import NodeId, base58
 from ...scheduler.buyer.log.blocker import Blocker, BlockerCause, chain_blocker
 from ...scheduler.buyer.log.delays import delay_of
@@ -63,8 +63,8 @@ async def _ask_about(wire: Wire, contract: Contract, listing: QueueList | None, 
         listing = await ask_queue(wire, contract.worker, contract.job)  # Only this request lists a closed contract.
     if (entry := next((entry for entry in listing.entries if entry.job == contract.job), None)) is None:
         return JobActivity(JobState.UNKNOWN, "its worker does not list it")
-    if contract.terms.pool == SCRIPT_POOL:  # Until we know the worker's release, it lists a script as a training.
-        entry = replace(entry, kind="script")
+    if kind := kind_of_pool(contract.terms.pool):  # Until we know the worker's release, it lists that as a training.
+        entry = replace(entry, kind=kind)
     now_ms = wire.clock.unix_ms()
     activity = entry_activity(entry, listing.sent_at_ms, now_ms)
     if entry.state == "closed":

@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 import os
-import re
 import shutil
-import sys
-import unicodedata
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from hashlib import sha256
 from pathlib import Path
 
 import structlog
@@ -20,7 +16,6 @@ from msgspec import UNSET, UnsetType
 
 from ...common.files import move_durably, replace_file, set_aside, sync_folder, write_atomically
 from ...common.text import size_text
-from ...prepare.finetuning.settings import CONFIG, WEIGHTS
 from ...protocol.envelope.cid import chunks_in
 from ...protocol.errors import CyxError, DiskFull, LocalError, RemoteError, TransientError, file_errors
 from ...protocol.limits.data import RESULT_MIN_BYTES_PER_S, SERVED_PER_PEER_MAX
@@ -30,81 +25,14 @@ from ...protocol.units import JobId, NodeId
 from ...scheduler.buyer.scripts.output import fetch_script_result, fetch_snapshot, release_files
 from ...scheduler.data.service import DataService
 from ...scheduler.wire.supervision import plain_nursery
+from ..requester.local_paths import file_places, local_places
+from ..requester.script_results import StoredScript, missing_checkpoints
 from .selection import DOWNLOAD_MARKER
-from .stored import StoredScript, checkpoint_sizes, read_stored_result
 
 log = structlog.get_logger()
 PARTIAL_SUFFIX = ".partial"
-NAME_MAX_BYTES = 255
-_WINDOWS_CHARACTERS = re.compile(r'[<>:"|?*]|[. ]$|~(?=[0-9])')  # "NAME~1" is the short form of another name.
-_WINDOWS_DEVICES = re.compile(r"(?i)(?:con|prn|aux|nul|conin\$|conout\$|(?:com|lpt)[0-9¹²³]) *(?:\..*)?")
-_GIT_STORES = ("objects", "commondir")  # With one of them and a file HEAD, git takes a folder for a repository.
 DISK_FIX = "free some disk space, and run the command again"
 _Target = tuple[Path, int, int | UnsetType]  # a file's place, its size and its modification time
-
-
-def local_paths(paths: Iterable[str], *, folds_case: bool, is_refilled: bool = False) -> dict[str, str]:
-    """Return where each file of a manifest is stored, relative to its folder. No two paths get the same place.
-
-    A name changes only if it has to. `folds_case` stands for the file systems of Windows and macOS, on which it must
-    also differ from others by more than case, and must not be a device or a drive. If the folder `is_refilled`, a
-    later download could add what makes a HEAD that of a repository.
-    """
-    places = {"": ""}
-    used_keys = set[str]()
-    ordered_paths = sorted(paths)
-    git_heads = _git_heads(ordered_paths)
-    if is_refilled:
-        git_heads.update(path for path in ordered_paths if path.rpartition("/")[2].upper() == "HEAD")
-
-    def key_of(path: str) -> str:
-        return unicodedata.normalize("NFKC", path.upper()).casefold() if folds_case else path
-
-    def place(path: str) -> str:
-        if path not in places:
-            parent, _, name = path.rpartition("/")
-            prefix = f"{places[parent]}/" if parent else ""
-            name = f"_{name}" if path in git_heads else _safe_name(name, folds_case=folds_case)
-            while key_of(prefix + name) in used_keys or len(name.encode()) > NAME_MAX_BYTES:
-                name = f"{sha256((path + name).encode()).hexdigest()[:8]}-{name[-50:]}"
-            used_keys.add(key_of(prefix + name))
-            places[path] = prefix + name
-        return places[path]
-
-    for path in ordered_paths:
-        for separator in re.finditer("/", path):
-            place(path[: separator.start()])
-    return {path: place(path) for path in ordered_paths}
-
-
-def _git_heads(paths: Sequence[str]) -> set[str]:
-    """Return the files by which git would take their folder for a repository, and so run what its settings name."""
-    folders = set[tuple[str, ...]]()
-    for path in paths:
-        names = path.split("/")
-        folders.update(tuple(names[:depth]) for depth, name in enumerate(names) if name.casefold() in _GIT_STORES)
-    heads = (path for path in paths if path.rpartition("/")[2].casefold() == "head")
-    return {path for path in heads if tuple(path.split("/")[:-1]) in folders}
-
-
-def _safe_name(name: str, *, folds_case: bool) -> str:
-    if folds_case:
-        name = _WINDOWS_CHARACTERS.sub("_", name)
-    # The settings in .git name programs, which a shell's prompt or an editor would run.
-    is_reserved = name.lower() == ".git" or (folds_case and _WINDOWS_DEVICES.fullmatch(name))
-    return f"_{name}" if is_reserved else name
-
-
-def local_places(folder: Path, paths: Iterable[str], *, is_refilled: bool = False) -> dict[str, Path]:
-    """Return the place of each file in an existing folder, by its path on the worker."""
-    twin = folder.with_name(folder.name.swapcase())
-    folds_case = sys.platform == "win32" or (twin != folder and twin.exists())
-    places = local_paths(paths, folds_case=folds_case, is_refilled=is_refilled)
-    return {path: folder / local_path for path, local_path in places.items()}
-
-
-def file_places(folder: Path, files: Iterable[FileEntry]) -> dict[str, Path]:
-    return local_places(folder, (entry.path for entry in files))
 
 
 def check_inside(path: Path, folder: Path) -> None:
@@ -133,24 +61,6 @@ def mark_download_folder(folder: Path) -> None:
     with file_errors(folder, field="output", fix="name a new folder"):
         folder.mkdir(parents=True, exist_ok=True)
         (folder / DOWNLOAD_MARKER).touch()
-
-
-def missing_checkpoints(result: ScriptResult | None, folder: str | None) -> dict[str, int]:
-    """Return the size of each intermediate checkpoint that is not complete in a result's folder, by its path."""
-    if result is None or folder is None:
-        return {}
-    places = file_places(Path(folder), result.files)
-    return checkpoint_sizes(entry for entry in result.files if not os.path.lexists(places[entry.path]))
-
-
-def adapter_folders(files: Mapping[str, str]) -> list[Path]:
-    """Return the folders with a PEFT adapter in safetensors format among a script's `Result.files`, outermost first."""
-    result = read_stored_result(files.get("manifest"))
-    if result is None or "folder" not in files:
-        return []
-    paths = file_places(Path(files["folder"]).absolute(), result.files).values()
-    folders = [path.parent for path in paths if path.name == CONFIG and os.path.isfile(path.with_name(WEIGHTS))]
-    return sorted(folders, key=lambda folder: len(folder.parts))
 
 
 def _missing_files(folder: Path, files: Sequence[FileEntry], checkpoints: bool) -> tuple[Path, dict[Path, FileEntry]]:

@@ -28,6 +28,7 @@ from ...protocol.scripts import Continuation, UploadDetails
 from ...scheduler.buyer.request import JobRequest, in_mb
 from ...scheduler.buyer.scripts.request import script_request
 from ...scheduler.buyer.terms import JobTerms, parse_duration
+from ..requester.extension import ExtensionJob
 from .dependencies import add_lock_files, check_dependencies, dependency_files, requirement_lines
 from .entry_point import entry_point
 from .git_snapshot import git_snapshot
@@ -54,7 +55,7 @@ _SIZE = re.compile(r"(?i)([0-9]{1,6}(?:\.[0-9]{1,3})?) ?([MG])(I?)B?")
 
 
 @dataclass(frozen=True, slots=True)
-class ScriptJob:
+class ScriptJob(ExtensionJob):
     """A script, a notebook or a command that runs with its folder on a member's node. It is not verified.
 
     `script` is a path or a program's name, and `args` are its arguments. `folder` is uploaded, by default the script's
@@ -81,6 +82,9 @@ class ScriptJob:
     vram: str | None = None
     gpus: int | None = None
     allow_large_upload: bool = False
+
+    def _request(self, terms: JobTerms, identity: Path, *, is_estimate: bool = False) -> JobRequest:
+        return script_job_request(self, terms, identity, is_estimate=is_estimate)
 
 
 @dataclass(frozen=True, slots=True)

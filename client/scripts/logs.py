@@ -13,8 +13,9 @@ from ...protocol.limits.scripts import LOG_MAX_BYTES, LOG_PIECE_BYTES
 from ...scheduler.buyer.scripts.output import ask_output
 from ...scheduler.wire.wire import Wire
 from ..limits import LOG_POLL_S, LOG_RETRY_S, TAIL_LINE_BYTES, TAIL_MAX_BYTES, TAIL_MIN_BYTES
+from ..requester.extension import LogReading
+from ..requester.script_results import StoredScript
 from .screen import Screen
-from .stored import StoredScript
 from .terminal import OutputFilter, page_text
 
 _LINE_START = re.compile(rb"(?<=\n)|(?=\r[^\n])")
@@ -156,3 +157,8 @@ class LogReader:
         if tail is None:
             return text
         return self.filter.show_instead(Screen(text).last_lines(tail, restores_cursor=not self.is_finished))
+
+
+class ScriptLogs(LogReading):
+    def open(self, job: str, *, follows: bool, tail: int | None) -> LogReader:
+        return LogReader(job, follows=follows, tail=tail)

@@ -16,9 +16,9 @@ from ...protocol.scripts import LACKS
 from ...scheduler.buyer.scripts.output import fetch_script_result
 from ...scheduler.buyer.terms import JobTerms
 from ...scheduler.data.service import DataService
+from ..requester.script_results import StoredScript
 from .job import CheckedScript, ScriptJob, check_script
 from .recipe import EarlierJob, Recipe
-from .stored import StoredScript
 from .variables import read_variables
 
 

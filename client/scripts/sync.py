@@ -24,7 +24,8 @@ from ...protocol.messages.scripts import ListedFile, Listing
 from ...protocol.units import JobId, NodeId
 from ...scheduler.buyer.scripts.output import ask_file_piece, ask_listing, check_serves_files
 from ...scheduler.wire.wire import Wire
-from .download import DISK_FIX, check_inside, local_places, set_modified_time
+from ..requester.local_paths import local_places
+from .download import DISK_FIX, check_inside, set_modified_time
 from .selection import DOWNLOAD_MARKER
 
 DEFAULT_PATTERNS = ("*tfevents*",)

@@ -18,9 +18,11 @@ from dataclasses import replace
 from importlib import import_module
 from typing import TYPE_CHECKING, assert_never, cast
 
+from ...common.extensions import parts, required_part
 from ...common.frame_stack import reserves_frames
 from ...protocol.causes import shortened
 from ...protocol.errors import CyxError, DeviceFailed, ExecutionFailed
+from ...protocol.language_model import ModelFiles
 from ...protocol.limits.verification import PIECE_BYTES
 from ...protocol.ports.compute import BatchDone, ComputeMode, Order, TrialResult
 from ...protocol.tree import Part, ShownState
@@ -29,10 +31,10 @@ from ..data.mapped import map_file
 from ..device.determinism import CpuSettings, Instructions, configure_environment
 from ..device.failures import AllocationFailed, translate_torch_errors
 from ..limits import THREAD_STACK_BYTES, THREADS_PER_CORE, WORKER_TIME_MAX_S
-from ..text.model import ModelFiles
 from ..training.case import WantedChunks
 from . import landlock, parent, seccomp
 from .defects import why_plain_mode
+from .extension import LoadedModel, TextGeneration
 from .large import RESULT, pieces_of
 from .sandbox import (
     GPU_FILES,
@@ -77,7 +79,6 @@ if TYPE_CHECKING:
     import torch
 
     from ...protocol.ports.compute import Finding
-    from ..text.generation import TorchGenerator
     from ..training.judge import Judging
     from .programs import ProgramWork
 
@@ -174,13 +175,12 @@ class WorkerService(Service):
         try:
             from ..device import description, determinism, startup, vram_cap
             from ..kernels import registry
-            from ..text import generation
             from ..training import work
             from . import programs
 
             self._training = work
             self._programs = programs
-            self._generation = generation
+            parts(TextGeneration)  # A forked worker then need not import it.
             self._startup = startup
             determinism.pin_torch()
             self._device = self._open_gpu(options) if self._gpu else description.CPU
@@ -305,9 +305,9 @@ class WorkerService(Service):
             case LoadModel():
                 return self._load_model(command)
             case Generate():
-                return GenerationDone(self._drive(self._generation.generate(self._generator)))
+                return GenerationDone(self._drive(self._model.generate()))
             case CheckGeneration(response):
-                return self._drive(self._generation.check(self._generator, response))
+                return self._drive(self._model.check(response))
             case _:
                 assert_never(command)
 
@@ -372,7 +372,7 @@ class WorkerService(Service):
     def _load_model(self, command: LoadModel) -> Alive:
         allow_mapped(0)
         model = ModelFiles(command.manifest, command.program, command.weights)
-        self._generator: TorchGenerator = self._generation.TorchGenerator(model, command.task, self._device)
+        self._model: LoadedModel = required_part(TextGeneration).load(model, command.task, self._device)
         return Alive()
 
     def _poll_commands(self) -> None:

@@ -17,6 +17,7 @@ import trio
 from ...protocol.contract.pools import is_large
 from ...protocol.errors import DeviceBusy, DeviceFailed, ExecutionFailed, LocalError
 from ...protocol.inference import InferTask
+from ...protocol.language_model import ModelFiles, check_manifest, check_task
 from ...protocol.limits.data import LOAD_MB_PER_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.ports.compute import Finding, JudgingTask, Order, RevealState
@@ -27,7 +28,6 @@ from ..device.class_digest import class_digest
 from ..device.determinism import DEFAULT_CPU_SETTINGS, CpuSettings, DeviceChoice
 from ..device.failures import UnexplainedFailure
 from ..limits import WORKER_HEARTBEAT_TIMEOUT_S, WORKER_TIME_MAX_S, WORKERS_MAX
-from ..text.model import ModelFiles, check_manifest, check_task
 from .budget import HostBudget
 from .capacity import SlotCapacity, default_memory_bytes
 from .code_paths import code_paths, confirmed_finding

@@ -18,6 +18,7 @@ import msgspec
 from ...protocol.causes import cause_of
 from ...protocol.errors import CyxError, DeviceBusy, DeviceFailed, DiskFull, ExecutionFailed, LocalError, RemoteError
 from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
+from ...protocol.language_model import ModelManifest
 from ...protocol.limits.compute import ANSWERS_MAX_BYTES
 from ...protocol.limits.verification import PERTURBED_RUNS_MAX, PIECE_BYTES
 from ...protocol.ports.compute import BatchDone, ComputeMode, Finding, TrialResult, WorkDone
@@ -28,7 +29,6 @@ from ..device.failures import UnexplainedFailure
 from ..device.memory import GpuMemory
 from ..device.notices import MemoryNeed, Notice
 from ..limits import KERNEL_CACHE_MAX_BYTES, WORKER_FRAME_MAX_BYTES, WORKER_REPORT_MAX_BYTES
-from ..text.model import ModelManifest
 from ..training.case import ClaimUnderReview, StateRequest, WantedChunks
 from .defects import Defect
 

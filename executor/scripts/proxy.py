@@ -16,9 +16,9 @@ from contextlib import suppress
 import psutil
 import trio
 
+from ...common.allowed_hosts import WEB_PORTS, Host, parse_host
 from ...common.commands import cyxnode_command
 from . import limits
-from .settings import WEB_PORTS, Host, parse_host
 
 _NAT64 = ipaddress.ip_network("64:ff9b::/96")
 _REQUEST_LINE = re.compile(r"CONNECT (\S+) HTTP/1\.[01]|([A-Z]+) http://([^/?\s]+)(\S*) (HTTP/1\.[01])")

@@ -12,9 +12,9 @@ from collections.abc import Sequence
 import numpy as np
 
 from ...protocol.inference import Generated, InferenceCheck, InferTask, StopReason
+from ...protocol.language_model import EXCESS_MAX_PPM
 from ...protocol.limits.shared import MICRO
 from .engine import Engine, Tolerance, text_of
-from .model import EXCESS_MAX_PPM
 
 
 def refusal(reason: str) -> InferenceCheck:

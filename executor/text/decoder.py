@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import ExecutionFailed, LocalError
+from ...protocol.language_model import ModelFiles, check_manifest
 from ..data.tensors import BadTensors, layout_of, read_tensors
 from ..data.tokens import END, VOCABULARY, encode_prompt, spell
 from ..program.calls import GraphRunner
@@ -23,7 +24,6 @@ from ..program.document import ProgramDocument
 from ..program.draws import RandomStream
 from ..steps.layout import aligned_copy
 from .engine import FLOAT32
-from .model import ModelFiles, check_manifest
 
 LOGITS = "logits"
 _PADDINGS = 0, END

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator
+from dataclasses import dataclass
 from hashlib import sha256
 
 import torch
 
 from ...protocol.errors import LocalError
-from ...protocol.inference import InferTask
+from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
+from ...protocol.language_model import ModelFiles
 from ..data.tokens import encode_prompt
 from ..device.failures import translate_torch_errors
+from ..sandbox.extension import LoadedModel, TextGeneration
 from .decoder import Decoder, check_model
-from .model import ModelFiles
 from .writing import TextGenerator, check, encode_prompts, generate
 
 __all__ = ["TorchGenerator", "check", "generate"]
@@ -29,3 +32,19 @@ class TorchGenerator(TextGenerator):
             raise LocalError("does not match the weights", field="model.digest", fix="fetch the weights again")
         with translate_torch_errors():
             super().__init__(Decoder(document, context, model.weights, device), task)
+
+
+@dataclass(frozen=True, slots=True)
+class _LoadedModel:
+    generator: TorchGenerator
+
+    def generate(self) -> Generator[TokensGenerated | None, None, tuple[Generated, ...]]:
+        return generate(self.generator)
+
+    def check(self, claimed: Generated) -> Generator[None, None, InferenceCheck]:
+        return check(self.generator, claimed)
+
+
+class TorchGeneration(TextGeneration):
+    def load(self, model: ModelFiles, task: InferTask, device: torch.device) -> LoadedModel:
+        return _LoadedModel(TorchGenerator(model, task, device))

@@ -11,9 +11,9 @@ from numpy.typing import NDArray
 
 from ...protocol.errors import LocalError
 from ...protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokensGenerated
+from ...protocol.language_model import EXCESS_MAX_PPM, check_task
 from ...protocol.limits.shared import MICRO
 from ...protocol.token_ids import read_token_ids
-from .model import EXCESS_MAX_PPM, check_task
 
 DISTANCE_MAX = 0.01
 """The largest cosine distance between two honest machines' embeddings, allowing for 8-bit weights and sums."""

@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 
 from ...protocol.errors import LocalError
 from ...protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokenLogprobs, TokensGenerated
+from ...protocol.language_model import check_task
 from ..data.tokens import TextStream
 from ..device.failures import translate_torch_errors
 from ..limits import TOKENS_DELAY_MAX_MS
@@ -22,7 +23,6 @@ from .claimed_text import judge, malformed, refusal, stop_reason
 from .constrained import GrammarCursor
 from .engine import Engine, text_of
 from .logprobs import token_logprobs
-from .model import check_task
 from .penalties import penalised
 from .sampling import SamplingParameters, choose, gaps
 

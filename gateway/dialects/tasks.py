@@ -12,9 +12,9 @@ from starlette.types import Scope
 
 from ...client.chat.output_limit import NO_LIMIT
 from ...executor.text.grammar import check_schema
-from ...executor.text.model import check_task
 from ...protocol.errors import LocalError
 from ...protocol.inference import Effort, InferTask, Turn
+from ...protocol.language_model import check_task
 from ...protocol.token_ids import TOKEN_ID_MAX, write_token_ids
 from ...protocol.tool_text import call_text
 from ..limits import STOP_WORD_MAX_CHARS, STOP_WORDS_MAX

@@ -12,9 +12,9 @@ from msgspec import UNSET
 from starlette.types import Receive, Scope, Send
 
 from ...client.asking import ModelProviders
-from ...executor.text.model import check_task
 from ...protocol.errors import LocalError, PromptError, TransientError
 from ...protocol.inference import InferTask
+from ...protocol.language_model import check_task
 from ...protocol.limits.compute import PROMPTS_MAX
 from ...scheduler.wire.supervision import plain_nursery
 from ..limits import EMBEDDING_BATCH_BYTES, TEXTS_MAX

@@ -27,6 +27,7 @@ from ...protocol.units import JobId, MicroCyx, NodeId, base58
 from ...scheduler.buyer.auction.busy import NodesBusy
 from ...scheduler.buyer.auction.sellers import Sellers
 from ...scheduler.buyer.conversation import ConversationEnded
+from ...scheduler.buyer.converse import converse
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.contract.usage import MeteredResponse
@@ -321,7 +322,7 @@ class Router:
         connection = None
         failure = CyxError("no contract could be opened")
         try:
-            async with self.service.converse(request, is_in_server=True) as conversation:
+            async with converse(self.service, request, is_in_server=True) as conversation:
                 with pool.add(conversation) as connection, connection.scope:
                     await trio.sleep_forever()
         except CyxError as error:

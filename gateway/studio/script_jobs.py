@@ -8,9 +8,9 @@ import trio
 from msgspec import Struct
 from starlette.requests import Request
 
+from ...client.requester.script_results import StoredScript
 from ...client.scripts.logs import log_tail, needs_worker
 from ...client.scripts.script_command import script_command
-from ...client.scripts.stored import StoredScript
 from ...protocol.errors import CyxError
 from ..jobs.looking import VisibleJobs
 from ..limits import SCRIPT_LOG_TIMEOUT_S

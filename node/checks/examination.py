@@ -13,6 +13,7 @@ from ...client.network.membership import joined_invite, stored_providers
 from ...client.profile import Profile, load_key, program_id
 from ...client.seeds import SeedSources, seeds
 from ...client.world import SystemClock
+from ...common.extensions import parts
 from ...common.listen import parse_listen
 from ...common.wsl import is_wsl2
 from ...executor.limits import WORKER_START_TIMEOUT_S
@@ -31,12 +32,10 @@ from ..process import NodeProcess
 from . import machine
 from .checkup import Check, in_sequence, in_thread, success
 from .discovery import DhtCheck
+from .extension import DoctorChecks
 from .gpu import check_gpu
-from .models import check_models
 from .network import ChainChecks, PeerChecks
 from .reach import ReachChecks
-from .script_hosts import allowed_hosts, check_script_hosts
-from .scripts import check_scripts, has_script_consent
 from .wsl import check_wsl
 
 
@@ -141,8 +140,7 @@ class Examination:
         if not port and self.is_network_local():
             check_port = in_thread(lambda: [success("any port will do, since the network is on this machine alone")])
             check_reachability = in_thread(lambda: [success("no other machine needs to reach this node")])
-        has_consent = has_script_consent(self.folder)
-        return (
+        core_checks = (
             Check("python", in_thread(machine.check_python)),
             Check("packages", in_thread(machine.check_packages)),
             Check("disk", in_thread(lambda: machine.check_disk(self.profile.home))),
@@ -154,14 +152,7 @@ class Examination:
                 ),
             ),
             Check("sandbox", in_thread(machine.check_sandbox)),
-            *([Check("scripts", in_thread(lambda: check_scripts(self.folder)))] if has_consent else []),
-            *(
-                [Check("hosts", in_thread(lambda: check_script_hosts(allowed_hosts(self.folder))))]
-                if has_consent
-                else []
-            ),
             Check("gpu", check_gpu, WORKER_START_TIMEOUT_S),
-            Check("models", lambda: check_models(self.profile.home, self.profile.name), WORKER_START_TIMEOUT_S),
             *([Check("wsl", in_thread(lambda: check_wsl(port)))] if is_wsl2() else []),
             Check("port", check_port),
             Check("rpc", chain.rpc),
@@ -173,3 +164,10 @@ class Examination:
             Check("reach", check_reachability),
             Check("dht", discovery.dht),
         )
+        added_checks = [part.checks(self.folder) for part in parts(DoctorChecks)]
+        checks = []
+        for check in core_checks:
+            checks.append(check)
+            for checks_by_name in added_checks:
+                checks += checks_by_name.get(check.name, ())
+        return tuple(checks)

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from ...executor.limits import WORKER_START_TIMEOUT_S
 from ...protocol.limits.shared import MICRO
 from ..hardware.configured import configured_plan
 from ..hardware.model_device import find_model_device
-from .checkup import CheckResult, success, warning
+from .checkup import Check, CheckResult, success, warning
+from .extension import DoctorChecks
+
+
+class ModelChecks(DoctorChecks):
+    def checks(self, folder: Path) -> Mapping[str, Sequence[Check]]:
+        return {"gpu": (Check("models", lambda: check_models(folder.parent, folder.name), WORKER_START_TIMEOUT_S),)}
 
 
 async def check_models(home: Path, name: str) -> Sequence[CheckResult]:

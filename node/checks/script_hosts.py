@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from ...common.allowed_hosts import parse_host
 from ...common.commands import cyxnode_command
-from ...executor.scripts.settings import parse_host
 from ...protocol.errors import LocalError
 from ..process import NodeProcess
 from ..saved_choices import SavedChoices

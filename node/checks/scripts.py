@@ -4,22 +4,31 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from ...common.systemd import systemctl
+from ...executor.scripts.settings import SCRIPTS_FOLDER
 from ...protocol.errors import LocalError
 from ...protocol.limits.scripts import STOP_GRACE_S
-from ..scripts.config import SCRIPTS_FOLDER
-from ..status.script_grants import script_consent, scripts_text
-from .checkup import CheckResult, success, warning
+from ..status.extension import script_consent, scripts_text
+from .checkup import Check, CheckResult, in_thread, success, warning
+from .extension import DoctorChecks
+from .script_hosts import allowed_hosts, check_script_hosts
 
 _SHUTDOWN_TIMEOUT_S = 120  # systemd's own default for a user's services
 
 
-def has_script_consent(folder: Path) -> bool:
-    """Return whether the owner has allowed anybody's scripts, even if that consent is now damaged."""
-    return any(script_consent(folder))
+class ScriptChecks(DoctorChecks):
+    def checks(self, folder: Path) -> Mapping[str, Sequence[Check]]:
+        if not any(script_consent(folder)):  # A damaged consent counts too.
+            return {}
+        return {
+            "sandbox": (
+                Check("scripts", in_thread(lambda: check_scripts(folder))),
+                Check("hosts", in_thread(lambda: check_script_hosts(allowed_hosts(folder)))),
+            )
+        }
 
 
 def script_problems(folder: Path) -> list[tuple[str, str]]:

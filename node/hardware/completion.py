@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -20,11 +21,17 @@ from ...protocol.errors import CyxError
 from ...protocol.inference import Generated, InferTask, TokensGenerated
 from ...protocol.limits.shared import MICRO
 from ...protocol.problems import Problem
+from .extension import GpuChecks, NamedCheck
 from .model_device import find_model_device
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 TASK = InferTask(prompts=("Describe a harbour at dawn.",), num_predict=64, temperature_micro=700_000, seed=1)
 _CONTEXT_TOKENS = 256
+
+
+class CompletionChecks(GpuChecks):
+    def on_free_gpu(self, plan: SlotPlan) -> Iterator[NamedCheck]:
+        yield "completion with llama.cpp", check_completion(plan)
 
 
 async def check_completion(plan: SlotPlan) -> tuple[bool | None, str | Problem]:

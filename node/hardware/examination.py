@@ -11,6 +11,7 @@ from importlib.util import find_spec
 import torch
 
 from ... import __version__
+from ...common.extensions import parts
 from ...common.hints import bubblewrap_fix, extra_command
 from ...executor.device.determinism import DeviceChoice, choose_device
 from ...executor.local_slots import SlotPlan, open_local_slots
@@ -24,10 +25,9 @@ from ...protocol.problems import Problem
 from ...protocol.units import Precision
 from . import checks, models
 from .comparison import Comparison
-from .completion import check_completion
 from .cudnn import check_cudnn
+from .extension import GpuChecks
 from .sandbox_diagnosis import advice_for, blocking_layers, open_runner_without, options_without, plan_without
-from .script import check_script
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +67,9 @@ class GpuExamination:
                     await self._check_device(runner)
                 torch.cuda.empty_cache()  # llama.cpp needs the memory that earlier checks have used
                 plan = replace(plan_without(layers), device=self.device)
-                await self.check("completion with llama.cpp", check_completion(plan))
+                for part in parts(GpuChecks):
+                    for name, outcome in part.on_free_gpu(plan):
+                        await self.check(name, outcome)
                 await self._check_two_devices(layers)
                 return
             except CyxError as error:
@@ -135,7 +137,9 @@ class GpuExamination:
             await self.check("cuDNN", check_cudnn(device))
         else:
             self.skip("kernels, cuDNN and CUDA graphs", "they need a GPU")
-        await self.check("sandbox of script jobs", check_script(runner.slot))
+        for part in parts(GpuChecks):
+            for name, outcome in part.on_slot(runner.slot):
+                await self.check(name, outcome)
         for precision in PRECISIONS:
             if precision in runner.slot.precisions:
                 await self._check_precision(runner, device, precision)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 import trio
@@ -14,6 +15,7 @@ from ...protocol.ports.scripts import ScriptLaunch
 from ...protocol.slots import DeviceSlot
 from ...protocol.units import JobId
 from .checks import Outcome
+from .extension import GpuChecks, NamedCheck
 
 TIME_LIMIT_S = 900
 LOG_TAIL_BYTES = 4_096
@@ -28,6 +30,11 @@ if not weights.grad.cpu().equal(torch.full((8, 8), 16.0)):
 name = torch.cuda.get_device_name(device) if device.type == "cuda" else "the CPU"
 print(f"a script with PyTorch {torch.__version__} computed a gradient on {name}")
 """
+
+
+class ScriptGpuChecks(GpuChecks):
+    def on_slot(self, slot: DeviceSlot) -> Iterator[NamedCheck]:
+        yield "sandbox of script jobs", check_script(slot)
 
 
 async def check_script(slot: DeviceSlot) -> Outcome:

@@ -25,10 +25,10 @@ from ...executor.serving.models.record import (
     short_id,
     write_record,
 )
-from ...executor.text.model import ModelManifest, model_id
 from ...protocol.causes import cause_of, cause_of_exit
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
+from ...protocol.language_model import ModelManifest, model_id
 from ...protocol.stored import FIRST_RELEASE
 
 CAPTURE_TIMEOUT_S = 600

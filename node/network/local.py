@@ -12,12 +12,11 @@ from pathlib import Path
 from typing import Any
 
 from ...client.config import NETWORK_FILE, load_config
-from ...client.local.models import FOLDER as MODELS_FOLDER
 from ...client.local.processes import ChildFailed, ChildProcess, open_child
 from ...client.network.enrolment import HOME_KEY_FILE, home_key
 from ...client.network.invite import Invite
 from ...client.network.membership import MEMBERSHIP_FILES, forget_membership, joined_invite
-from ...client.profile import save_key
+from ...client.profile import MODELS_FOLDER, save_key
 from ...common.files import write_atomically
 from ...ledger.locks import FileLock
 from ...protocol.errors import LocalError

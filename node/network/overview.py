@@ -17,8 +17,9 @@ from ...protocol.errors import LocalError
 from ...protocol.units import base58
 from ..owner.chosen_hours import hours_in_force
 from ..owner.hours import parse_hours
-from ..owner.pausing import PauseState, pause_state, server_notes
+from ..owner.pausing import PauseState, pause_state
 from ..process import NodeProcess
+from ..status.extension import pause_notes
 from .homes import HomeRow, membership_status
 from .state import CURRENT_INVITE, NetworkFolder
 
@@ -101,7 +102,7 @@ def node_controls(folder: Path) -> NodeControls:
     record = NodeProcess(folder).find()
     facts = {} if record is None else record.facts
     pause = pause_state(folder)
-    notes = server_notes(folder) if pause == "now" else []
+    notes = pause_notes(folder) if pause == "now" else []
     if "node" in facts and "hours" not in facts:
         notes.append("the node runs an earlier release, and follows hours that are set here only after a restart")
     try:

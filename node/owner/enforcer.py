@@ -57,8 +57,7 @@ class RuleEnforcer:
                 self._node.quoter.seconds_left = rule.seconds_left
                 self._node.queue.working_period = rule.working_period
         self._node.queue.resumes_at_ms = self._resumes_at_ms
-        if self._node.scripts is not None:
-            self._node.scripts.pause_occasions = lambda: [rule.occasion for rule in self._rules if rule.occasion]
+        self._node.kind_context.pause_occasions = lambda: [rule.occasion for rule in self._rules if rule.occasion]
         self._apply(quiet=True)
         try:
             async with plain_nursery() as nursery:
@@ -144,6 +143,6 @@ class RuleEnforcer:
         for name in (*thawed, *(slots if thawed else slots - self._frozen)):
             if self._slot_control is not None:
                 self._slot_control.suspend(name, name in slots)
-            if self._node.scripts is not None:
-                self._node.scripts.suspend(name, name in slots)
+            for service in self._node.kind_services.values():
+                service.suspend(name, name in slots)
         self._frozen = slots

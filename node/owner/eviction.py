@@ -15,7 +15,6 @@ from ...client.programs import RUN_FOLDER
 from ...common.files import write_atomically
 from ...common.ticks import next_tick
 from ...protocol.errors import DiskFull, LocalError
-from ...protocol.pool_ids import SCRIPT_POOL
 from ...protocol.units import base58
 
 if TYPE_CHECKING:
@@ -39,16 +38,16 @@ class EvictionAnswer(msgspec.Struct, frozen=True):
 def evict_by_prefix(node: Node, prefix: str) -> EvictionAnswer:
     """Evict the job whose id begins with `prefix`, unless there are several. An ended script loses its files."""
     open_jobs = {*node.records.open_jobs(), *node.worker.runs, *node.queued.jobs}
-    undelivered_jobs = [] if node.scripts is None else node.scripts.delivery.jobs()
-    jobs = [job for job in sorted({*open_jobs, *undelivered_jobs}) if prefix and base58(job).startswith(prefix)]
+    keepers = {job: service for service in node.kind_services.values() for job in service.undelivered_jobs()}
+    jobs = [job for job in sorted({*open_jobs, *keepers}) if prefix and base58(job).startswith(prefix)]
     matches = tuple(map(base58, jobs))
     if len(jobs) != 1:
         return EvictionAnswer(matches)
-    if node.scripts is not None and jobs[0] not in open_jobs:
-        node.scripts.delivery.release(jobs[0])
+    if jobs[0] not in open_jobs:
+        keepers[jobs[0]].release(jobs[0])
         return EvictionAnswer(matches, has_begun=True, is_script=True, has_ended=True)
     run = node.worker.runs.get(jobs[0])
-    is_script = run is not None and run.contract.terms.pool == SCRIPT_POOL
+    is_script = run is not None and run.traits.runs_buyers_code
     node.worker.evict(jobs[0])
     return EvictionAnswer(matches, has_begun=jobs[0] not in node.queued.jobs, is_script=is_script)
 

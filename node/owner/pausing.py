@@ -31,27 +31,6 @@ def resume_node(folder: Path) -> bool:
     return _set_marker(folder, PAUSE_FILE, False) or was_finishing
 
 
-def has_scripts(folder: Path) -> bool:
-    """Return whether the node in this identity's folder holds an unfinished script job."""
-    from ..scripts.config import SCRIPTS_FOLDER
-
-    return any((folder / SCRIPTS_FOLDER).glob("jobs/*"))
-
-
-def server_notes(folder: Path) -> list[str]:
-    """Return a note for each local model server whose memory a pause cannot free."""
-    from ...client.local.models import registry_folders
-    from ...executor.device.local_servers import is_local
-    from ...executor.serving.models.record import read_registry
-
-    models, _ = read_registry(registry_folders(folder.parent, folder.name))
-    return [
-        f"unless it is Ollama, the server of {record.manifest.name} keeps its memory: stop it yourself to free the GPU"
-        for record in (model.record for model in models)
-        if record.manifest.kind == "server" and is_local(record.server)
-    ]
-
-
 def _set_marker(folder: Path, name: str, paused: bool) -> bool:
     """Create or remove a pause file, and return whether the state changed.
 

@@ -19,7 +19,7 @@ from ...client.programs import RUN_FOLDER
 from ...common.files import write_atomically
 from ...protocol.errors import LocalError, file_errors
 from ...protocol.limits.scripts import TIME_LIMIT_MAX_S
-from .config import ScriptConfig
+from ..script_options import ScriptConfig
 
 LIMITS_FILE = "script-limits.json"
 

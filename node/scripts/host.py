@@ -3,23 +3,34 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 
 from ...executor.scripts.sandbox import BubblewrapScripts
-from ...executor.scripts.settings import DEFAULT_HOSTS, SandboxSettings
+from ...executor.scripts.settings import DEFAULT_HOSTS, SCRIPTS_FOLDER, SandboxSettings
 from ...protocol.ports.machine import Store
 from ...protocol.ports.members import Members
+from ...scheduler.contract.ports import Ports
 from ...scheduler.contract.watcher import NO_JOB
 from ...scheduler.wire.supervision import plain_nursery, supervised
 from ...scheduler.worker.scripts.host import ScriptHost
+from ..config import ProviderConfig
+from ..extension import KindHosting
+from ..script_options import ScriptConfig
 from ..status.script_grants import ScriptGrants
-from .config import SCRIPTS_FOLDER, ScriptConfig
 from .consent import OwnerConsent
 from .current_limits import CurrentLimits
 from .removals import erase_removed_homes
 
 ON_RAY = "this node sells the machines of a Ray cluster, which cannot run scripts"
+
+
+class ScriptHosting(KindHosting):
+    def open(self, config: ProviderConfig, folder: Path, ports: Ports) -> AbstractAsyncContextManager[ScriptHost]:
+        disk_bytes = config.owner.disk_share
+        return open_script_host(
+            folder, ports.members, config.scripts, disk_bytes=disk_bytes, is_on_ray=bool(config.ray), store=ports.store
+        )
 
 
 @asynccontextmanager

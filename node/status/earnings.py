@@ -27,7 +27,7 @@ from ...ledger.wallet.movements import ContractHistory, Movement, movements
 from ...protocol.contract.accounts import NO_DIGEST, Contract, Purse
 from ...protocol.contract.pools import PROGRAM_POOLS
 from ...protocol.errors import RemoteError
-from ...protocol.pool_ids import SCRIPT_POOL
+from ...protocol.job_kinds import kind_of_pool
 from ...protocol.ports.ledger import Ledger
 from ...protocol.units import NodeId, base58
 from .limits import FULL_SYNC_INTERVAL_S, HISTORY_LAG_S, SIGNATURE_PAGES_MAX, SYNC_BATCH
@@ -209,15 +209,15 @@ def _is_inference(contract: Contract) -> bool:
     A conversation's contract names the float32 pool like a training job, but has no instalments and is paid without a
     claim.
     """
-    if contract.terms.pool == SCRIPT_POOL:
+    if kind_of_pool(contract.terms.pool):
         return False
     is_conversation = not contract.terms.instalment or (contract.paid_units > 0 and contract.result == NO_DIGEST)
     return is_conversation or contract.terms.pool not in PROGRAM_POOLS
 
 
 def _description(contract: Contract) -> str:
-    if contract.terms.pool == SCRIPT_POOL:
-        return "script"
+    if kind := kind_of_pool(contract.terms.pool):
+        return kind
     return "inference" if _is_inference(contract) else f"job of {contract.terms.units} steps"
 
 
@@ -237,7 +237,7 @@ def _job_change(contract: Contract, owner: NodeId, movement: Movement, at_ms: in
         job_id=base58(contract.job),
         role="worked" if is_worker else "judged",
         what=_description(contract),
-        kind="script" if contract.terms.pool == SCRIPT_POOL else "",
+        kind=kind_of_pool(contract.terms.pool) or "",
         status=status,
         peer=base58(contract.requester),
         started_at_ms=at_ms,

@@ -28,11 +28,11 @@ from ...scheduler.wire.supervision import plain_nursery
 from .bought import BoughtJobs
 from .diagnosis import OTHER_NETWORK, outages
 from .earnings import EarningsSync, now_ms, run_in_thread
+from .extension import script_consent
 from .limits import IDENTITIES_MAX, JOBS_SHOWN, SYNC_INTERVAL_S
 from .network import NetworkWatcher
 from .record import RECORD_FILE, EarningsAccount, EarningsRecord
 from .running import ask_node, node_url
-from .script_grants import script_consent
 from .status import OPEN_STATUSES, Diagnosis, IdentityStatus, JobRow, NodeReport, Spending, Status, total
 
 _SCRIPT_VERIFICATION = Verification(NOT_VERIFIED, "no juror can repeat a script", jury=False)

@@ -12,7 +12,7 @@ node need no lock, since none of them changes a file's content, and a full disk 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,6 +24,7 @@ from ...client.network.enrolment import HOME_KEY_FILE, home_key
 from ...client.network.membership import joined_invite
 from ...common.files import move_durably, write_atomically
 from ...common.records import read_json, reporting_damage
+from ...executor.scripts.settings import SCRIPTS_FOLDER
 from ...protocol.errors import DamagedRecord, LocalError, file_errors
 from ...protocol.hosts import is_on_loopback
 from ...protocol.members.fingerprint import home_fingerprint
@@ -31,6 +32,7 @@ from ...protocol.members.member_list import Home
 from ...protocol.members.roster import Roster
 from ...protocol.ports.members import Members
 from ...protocol.units import base58, parse_id
+from .extension import Consent, NodeFacts
 
 CONSENT_FOLDER = "script-consent"
 _ALLOWED = ".allowed"
@@ -159,19 +161,6 @@ class ScriptGrants:
         write_atomically(self._path(home, suffix), msgspec.json.encode(grant), mode=0o600)
 
 
-def script_consent(folder: Path) -> tuple[tuple[str, ...], tuple[DamagedRecord, ...]]:
-    """Return the names of the homes whose scripts the node in `folder` may run, and its damaged consent files."""
-    with suppress(LocalError):  # The home's commands report a damaged invite.
-        if (grants := ScriptGrants.of(folder)) is not None:
-            return tuple(home.name for home in grants.homes if grants.is_allowed(home)), tuple(grants.damage())
-    return (), ()
-
-
-def scripts_text(home_names: Sequence[str]) -> str:
-    """Say whose scripts a node runs."""
-    return f"runs scripts from {', '.join(home_names)} (not verified)" if home_names else "runs nobody's scripts"
-
-
 def withdraw_all(folder: Path) -> None:
     """End every consent that the owner has given for the node in `folder`, on any network. Raises LocalError."""
     with _writing(folder):
@@ -181,3 +170,14 @@ def withdraw_all(folder: Path) -> None:
 
 def _writing(folder: Path) -> AbstractContextManager[None]:
     return file_errors(folder / CONSENT_FOLDER, field="home", fix="check its owner, mode and free space")
+
+
+class ScriptFacts(NodeFacts):
+    def consent(self, folder: Path) -> Consent:
+        with suppress(LocalError):  # The home's commands report a damaged invite.
+            if (grants := ScriptGrants.of(folder)) is not None:
+                return tuple(home.name for home in grants.homes if grants.is_allowed(home)), tuple(grants.damage())
+        return (), ()
+
+    def has_jobs_that_a_pause_ends(self, folder: Path) -> bool:
+        return any((folder / SCRIPTS_FOLDER).glob("jobs/*"))

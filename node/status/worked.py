@@ -11,12 +11,11 @@ from ...protocol.bounded_dict import BoundedDict
 from ...protocol.causes import shortened
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.money import claim_price, deposit
-from ...protocol.job_kinds import traits
+from ...protocol.job_kinds import kind_of_pool, traits
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.deal import Progress
 from ...protocol.messages.queue import QueueEntry, QueueState
-from ...protocol.order import AnswerOrder, PredictOrder, ScriptOrder, TrainOrder, decode_order
-from ...protocol.pool_ids import SCRIPT_POOL
+from ...protocol.order import AnswerOrder, PredictOrder, TrainOrder, decode_order
 from ...protocol.units import JobId, base58
 from ...scheduler.contract.events import PAID, JobEvent, Paid, Reached, Troubled
 from ...scheduler.contract.training_metrics import TrainingMetrics
@@ -28,7 +27,7 @@ from .status import ClaimRow, JobRow, OpenContract
 
 JOBS_FOLLOWED_MAX = 256
 EVENTS_MAX = 12
-SCRIPT_NAME_MAX_CHARS = 80
+TITLE_MAX_CHARS = 80
 _WAITS: dict[QueueState, tuple[str, str]] = {
     "downloading": ("its weights", ""),
     "queued": ("a free slot", ""),
@@ -125,10 +124,8 @@ class WorkedJobs:
         return replace(row, reason=entry.reason)
 
     def _new_row(self, contract: Contract) -> JobRow:
-        kind = ""
-        description = f"job of {contract.terms.units} steps"
-        if contract.terms.pool == SCRIPT_POOL:
-            kind = description = "script"
+        kind = kind_of_pool(contract.terms.pool) or ""
+        description = kind or f"job of {contract.terms.units} steps"
         record = self.node.records.get(contract.job)
         if record is not None and record.order:  # after a crash the order may still have to be fetched
             order = decode_order(record.order)
@@ -139,9 +136,9 @@ class WorkedJobs:
                 description = f"predictions for {order.units} batch{'es' * (order.units != 1)}"
             elif isinstance(order, AnswerOrder):
                 description = f"inference for {order.units} prompt{'s' * (order.units != 1)}"
-            elif isinstance(order, ScriptOrder):
-                description = f"script {shortened(order.title, SCRIPT_NAME_MAX_CHARS)}"
-        if kind == "script" and (buyer := self.node.chain.party.wire.members.home_of(contract.requester)):
+            elif order.title:
+                description = f"{kind} {shortened(order.title, TITLE_MAX_CHARS)}"
+        if traits(kind).runs_buyers_code and (buyer := self.node.chain.party.wire.members.home_of(contract.requester)):
             description = f"{buyer}'s {description}"
         return JobRow(
             job_id=base58(contract.job),

@@ -14,9 +14,9 @@ from typing import Any, cast
 from ...common.hints import extra_command
 from ...common.hub_errors import NoAccess, hub_error
 from ...common.proxies import route_hugging_face
+from ...executor.data.gguf_header import read_gguf_header
 from ...executor.data.quantized import BadQuantization
 from ...executor.families import find_family
-from ...executor.serving.models.gguf import read_gguf_header
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.units import Precision
 

@@ -12,35 +12,38 @@ from ...executor.gguf.vocabulary import ChatTokens, check_vocabulary
 from ...protocol.errors import LocalError
 from ...protocol.limits.hosting import ADAPTER_MAX_BYTES, ADAPTER_RANK_MAX
 from .base_model import BaseModel
+from .extension import AdapterChecks
 from .settings import Limitations
 
 # With this, the check accepts special tokens beyond the embeddings, which an export leaves out.
 _ANY_TEMPLATE = ChatTokens(adds_bos=False, space_prefix=False, end_of_turn=None, used=frozenset(), chat_format="")
 
 
-def find_limitations(base: BaseModel, tokenizer: Any, tokenizer_folder: Path, peft_model: Any) -> Limitations:
-    """Return the limitations of an adapter that is about to be trained. `tokenizer_folder` has the saved tokenizer."""
-    with TemporaryDirectory() as config_folder:
-        base.config.to_json_file(Path(config_folder, "config.json"))
-        if problem := _conversion_problem(Path(config_folder), tokenizer_folder, _ANY_TEMPLATE):
-            return Limitations(gguf=problem)
-    if base.is_local:  # The adapter's configuration shows that nodes cannot download its base model.
-        return Limitations()
-    if not tokenizer.chat_template:
-        return Limitations(chat="the model has no chat template")
-    repository_folder = Path(str(base.file("config.json"))).parent
-    return Limitations(chat=_adapter_problem(peft_model) or _conversion_problem(repository_folder, repository_folder))
+class ServingLimits(AdapterChecks):
+    def limitations(self, base: BaseModel, tokenizer: Any, tokenizer_folder: Path, peft_model: Any) -> Limitations:
+        with TemporaryDirectory() as config_folder:
+            base.config.to_json_file(Path(config_folder, "config.json"))
+            if problem := _conversion_problem(Path(config_folder), tokenizer_folder, _ANY_TEMPLATE):
+                return Limitations(gguf=problem)
+        if base.is_local:  # The adapter's configuration shows that nodes cannot download its base model.
+            return Limitations()
+        if not tokenizer.chat_template:
+            return Limitations(chat="the model has no chat template")
+        repository_folder = Path(str(base.file("config.json"))).parent
+        return Limitations(
+            chat=_adapter_problem(peft_model) or _conversion_problem(repository_folder, repository_folder)
+        )
 
-
-def limitation_notes(limitations: Limitations, base: BaseModel) -> list[str]:
-    """Return the note for the quote, if any step will not work."""
-    if limitations.gguf:
-        return [
-            "`cyxnode chat`, `models add` and the export to GGUF and Ollama will not work with this model, because "
-            f"{limitations.gguf}; you can use the adapter with PEFT, or export it as a merged folder"
-        ]
-    problem = "nodes cannot download a local base model" if base.is_local else limitations.chat
-    return [f"`cyxnode chat --model ADAPTER` will not work, because {problem}; you can export it"] if problem else []
+    def notes(self, limitations: Limitations, base: BaseModel) -> list[str]:
+        if limitations.gguf:
+            return [
+                "`cyxnode chat`, `models add` and the export to GGUF and Ollama will not work with this model, because "
+                f"{limitations.gguf}; you can use the adapter with PEFT, or export it as a merged folder"
+            ]
+        problem = "nodes cannot download a local base model" if base.is_local else limitations.chat
+        return (
+            [f"`cyxnode chat --model ADAPTER` will not work, because {problem}; you can export it"] if problem else []
+        )
 
 
 def _conversion_problem(config_folder: Path, tokenizer_folder: Path, chat: ChatTokens | None = None) -> str:

@@ -9,6 +9,7 @@ from os import PathLike, fspath
 from pathlib import Path
 from typing import Any
 
+from ...common.extensions import parts
 from ...common.phases import begin_phase
 from ...common.screen import print_notes
 from ...executor.data.columns import Columns
@@ -37,9 +38,9 @@ from ..spec.finetune import ALL_LINEAR, CLIP, EPOCHS, LEARNING_RATE, RANK
 from .adapter_files import DOCUMENTS_KEY, SOURCE_KEY
 from .base_model import BaseModel
 from .batches import plan_batches
+from .extension import AdapterChecks
 from .holding_out import PromptIndex, hold_out, keep_apart
 from .inference_files import inference_files, inference_notes
-from .limitations import find_limitations, limitation_notes
 from .loss import with_chunked_loss
 from .objectives import SFT, Objective, ObjectiveChoice
 from .precision import GpuPrecision
@@ -124,12 +125,15 @@ def lora_job(
         begin_phase("loading the model's weights" if base.is_local else "downloading the model's weights")
         base_module = base.loaded(precision)
     peft_model = _with_adapter(base_module, settings, seed, objective, starting_adapter)
-    limitations = find_limitations(base, tokenizer, Path(file_entries[SOURCE_KEY]), peft_model)
-    if limitations != Limitations():
-        file_entries[DOCUMENTS_KEY][LIMITATIONS_FILE] = asdict(limitations)
+    limitation_notes = []
+    for checks in parts(AdapterChecks):
+        limitations = checks.limitations(base, tokenizer, Path(file_entries[SOURCE_KEY]), peft_model)
+        if limitations != Limitations():
+            file_entries[DOCUMENTS_KEY][LIMITATIONS_FILE] = asdict(limitations)
+        limitation_notes += checks.notes(limitations, base)
     if settings.quantize:
         file_entries[QUANTIZATION_KEY] = nf4_record(peft_model, precision)
-    job = _with_notes(replace(job, model=peft_model), limitation_notes(limitations, base))
+    job = _with_notes(replace(job, model=peft_model), limitation_notes)
     return with_chunked_loss(job), terms, _adapter_config(peft_model, base, file_entries)
 
 

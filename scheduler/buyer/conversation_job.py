@@ -30,6 +30,7 @@ from ..contract.watcher import ContractWatcher, FollowedContract
 from ..wire.supervision import plain_nursery
 from .auction.effects import Unsold
 from .conversation import Conversation, open_conversation
+from .interactive import InteractiveBuying
 from .job import Job
 from .job_sale import JobSeller
 from .plan import read_stages, write_stage
@@ -197,3 +198,8 @@ class ConversationJob:
             except RemoteError as error:
                 self.recorder.warn(f"no receipt: {error}")
         return await self.seller.funds.accounted(self.recorder, result)
+
+
+class ConversationBuying(InteractiveBuying):
+    def job(self, job: Job, seller: JobSeller, chain: ContractWatcher, successors: Successors) -> ConversationJob:
+        return ConversationJob(job, seller, chain, successors)

@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 
 import trio
 
+from ...common.extensions import required_part
 from ...protocol.contract.accounts import Contract
 from ...protocol.errors import ContractUndone
 from ...protocol.job_kinds import traits
@@ -33,9 +34,9 @@ from ..contract.events import JobEvent
 from ..wire.supervision import plain_nursery
 from .auction.effects import Unsold
 from .auction.sale import Sales
-from .conversation_job import ConversationJob
 from .draft import RunCancelled, current_draft, request_draft
 from .funds import Funds
+from .interactive import InteractiveBuying, InteractiveJob
 from .job import CannotResume, Job
 from .job_ending import JobEnding, cancel_pending
 from .job_sale import JobSeller
@@ -124,7 +125,7 @@ class JobRun:
         async with enforce_deadline(terms, self.job, self.purchases):
             self._place(quote, results, is_resumable=quote.request.task is None)
             if quote.request.task is not None:
-                return await self._as_conversation().run()
+                return await self._as_interactive().run()
             result = await self._live(None, detach=detach)
         if self.job.stop is not None and not self.job.log.ended and self._purchase is not None:
             return await self._live(self._purchase.contract)  # It was cancelled while it was being detached.
@@ -135,7 +136,7 @@ class JobRun:
         self.recorder.resume(job_log)
         self.job.notice_stop()
         if self.job.log.is_conversation:
-            return await self._as_conversation().resume()
+            return await self._as_interactive().resume()
         if (plan := read_plan(self.recorder.journal, job_log.number)) is None:
             return await self._live(await self.seller.find_started())
         self._adopt(plan)
@@ -194,8 +195,8 @@ class JobRun:
             self.recorder.stage(EARLY_STOP, self._early_stopping.reason)
             self.job.request_stop(Stop(Outcome.STOPPED_EARLY, self._early_stopping.reason))
 
-    def _as_conversation(self) -> ConversationJob:
-        return ConversationJob(self.job, self.seller, self.purchases.chain, self.successors)
+    def _as_interactive(self) -> InteractiveJob:
+        return required_part(InteractiveBuying).job(self.job, self.seller, self.purchases.chain, self.successors)
 
     def _place(self, quote: Quote, results: str, *, is_resumable: bool) -> None:
         """Begin the job's log and store its plan."""

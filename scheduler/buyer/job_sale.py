@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 import trio
 from msgspec import structs
 
+from ...common.extensions import part_for_kind
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.statements import job_id
 from ...protocol.errors import ChainUnreachable, CyxError, LocalError, NetworkReplaced
@@ -17,7 +18,6 @@ from ...protocol.limits import job as limits
 from ...protocol.limits.deal import LATENESS_FACTOR
 from ...protocol.limits.trade import CHAIN_REREAD_S
 from ...protocol.messages.queue import QueueEntry
-from ...protocol.messages.scripts import ScriptCredentials
 from ...protocol.messages.trade import Reason
 from ...protocol.order import ScriptOrder, encode_order
 from ...protocol.problems import Problem
@@ -30,6 +30,7 @@ from ..wire.supervision import plain_nursery
 from .auction.declines import QUEUEING_REASONS
 from .auction.effects import Sold, Unsold
 from .auction.sale import Sale, Sales
+from .extension import KindSelling
 from .funds import Funds
 from .job import CannotResume, Job
 from .job_ending import ask_buyer, jury_blocker
@@ -43,7 +44,6 @@ from .purchase.purchases import Purchases
 from .quote import Quote
 from .request import Stage
 from .sale_turns import SaleTurns
-from .scripts.secret_homes import SecretHomes
 from .upload_meter import UploadMeter
 from .waiting import ends_as_in_0_4, is_outage, is_patient
 
@@ -354,13 +354,8 @@ class JobSeller:
         )
         sale.is_cancelled = lambda: self.job.stop is not None
         sale.model_nodes = quote.model_nodes
-        if isinstance(request.order, ScriptOrder):
-            sale.credentials = ScriptCredentials(job, party.wire.members.own_voucher, tuple(request.secrets.items()))
-            if request.secrets:
-                sale.on_credentials = SecretHomes(party.journal, party.wire.members, party.me).add_home_of
-            effect = "start the script again afterwards" if request.order.restart else "end the job (see --restart)"
-            sale.on_pause_rules = lambda pauses: recorder.warn(f"its node pauses {pauses}, which would {effect}")
-            sale.known_sellers = frozenset(providers.online(request))
+        if (selling := part_for_kind(KindSelling, request.kind)) is not None:
+            selling.prepare(sale, job, request, providers, recorder)
         sale.judge_only_nodes = providers.judge_only_nodes()
         sale.on_download = self._show_download
         until_ms = recorder.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)

@@ -30,7 +30,7 @@ from ...protocol.limits.trade import (
 )
 from ...protocol.messages.presence import Capability
 from ...protocol.messages.trade import Reason
-from ...protocol.order import ScriptOrder, SlotOrder
+from ...protocol.order import SlotOrder
 from ...protocol.units import JobId, MicroCyx, NodeId, Precision, parse_id
 from ..peers.service import PresenceService
 from ..peers.versions import refuse_outdated
@@ -316,7 +316,7 @@ class Pricing:
 
     async def resolved(self, request: JobRequest) -> JobRequest:
         """Return a request with the keys of its named nodes. Raises LocalError if this network cannot run its kind."""
-        if isinstance(request.order, ScriptOrder):
+        if traits(request.kind).runs_buyers_code:
             self._check_runs_scripts()
         return request.with_terms(
             sellers=await self.resolve(request.terms.sellers), allows_slow_worker=not self.party.policy.limits_speed
@@ -381,7 +381,7 @@ class Pricing:
             raise LocalError("no named node that is online meets the job's requirements", field="node", fix=fix)
         if (error := self.misplacement(request)) is not None:
             raise error
-        if isinstance(request.order, ScriptOrder):
+        if traits(request.kind).runs_buyers_code:
             fix = "compare --vram, --gpus, --memory-mb and --region with `cyxnode market nodes`"
             raise LocalError("no provider that is online has what the script asks for", field="job", fix=fix)
         fix = "set the highest price that you would pay, or request less memory, or another region or device"

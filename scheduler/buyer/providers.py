@@ -16,7 +16,7 @@ from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import CauseCode, LocalError
 from ...protocol.limits.job import QUEUE_ASKED_S
 from ...protocol.messages.presence import Capability, ModelOffer
-from ...protocol.order import ConversationOrder, SlotOrder
+from ...protocol.order import ClaimedOrder, SlotOrder
 from ...protocol.units import NodeId, base58
 from ..peers.service import PresenceService
 from ..peers.versions import SCRIPTS_RELEASE, UPDATE_FIX, too_old_text
@@ -61,7 +61,7 @@ class Providers:
     def candidates(self, request: JobRequest) -> dict[NodeId, Capability]:
         """Return the live nodes that may take a job and can hold it, including those that only verify."""
         alive = dict(self.presence.alive())
-        if isinstance(request.order, ConversationOrder):
+        if not isinstance(request.order, ClaimedOrder):
             for node in request.terms.sellers.only.intersection(alive):
                 if (private_offer := self.private_offers.get((node, request.order.model))) is not None:
                     alive[node] = structs.replace(alive[node], models=(private_offer,))

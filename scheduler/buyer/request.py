@@ -23,10 +23,9 @@ from ...protocol.messages.presence import Capability
 from ...protocol.order import (
     AnswerOrder,
     AnyOrder,
-    ConversationOrder,
+    ClaimedOrder,
     PredictOrder,
     ProgramOrder,
-    ScriptOrder,
     SlotOrder,
     TrainOrder,
     continued,
@@ -150,7 +149,7 @@ class JobRequest:
     @property
     def units(self) -> int:
         """The number of units in the order: steps, batches, prompts, or a conversation's billable tokens."""
-        return self.size.weighed_tokens if isinstance(self.order, ConversationOrder) else self.order.units
+        return self.order.units if isinstance(self.order, ClaimedOrder) else self.size.weighed_tokens
 
     @property
     def tokens(self) -> int:
@@ -170,9 +169,9 @@ class JobRequest:
             return f"training of {steps} step{'s' * (steps != 1)}"
         if isinstance(self.order, PredictOrder):
             return f"predictions for {self.order.units} batch{'es' * (self.order.units != 1)}"
-        if isinstance(self.order, ScriptOrder):
-            return f"{self.order.runs} {shortened(self.order.title, COMMAND_SHOWN_CHARS)}"
-        task = self.task if isinstance(self.order, ConversationOrder) else self.order.task
+        if self.order.title:
+            return f"{self.order.noun} {shortened(self.order.title, COMMAND_SHOWN_CHARS)}"
+        task = self.order.task if isinstance(self.order, AnswerOrder) else self.task
         if task is None:
             return f"conversation with {self.model}"
         return f"{len(task.prompts)} prompt{'s' * (len(task.prompts) > 1)} to {self.model}"
@@ -277,7 +276,7 @@ class JobRequest:
         return is_capable and self.is_placed(offer)
 
     def needs_newer_release(self, offer: Capability) -> bool:
-        return isinstance(self.order, ScriptOrder) and not knows_scripts(offer.version)
+        return traits(self.kind).runs_buyers_code and not knows_scripts(offer.version)
 
     def needs_offloading(self, offer: Capability) -> bool:
         """Return whether a node that `fits` would have to keep parts of the job in RAM."""

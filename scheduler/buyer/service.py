@@ -1,42 +1,36 @@
 """The buyer's service, which runs each job as a JobRun, and routes contract events to it.
 
-It also opens conversations, which are auctioned like any job but paid per response, and orders decoys: invalid work
-from the buyer's own node that exposes jurors who approve without verifying. This module is separate from `node.py` so
-that providers do not load it.
+It also orders decoys: invalid work from the buyer's own node that exposes jurors who approve without verifying. This
+module is separate from `node.py` so that providers do not load it.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 
 import trio
 
 from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.contract.draw import JURORS_MIN
-from ...protocol.contract.money import earned
-from ...protocol.errors import LocalError
 from ...protocol.job_kinds import traits
 from ...protocol.limits.job import STOPS_SEARCH_S
 from ...protocol.limits.trade import IGNORED_S
 from ...protocol.messages.deal import Progress
-from ...protocol.order import ConversationOrder, encode_order
 from ...protocol.units import JobId, NodeId
-from ..contract.events import JobEvent, Kept, ending
+from ..contract.events import JobEvent
 from ..contract.market import MarketTopics
 from ..contract.ports import Ports, registered_nodes
 from ..contract.watcher import NO_JOB
 from ..peers.known import KnownPeers
 from ..peers.service import PresenceService
 from ..wire.supervision import contained, plain_nursery, supervised
-from .auction.busy import busy_error
 from .auction.effects import Unsold
 from .auction.sale import Sales
 from .auction.sellers import Sellers
 from .bookkeeper import Bookkeeper
-from .conversation import Conversation, open_conversation
 from .decisions import Decisions
 from .funds import Funds
 from .job_run import JobRun
@@ -54,7 +48,7 @@ from .sale_turns import SaleTurns
 from .stop_delivery import StopDelivery
 
 
-async def _discard_result(result: bytes | memoryview) -> None:
+async def discard_result(result: bytes | memoryview) -> None:
     """Discard the result, for callers that read it from the return value of `submit`."""
 
 
@@ -85,7 +79,7 @@ class BuyerService(Pricing):
     stops_attempted: trio.Event = field(default_factory=trio.Event)  # Set after the first pass of `deliver_stops`.
     _turns: SaleTurns = field(default_factory=SaleTurns)
 
-    async def submit(self, request: JobRequest, results: str = "", save: Save = _discard_result) -> JobResult:
+    async def submit(self, request: JobRequest, results: str = "", save: Save = discard_result) -> JobResult:
         """Price a job and run it to its end.
 
         `results` is the folder in which the caller will put the output, if any, and `save` stores the result.
@@ -94,41 +88,9 @@ class BuyerService(Pricing):
         with self.running(save) as run:
             return await run.submit(request, results)
 
-    @asynccontextmanager
-    async def converse(self, request: JobRequest, *, is_in_server: bool = False) -> AsyncIterator[Conversation]:
-        """Buy a conversation that lasts while the context is open.
-
-        Raises the same errors as `submit`, NodesBusy, and LocalError if no worker accepts it for another reason.
-        """
-        order = request.order
-        chain = self.purchases.chain
-        assert isinstance(order, ConversationOrder)
-        if not self.offers(request):  # The nodes' records expire while a model loads or a user thinks.
-            await self.presence.exchange.survey()
-        with self.running(_discard_result) as run:
-            run.is_in_server = is_in_server
-            quote = await self.priced(request)
-            self.sales.ignored.spare(self.offers(request), self.party.wire.clock.monotonic_ms())
-            outcome = await run.sell(replace(quote, model_nodes=frozenset(self.offers(request))))
-            if isinstance(outcome, Unsold):
-                if outcome.busy_hints:
-                    raise busy_error(request.model, outcome.busy_hints, self.party.wire.clock.unix_ms())
-                raise LocalError(f"no worker accepted the job: {outcome.cause}", field="model", fix=outcome.fix)
-            run.recorder.emit(Kept("order", encode_order(order)))  # for the receipts of its answers
-            conversation = open_conversation(chain, outcome, order)
-            try:
-                yield conversation
-            finally:
-                await conversation.close()
-                self.funds.bookkeeper.closed(outcome.job, conversation.usage.units)
-                units = conversation.usage.units
-                run.recorder.emit(ending(replace(outcome, paid_units=units, spent=earned(outcome.terms, units))))
-                count = conversation.usage.number
-                run.recorder.stage("completed", f"the buyer signed for {count} response{'s' * (count != 1)}")
-
     async def set_decoy(self, request: JobRequest, worker: NodeId) -> DecoyReport | Unsold:
         """Order invalid work from `worker`, which asks all jurors, passes their opinions on, and closes unpaid."""
-        with self.running(_discard_result) as run:
+        with self.running(discard_result) as run:
             quote = await self.priced(request)
             outcome = await run.sell(quote.with_terms(sellers=Sellers(only=frozenset({worker}))))
             if isinstance(outcome, Unsold):

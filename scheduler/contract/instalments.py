@@ -17,36 +17,35 @@ from ...protocol.envelope import codec
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import RemoteError
 from ...protocol.evidence.replies import billable_units
+from ...protocol.job_kinds import traits
 from ...protocol.limits.deal import CLAIM_MAX_BYTES
 from ...protocol.messages.deal import Approval, ApprovedClaim, ClaimFile
 from ...protocol.order import (
     AnswerOrder,
     AnyOrder,
-    ConversationOrder,
+    ClaimedOrder,
     PredictOrder,
     ProgramOrder,
-    ScriptOrder,
+    SlotOrder,
     TrainOrder,
     continued,
 )
-from ...protocol.pool_ids import SCRIPT_POOL, inference_pool, model_pool
+from ...protocol.pool_ids import inference_pool, model_pool
 from ...protocol.units import Buffer
-
-ClaimedOrder = ProgramOrder | AnswerOrder | ScriptOrder
 
 
 def pool_of_order(order: AnyOrder, work_mflop: int) -> bytes:
     """Return the only pool in which an order may be sold, given its total work."""
     if isinstance(order, ProgramOrder):
         return pool_for(order.precision, work_mflop, order.units).id
-    if isinstance(order, ScriptOrder):
-        return SCRIPT_POOL
+    if isinstance(order, SlotOrder):
+        return traits(order.kind).pool
     return inference_pool(order.model, order.engine) if isinstance(order, AnswerOrder) else model_pool(order.model)
 
 
 def claimed_order(order: AnyOrder) -> ClaimedOrder:
     """Return `order` if it is of a kind that is paid by claims, and raise RemoteError otherwise."""
-    if isinstance(order, ConversationOrder):
+    if not isinstance(order, ClaimedOrder):
         raise RemoteError("a conversation is paid by its buyer's signature, never by a claim")
     return order
 

@@ -9,16 +9,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from hashlib import sha256
 from io import StringIO
 
 import msgspec
 
 from ...protocol.errors import LocalError, RemoteError
 from ...protocol.evidence.replies import Reply
+from ...protocol.evidence.responses import ResponseOutput
 from ...protocol.inference import CallDelta, InferTask, TokenLogprobs, ToolCall, max_prompt_tokens
 from ...protocol.limits.compute import PREDICT_MAX, TOKEN_TEXT_MAX_BYTES
-from ...protocol.limits.conversation import MARKUP_TOKENS_MAX, OUTPUT_MAX_CHARS, SILENT_TOKENS_MAX, UNBILLED_TOKENS_MAX
+from ...protocol.limits.conversation import OUTPUT_MAX_CHARS, UNBILLED_TOKENS_MAX
 from ...protocol.messages.conversation import Answered, Outcome, Piece, Prompt
 from ...protocol.order import ConversationOrder
 
@@ -27,37 +27,6 @@ FREE: tuple[Outcome, ...] = ("refused", "failed")
 TextCallback = Callable[[str], None]  # called with each piece of text
 LogprobsCallback = Callable[[Sequence[TokenLogprobs]], None]  # called with the tokens' logprobs, before their text
 CallCallback = Callable[[CallDelta], None]  # called with each part of a tool call
-
-
-@dataclass(frozen=True, slots=True)
-class ResponseOutput:
-    """Everything that a response delivers."""
-
-    text: str
-    vectors: tuple[bytes, ...] = ()
-    reasoning: str = ""
-    calls: tuple[ToolCall, ...] = ()
-
-    @property
-    def digest(self) -> bytes:
-        """The digest that `Answered` states."""
-        if not (self.reasoning or self.calls):
-            return sha256(self.text.encode() + b"".join(self.vectors)).digest()
-        # A MessagePack array begins with a byte that no UTF-8 text begins with, so the two forms cannot collide.
-        calls = [(call.name, call.arguments) for call in self.calls]
-        return sha256(msgspec.msgpack.encode((self.text, self.reasoning, calls))).digest()
-
-    @property
-    def size(self) -> int:
-        """The UTF-8 bytes of the text, the reasoning and the calls."""
-        texts = (self.text, self.reasoning, *(call.name + call.arguments for call in self.calls))
-        return sum(len(text.encode()) for text in texts)
-
-    @property
-    def max_tokens(self) -> int:
-        """The most output tokens that a buyer pays for: one per byte, plus allowances for tokens without text."""
-        markup_blocks = len(self.calls) + (1 if self.reasoning else 0)
-        return self.size + SILENT_TOKENS_MAX + MARKUP_TOKENS_MAX * markup_blocks
 
 
 def billable_tokens(prompt: Prompt, output: ResponseOutput, input_tokens: int, output_tokens: int) -> tuple[int, int]:

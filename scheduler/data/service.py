@@ -23,11 +23,12 @@ from ...protocol.envelope import codec
 from ...protocol.envelope.cid import chunks_in
 from ...protocol.errors import LocalError, PeerUnreachable, Refusal, RemoteError, TransientError
 from ...protocol.hub import HubFile
+from ...protocol.job_kinds import traits
 from ...protocol.limits import data as limits
 from ...protocol.limits.shared import FRAME_MAX_BYTES, REQUEST_TIMEOUT_S
 from ...protocol.limits.trade import DATA_MIN_BYTES_PER_S
 from ...protocol.messages.deal import DataAnswer, DataRange, DataRequest, DataStatus, OrderAnswer, OrderRequest
-from ...protocol.order import ScriptOrder, as_judged, decode_order, order_hash
+from ...protocol.order import AnyOrder, as_judged, decode_order, order_hash
 from ...protocol.ports.compute import Order
 from ...protocol.ports.machine import Blob, Blobs, Store
 from ...protocol.ports.transport import Stream
@@ -337,7 +338,7 @@ async def keep_fetched(data: DataService, cids: Collection[str]) -> None:
 
 
 async def _bring_folder(
-    data: DataService, job: JobId, order: ScriptOrder, nodes: Sequence[NodeId], max_total_bytes: int
+    data: DataService, job: JobId, order: AnyOrder, nodes: Sequence[NodeId], max_total_bytes: int
 ) -> None:
     """Download the blobs of a script's folder, and cache them for the buyer's later jobs. None is read into memory."""
     remaining_bytes = max_total_bytes
@@ -380,7 +381,7 @@ async def gather_order(
     `holders` are the fallback for files that no hub delivers. The caller should reserve their space in `data.weights`.
     """
     order = decode_order(encoded)
-    if isinstance(order, ScriptOrder):
+    if traits(order.kind).runs_buyers_code:
         await _bring_folder(data, job, order, nodes, max_total_bytes)
         return Order(encoded, {}, job)
     blobs = dict[str, Blob]()

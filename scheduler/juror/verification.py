@@ -31,7 +31,7 @@ from ...protocol.limits.deal import HISTORY_MAX_BYTES, VERIFICATION_MAX_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import BUYER_MIN_BYTES_PER_S
 from ...protocol.messages.deal import Approval, ClaimFile, Opinion, Summons
-from ...protocol.order import TrainOrder, decode_order, encode_order
+from ...protocol.order import ClaimedOrder, TrainOrder, decode_order, encode_order
 from ...protocol.ports.compute import ClaimStatus, Compute, Finding, JudgingTask
 from ...protocol.probe import probe_key
 from ...protocol.saved_weights import HEAD_MAX_BYTES, SAVED_PARTS
@@ -141,7 +141,7 @@ class Verification:
             nursery.cancel_scope.cancel()
         return finding
 
-    async def _fetch_weights(self, reservation: Hashable, instalment: instalments.ClaimedOrder) -> None:
+    async def _fetch_weights(self, reservation: Hashable, instalment: ClaimedOrder) -> None:
         """Download the hub files under a time limit of their own, because a worker cannot speed up our line."""
         data = self.records.data
         has_members = data.wire.policy.waits_for_peers
@@ -152,7 +152,7 @@ class Verification:
         await data.weights.fetch(reservation, instalment.hub_files, peers=peers, wait=has_members)
         timeout.deadline = trio.current_time() + remaining_s
 
-    async def _judge(self, claim: ClaimFile, instalment: instalments.ClaimedOrder, judging_s: float) -> Finding:
+    async def _judge(self, claim: ClaimFile, instalment: ClaimedOrder, judging_s: float) -> Finding:
         contract = self.contract
         data = self.records.data_of(self.job, contract.requester)
         wire = self.records.chain.party.wire
@@ -201,7 +201,7 @@ class Verification:
             await self._check_saved(claim, instalments.saved_leaves(instalment, claim.units), finding, max_bytes)
         return finding
 
-    async def _read_instalment(self) -> tuple[ClaimFile, instalments.ClaimedOrder]:
+    async def _read_instalment(self) -> tuple[ClaimFile, ClaimedOrder]:
         """Validate the history of paid claims, and return the new claim with the order of its instalment."""
         contract = self.contract
         chain = self.records.chain
@@ -240,7 +240,7 @@ class Verification:
             await trio.lowlevel.checkpoint()
         return claim, instalment
 
-    def _check_amounts(self, claim: ClaimFile, instalment: instalments.ClaimedOrder, result: Buffer) -> None:
+    def _check_amounts(self, claim: ClaimFile, instalment: ClaimedOrder, result: Buffer) -> None:
         contract = self.contract
         fault = claim.fault is not UNSET
         max_units = instalment.units - 1 if fault else instalment.units  # A fault leaves at least the failing unit.

@@ -57,7 +57,7 @@ class QueueListing:
         listing = await self.serve(signed)
         if signed.message.job is not None:
             return listing
-        entries = (replace(entry, kind="train") if entry.kind == "script" else entry for entry in listing.entries)
+        entries = (replace(entry, kind="train") if traits(entry.kind).pool else entry for entry in listing.entries)
         return replace(listing, entries=tuple(entries))
 
     def entry_of(self, job: JobId, turns: Mapping[JobId, ExpectedTurn] | None = None) -> QueueEntry | None:

@@ -12,11 +12,12 @@ import trio
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import CyxError, DamagedRecord, DiskFull, LocalError, NotReady, Refusal
+from ...protocol.job_kinds import traits
 from ...protocol.limits.deal import LEAVING_S, RELEASE_POLL_S
 from ...protocol.messages.deal import AcceptRequest, Cancel, Unpaid, UnpaidRequest
-from ...protocol.order import ScriptOrder, decode_order
+from ...protocol.order import decode_order
 from ...protocol.ports.compute import Compute, Order, WorkSession
-from ...protocol.units import JobId, NodeId, base58
+from ...protocol.units import JobId, JobKind, NodeId, base58
 from ..contract.records import ContractStore
 from ..contract.state_transfer import StateLookup, serve_states
 from ..contract.watcher import NO_JOB, ContractWatcher, FollowedContract, log
@@ -29,9 +30,8 @@ from .claims.policy import WorkerPolicy
 from .claims.prefetch import request_prefetches
 from .claims.unpaid import prune_unpaid_records, read_unpaid_record
 from .contract_run import NOTICE, ContractRun
+from .extension import RESTART_FIX, KindService, StopRequest
 from .queue.queue import JobQueue
-from .scripts.service import ScriptService
-from .scripts.session import RESTART_FIX, StopRequest
 from .training.drawn_states import discard_drawn_states
 from .training.faults import when_disk_has_room
 from .training.metrics_log import serve_metrics
@@ -62,7 +62,7 @@ class Worker:
     queued: QueuedContracts
     computed: Callable[[JobId, int], None]
     is_sleeping: bool = False  # The machine is about to sleep, so it could not serve the jurors of a hand-over.
-    scripts: ScriptService | None = None
+    kind_services: Mapping[JobKind, KindService] = field(default_factory=dict)
     runs: dict[JobId, ContractRun] = field(default_factory=dict)
     _paused: Mapping[str, str] = field(default_factory=dict)
     _resuming: set[JobId] = field(default_factory=set)
@@ -168,11 +168,12 @@ class Worker:
         return StopRequest(f"the node was paused: {run.turn.pause_reason or PAUSED}", is_pause=True)
 
     def _begin_work(self, order: Order) -> AbstractAsyncContextManager[WorkSession]:
-        if not isinstance(decoded_order := decode_order(order.encoded), ScriptOrder):
-            return self.compute.work(order)
-        if self.scripts is None:
+        kind = decode_order(order.encoded).kind
+        if kind in self.kind_services:
+            return self.kind_services[kind].work(order)
+        if traits(kind).runs_buyers_code:
             raise LocalError("this node no longer runs scripts", field="job", fix="submit it again")
-        return self.scripts.work(order, decoded_order)
+        return self.compute.work(order)
 
     @property
     def has_work(self) -> bool:

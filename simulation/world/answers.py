@@ -15,8 +15,8 @@ from typing import Any
 
 import trio
 
+from ...executor.answers.compute import AnswerCompute
 from ...executor.inprocess.simulated import SimulatedCompute
-from ...executor.serving.answers.compute import AnswerCompute
 from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated, max_billable_tokens
 from ...protocol.limits.compute import PREDICT_MAX
 from ...protocol.limits.shared import MICRO

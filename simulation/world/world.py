@@ -43,7 +43,7 @@ from ...scheduler.contract.records import ContractStore
 from ...scheduler.node import Node, NodeSettings, Ports, open_node, open_presence
 from ...scheduler.peers.service import PresenceService
 from ...scheduler.wire.wire import Wire
-from ...scheduler.worker.scripts.host import ScriptHost
+from ...scheduler.worker.extension import KindHost
 from ..geography import Geography
 from ..plan import MFLOP_PER_STEP, PROFILES, Machine, Plan, place
 from .answers import AnsweringCompute, SimulatedModel
@@ -99,7 +99,7 @@ class Peer:
     """Lets a cheating buyer modify each training job before ordering it."""
     act: Callable[[], Awaitable[None]] | None = None  # A cheater's background task.
     other_keys: list[NodeId] = field(default_factory=list)  # other keys of the same owner
-    scripts: ScriptHost | None = None
+    kind_host: KindHost | None = None  # Set if it also sells a job kind of an extension.
     node: Node | None = None
     records: ContractStore | None = None  # Those of its latest node, which stay readable after a crash.
     service: BuyerService | None = None
@@ -294,7 +294,12 @@ class World:
         with trio.CancelScope() as peer.scope:
             async with (
                 ports.transport.run(),
-                open_node(node_ports, self._compute(peer), peer.settings, scripts=peer.scripts) as peer.node,
+                open_node(
+                    node_ports,
+                    self._compute(peer),
+                    peer.settings,
+                    kind_hosts=[peer.kind_host] if peer.kind_host else [],
+                ) as peer.node,
             ):
                 peer.records = peer.node.records
                 peer.node.worker.policy.is_audit = peer.compute.decoys.__contains__

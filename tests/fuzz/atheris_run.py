@@ -22,7 +22,7 @@ INSTRUMENTED = [
     "cyxnode.protocol", "cyxnode.p2p", "cyxnode.bootstrap", "cyxnode.ledger", "cyxnode.executor.program.check",
     "cyxnode.executor.program.operations", "cyxnode.executor.data.tensors", "cyxnode.scheduler.data", "msgspec",
     "solana.rpc", "cyxnode.client.record.activity", "cyxnode.scheduler.buyer.queues",
-    "cyxnode.scheduler.contract", "cyxnode.executor.text.model",
+    "cyxnode.scheduler.contract", "cyxnode.protocol.language_model",
 ]  # fmt: skip
 with atheris.instrument_imports(include=INSTRUMENTED):
     from fuzz.targets import TARGETS

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from cyxnode.executor.text.model import check_task
 from cyxnode.protocol.chat_messages import chat_fields
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import LocalError, RemoteError
 from cyxnode.protocol.inference import CallDelta, merge_calls
+from cyxnode.protocol.language_model import check_task
 from cyxnode.protocol.limits.conversation import PART_BYTES
 from cyxnode.protocol.limits.shared import FRAME_MAX_BYTES
 from cyxnode.protocol.messages.conversation import Piece, Prompt, PromptPart

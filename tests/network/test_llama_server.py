@@ -19,9 +19,9 @@ from cyxnode.executor.serving.models.adding import try_draft
 from cyxnode.executor.serving.models.kinds.llama import LlamaSource, draft_gguf
 from cyxnode.executor.serving.models.kinds.server import ServerSource, draft_server
 from cyxnode.executor.serving.models.record import write_record
-from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.language_model import ModelFiles
 from support.harness.patience import HANG_S
 from support.harness.spare_ports import spare_port
 from support.models.inference_models import Heard, answers, ask

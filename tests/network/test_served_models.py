@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 import trio
 
+from cyxnode.executor.data.gguf_header import read_gguf_header
 from cyxnode.executor.limits import MODEL_CONTEXT_DEFAULT, MODEL_IDLE_MAX_S
 from cyxnode.executor.sandbox.runner import open_runner
 from cyxnode.executor.serving.models.adding import ModelDraft, try_draft
-from cyxnode.executor.serving.models.gguf import read_gguf_header
 from cyxnode.executor.serving.models.kinds.captured import TorchSource, draft_torch
 from cyxnode.executor.serving.models.kinds.llama import LlamaSource, draft_gguf
 from cyxnode.executor.serving.models.kinds.ollama import OllamaSource, draft_ollama

@@ -25,13 +25,13 @@ from ....common.installer import installed_llama_build
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
+from ....protocol.language_model import ModelFiles, check_manifest, check_task
 from ....protocol.tool_text import needs_text_tools, task_with_text_tools
 from ...device.class_digest import class_digest
 from ...limits import KERNEL_CACHES_MAX, MODEL_FILE_MAX_BYTES, MODEL_RESUMES_MAX
 from ...sandbox import landlock
 from ...sandbox.sandbox import NO_SANDBOX, SandboxChoice, choose_sandbox
 from ...text.grammar import check_schema
-from ...text.model import ModelFiles, check_manifest, check_task
 from .llama_cpp.connection import Emit, ModelConnection, ProcessLost, start_process
 from .llama_cpp.messages import (
     DeviceList,

@@ -19,10 +19,10 @@ import trio
 
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.inference import Generated, InferTask, StopReason, TokensGenerated
+from ....protocol.language_model import ModelFiles, ModelManifest, check_manifest, check_task
 from ....protocol.limits.compute import CONTEXT_MAX, MODEL_SERVER_SILENCE_S
 from ...device.class_digest import class_digest
 from ...limits import MODEL_CONTEXT_DEFAULT, MODEL_POLL_TIMEOUT_S
-from ...text.model import ModelFiles, ModelManifest, check_manifest, check_task
 from . import ollama_api as api
 from .features import ModelFeatures, require_text
 from .http_client import ModelServerClient, open_client

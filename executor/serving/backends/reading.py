@@ -12,8 +12,8 @@ import numpy as np
 
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.inference import Generated, InferenceCheck, InferTask
+from ....protocol.language_model import EXCESS_MAX_PPM, ModelManifest
 from ....protocol.limits.shared import MICRO
-from ...text.model import EXCESS_MAX_PPM, ModelManifest
 from .likelihood import excess
 from .openai_api import ScoredPrompt, Text, Tokens, prompt_fields
 

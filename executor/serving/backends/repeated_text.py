@@ -15,10 +15,10 @@ import trio
 
 from ....protocol.errors import LocalError
 from ....protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
+from ....protocol.language_model import ModelFiles
 from ....protocol.limits.shared import MICRO
 from ....protocol.tool_text import task_with_text_tools
 from ...text.grammar import check_schema
-from ...text.model import ModelFiles
 
 Emit = Callable[[TokensGenerated], Awaitable[None]]
 

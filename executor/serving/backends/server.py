@@ -20,10 +20,10 @@ import trio
 
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokensGenerated
+from ....protocol.language_model import ModelFiles, check_manifest, check_task
 from ....protocol.limits.compute import MODEL_SERVER_SILENCE_S
 from ...device.class_digest import class_digest
 from ...limits import MODEL_POLL_TIMEOUT_S
-from ...text.model import ModelFiles, check_manifest, check_task
 from .features import ModelFeatures, require_text
 from .http_client import ModelServerClient, open_client
 from .openai_api import (

@@ -17,11 +17,11 @@ import msgspec
 
 from ....protocol.errors import LocalError
 from ....protocol.inference import Generated
+from ....protocol.language_model import ModelManifest
 from ....protocol.limits.compute import CONTEXT_MAX
 from ...limits import (
     MODEL_CONTEXT_DEFAULT,
 )
-from ...text.model import ModelManifest
 from ..backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from .proof import run_self_test
 from .record import ModelRecord, check_record, write_record

@@ -12,7 +12,7 @@ from dataclasses import replace
 import trio
 
 from ....protocol.errors import ExecutionFailed
-from .gguf import read_gguf_header
+from ...data.gguf_header import read_gguf_header
 from .kinds.llama import LlamaSource
 from .loaded import LoadedModels
 from .record import RegisteredModel

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from ....protocol.errors import LocalError
+from ...data.gguf_header import GgufHeader, read_gguf_header
 from ...gguf.shards import shard_names
 from ...limits import GGUF_SHARDS_MAX
-from .gguf import GgufHeader, read_gguf_header
 
 
 def model_shards(path: Path) -> tuple[Path, ...]:

@@ -14,11 +14,11 @@ from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.inference import InferTask, TokensGenerated
 from ....protocol.limits.hosting import HOSTED_CONTEXT_USUAL
 from ....protocol.ports.machine import BlobFile
+from ...data.gguf_header import read_gguf_header
 from ...gguf.conversion import SERVED_QUANTISATIONS, ChatSettings, ConversionReport
 from ...gguf.location import K_QUANTS
 from ...limits import MODEL_FILE_MAX_BYTES, MODEL_TEST_TOKENS
 from .adding import known_quantisation
-from .gguf import read_gguf_header
 from .gguf_files import check_projector
 from .kinds.llama import LlamaSource
 from .memory import check_fits_budget

@@ -20,6 +20,7 @@ from ....common.files import write_atomically
 from ....protocol.causes import cause_of, shortened
 from ....protocol.errors import LocalError
 from ....protocol.inference import LOCAL_KINDS
+from ....protocol.language_model import ModelManifest, check_manifest, model_id
 from ....protocol.limits.compute import DIMENSIONS_MAX, MODEL_NAME_MAX_CHARS, TOKENS_PER_S_ASSUMED
 from ....protocol.limits.conversation import CONVERSATIONS_MAX
 from ....protocol.limits.shared import MICRO
@@ -29,7 +30,6 @@ from ....protocol.units import MicroCyx
 from ...gguf.location import FILES
 from ...gguf.shards import shard_names
 from ...limits import GGUF_SHARDS_MAX, MODEL_RECORD_MAX_BYTES, REGISTERED_MODELS_MAX
-from ...text.model import ModelManifest, check_manifest, model_id
 
 SHORT_ID_CHARS = 16
 NOT_CONVERTED = "is a record of release 0.1.0 (fix: `cyxnode models list` converts it, or says why it cannot)"

@@ -24,12 +24,12 @@ import trio
 from ....protocol.causes import shortened
 from ....protocol.errors import CyxError, ExecutionFailed, TransientError
 from ....protocol.inference import InferTask, ModelKind
+from ....protocol.language_model import check_task
 from ....protocol.limits.compute import MODELS_OFFERED_MAX
 from ....protocol.limits.conversation import MODEL_LOAD_WAIT_S
 from ....protocol.messages.presence import ModelOffer
 from ....protocol.ports.compute import InferenceSession
 from ...limits import MODEL_FAILURES_MAX, MODEL_POLL_INTERVAL_S, MODEL_RETRY_S
-from ...text.model import check_task
 from .chat_context import with_chat_context
 from .kinds.llama import LlamaSource
 from .loaded import LoadedModels

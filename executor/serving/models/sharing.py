@@ -15,9 +15,9 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 
 from ....protocol.errors import ExecutionFailed, LocalError
+from ....protocol.language_model import ModelManifest
 from ....protocol.limits.compute import MODEL_NAME_MAX_CHARS
 from ...gguf.shards import shard_names
-from ...text.model import ModelManifest
 from ..backends.llama_cpp.options import LoadOptions, Variant
 from ..backends.llama_cpp.template import reasoning_tags
 from ..backends.placement import DEFAULT_PLACEMENT, ModelPlacement

@@ -10,9 +10,9 @@ import trio
 
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.limits.hosting import HOSTED_CONTEXT_MIN, HOSTED_CONTEXT_USUAL
+from ...data.gguf_header import GgufHeader, read_gguf_header
 from ...limits import MODEL_FILE_MAX_BYTES, MODEL_VRAM_HEADROOM_BYTES
 from ..backends.llama_cpp.options import LoadOptions
-from .gguf import GgufHeader, read_gguf_header
 from .kinds.llama import LlamaSource
 from .loaded import LoadedModels
 from .sources import AvailableModel

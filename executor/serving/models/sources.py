@@ -17,8 +17,8 @@ from msgspec import UNSET, UnsetType
 
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.inference import InferTask
+from ....protocol.language_model import Inference
 from ....protocol.ports.compute import InferenceSession
-from ...text.model import Inference
 from ..backends.llama_cpp.options import Placement
 from ..backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from .record import RegisteredModel

@@ -11,7 +11,6 @@ import msgspec
 
 from ....protocol import stored
 from ....protocol.errors import DamagedRecord
-from ....protocol.order import ScriptOrder
 from ....protocol.ports.machine import Journal
 
 PREFIX = b"job-command/"
@@ -19,16 +18,16 @@ NUMBER_BYTES = 8
 
 
 class StoredCommand(msgspec.Struct, frozen=True):
-    """The fields of a `ScriptOrder` that tell the runs of one script apart. Secrets are in no order."""
+    """The fields of an order that tell the runs of one script apart. Secrets are in no order."""
 
     command: tuple[str, ...]
     variables: tuple[tuple[str, str], ...] = ()
     recipe: bytes = b""  # see `client/scripts/recipe.py`
 
 
-def write_command(journal: Journal, number: int, order: ScriptOrder, recipe: bytes = b"") -> None:
+def write_command(journal: Journal, number: int, command: StoredCommand) -> None:
     """Store the command of the job log with this number. Raises LocalError if the disk is full."""
-    journal.note(_key(number), stored.encode(StoredCommand(order.command, order.variables, recipe)))
+    journal.note(_key(number), stored.encode(command))
 
 
 def read_command(journal: Journal, number: int) -> StoredCommand | None:

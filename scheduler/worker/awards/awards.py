@@ -34,11 +34,10 @@ from ....protocol.envelope.envelope import Signed, open_as
 from ....protocol.envelope.gossip import trade_topic
 from ....protocol.errors import ChainRejected, CyxError, TransientError
 from ....protocol.evidence.ranking import AwardAudit, audit
-from ....protocol.job_kinds import traits
+from ....protocol.job_kinds import pool_traits, traits
 from ....protocol.limits.trade import BID_MAX_BYTES, CHAIN_REREAD_S, JOBS_HEARD_MAX, START_RESEND_S, VOID_SLOTS
 from ....protocol.messages.deal import Started
 from ....protocol.messages.trade import Announce, Award, Bid, Reason
-from ....protocol.pool_ids import SCRIPT_POOL
 from ....protocol.ports.compute import ComputeMode, Order
 from ....protocol.units import JobId, base58
 from ...contract.market import MarketTopics
@@ -135,7 +134,7 @@ class AwardHandler:
         if not traits(audited.announce.kind).is_interactive and precision_of(audited.announce.pool):
             self.leaser.compute.prepare()  # PyTorch loads while the order downloads.
         faults = Faults(job, self.compute_mode)
-        is_queued = self.bidder.has_offered_queue(job) or audited.announce.pool == SCRIPT_POOL
+        is_queued = self.bidder.has_offered_queue(job) or pool_traits(audited.announce.pool).needs_queue
         awarded_job = AwardedJob(audited, faults, is_queued, self.bidder.now_ms())
         party.nursery.start_soon(supervised, job, self.serve, awarded_job)
 

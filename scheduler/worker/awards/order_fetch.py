@@ -13,7 +13,7 @@ from ....protocol.hub import access_proof
 from ....protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
 from ....protocol.limits.trade import QUEUED_UPLOAD_MIN_BYTES_PER_S
 from ....protocol.messages.trade import Reason
-from ....protocol.order import AnyOrder, ConversationOrder, decode_order
+from ....protocol.order import AnyOrder, ClaimedOrder, decode_order
 from ....protocol.ports.compute import Order
 from ...contract.instalments import pool_of_order
 from ...data.hub import stored_access_key
@@ -47,7 +47,7 @@ async def fetch_order(party: Party, data: DataService, job: AwardedJob, check_or
             order = decode_order(encoded)
             if order.kind != announce.kind:
                 raise RemoteError(f"the order is not of kind {announce.kind}, which was announced")
-            if not isinstance(order, ConversationOrder) and order.units != announce.units:
+            if isinstance(order, ClaimedOrder) and order.units != announce.units:
                 raise RemoteError(f"the order has {order.units} units, but {announce.units} were announced")
             if order.ranks != announce.ranks:
                 raise RemoteError(f"the order is for {order.ranks} GPUs, and {announce.ranks} were announced")

@@ -6,7 +6,7 @@ charge. A waiting job sends no reports, and one chain request watches all of the
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Container
+from collections.abc import Awaitable, Callable, Container, Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -25,18 +25,17 @@ from ....protocol.messages.queue import QueueEnding
 from ....protocol.messages.trade import Reason
 from ....protocol.order import decode_order
 from ....protocol.ports.compute import ComputeMode, Order
-from ....protocol.units import JobId
+from ....protocol.units import JobId, JobKind
 from ...contract.watcher import NO_JOB, FollowedContract
 from ...data.service import gather_order
 from ...wire.party import Party
 from ...wire.protocols import UPDATE
 from ...wire.supervision import supervised
 from ..bidding.leaser import SlotLeaser
+from ..extension import KindService
 from ..queue.queue import JobQueue, working_disk_mb
 from ..queue.queue_store import StoredJob
 from ..queue.turn_order import Ticket
-from ..scripts.admission import ScriptAdmission
-from ..scripts.service import ScriptService
 from ..training.faults import Faults
 from .awarded_job import AwardedJob
 from .order_fetch import fetch_order
@@ -64,7 +63,7 @@ class QueuedContracts:
         self._party = party
         self._is_watching = False
         self.data = queue.records.data
-        self.scripts: ScriptService | None = None
+        self.kind_services: Mapping[JobKind, KindService] = {}
         self.jobs = dict[JobId, AwardedJob]()
         self.jobs_by_hub_mb = BoundedDict[int, JobId](limits.QUEUED_JOBS_MAX)  # The latest job of each model size.
         self._restored_jobs = self._load()
@@ -103,7 +102,8 @@ class QueuedContracts:
         await self._check_award(award)
         ticket = self._add(entry)
         entry.arriving_until_s = trio.current_time() + limits.ARRIVING_S
-        admission = None if self.scripts is None else ScriptAdmission(self.scripts, award)
+        service = self.kind_services.get(award.announce.kind)
+        admission = None if service is None else service.admission(award)
         order = await fetch_order(self._party, self.data, entry, None if admission is None else admission.check)
         entry.arriving_until_s = trio.current_time() + limits.ARRIVING_S
         self._records.open(award.job, award.requester, award.worker, order=order.encoded)

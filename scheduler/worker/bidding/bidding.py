@@ -23,11 +23,10 @@ from ....protocol.contract.statements import job_id
 from ....protocol.envelope.envelope import Signed
 from ....protocol.envelope.gossip import trade_topic
 from ....protocol.evidence.ranking import asked
-from ....protocol.job_kinds import traits
+from ....protocol.job_kinds import pool_traits, traits
 from ....protocol.limits import trade as limits
 from ....protocol.messages.trade import Announce, Bid, DeclineCause, NoBid, Reason
 from ....protocol.phrases.hints import decline_cause
-from ....protocol.pool_ids import SCRIPT_POOL
 from ....protocol.units import JobId, NodeId, base58
 from ...contract.decline_text import decline_text
 from ...wire.party import Party
@@ -126,7 +125,7 @@ class Bidder:
             return
         if self.respond_with_queue is not None and await self.respond_with_queue(job, signed, state, repetition):
             return
-        if announce.pool == SCRIPT_POOL:  # Only the queue keeps a script's credentials, so a gossiped bid cannot do.
+        if pool_traits(announce.pool).needs_queue:  # A bid by gossip would promise to start it at once.
             return
         response = await self.quote(job, announce, signed.sender)
         if response is None:

@@ -10,14 +10,13 @@ from ....protocol.contract.footprint import disk_mb
 from ....protocol.contract.money import largest_deposit
 from ....protocol.contract.pools import PROGRAM_POOLS, pools_for, precision_of, runs_on_slots
 from ....protocol.evidence.ranking import AwardAudit
-from ....protocol.job_kinds import traits
+from ....protocol.job_kinds import kind_of_pool, traits
 from ....protocol.limits import trade as limits
 from ....protocol.messages.trade import Announce
-from ....protocol.pool_ids import SCRIPT_POOL
 from ....protocol.ports.compute import Compute
 from ....protocol.precision import PRECISIONS
 from ....protocol.slots import DeviceSlot, SlotKind, main_slot
-from ....protocol.units import JobId, Precision
+from ....protocol.units import JobId, JobKind, Precision
 from ...wire.wire import Wire
 from .leases import Group, Lease, Leases, slots_needed
 from .quoting import Offer
@@ -36,7 +35,7 @@ class SlotLeaser:
     offer: Callable[[bytes, Group], Offer]
     throughput: Throughput
     config: Config
-    has_script_host: bool = False
+    hosted_kinds: tuple[JobKind, ...] = ()  # The kinds that extensions run, each in a pool of its own.
     sharing_obstacle: Callable[[bytes], str] = lambda pool: ""  # see `SlotSharing.obstacle`
     leases: Leases = field(default_factory=Leases)
     _throughputs: dict[tuple[SlotKind, bytes], Throughput] = field(default_factory=dict)
@@ -70,8 +69,9 @@ class SlotLeaser:
     def pools(self) -> tuple[bytes, ...]:
         """The pools in which this node can work now: float32, its models' pools, and those its slots qualify for."""
         base_pools = self.compute.pools
-        if self.has_script_host and self.wire.policy.runs_scripts:
-            base_pools += (SCRIPT_POOL,)
+        for kind in map(traits, self.hosted_kinds):
+            if self.wire.policy.runs_scripts or not kind.runs_buyers_code:
+                base_pools += (kind.pool,)
         if PROGRAM_POOLS.keys().isdisjoint(base_pools):
             return base_pools
         qualified = {pool for slot in self.compute.slots if not slot.failure for pool in self.pools_of(slot)}
@@ -99,8 +99,8 @@ class SlotLeaser:
         return self.juror_pools_of(slot, 1 if self.wire.policy.limits_speed else limits.SLOWEST)
 
     def can_work_in(self, pool: bytes, slot: DeviceSlot) -> bool:
-        """Return whether a slot takes a pool's jobs. A script runs only on this machine."""
-        return not slot.host if pool == SCRIPT_POOL else pool in self.pools_of(slot)
+        """Return whether a slot takes a pool's jobs. An extension runs its kind only on this machine."""
+        return not slot.host if kind_of_pool(pool) else pool in self.pools_of(slot)
 
     def juror_pools_of(self, slot: DeviceSlot, speedup: int = 1) -> tuple[bytes, ...]:
         throughput = self.throughput_of(slot)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
 
+from ....protocol.job_kinds import traits
 from ....protocol.limits.conversation import CONVERSATIONS_MAX
 from ....protocol.messages.trade import Announce
 from ....protocol.slots import DeviceSlot, Placement, main_slot
@@ -90,8 +91,10 @@ class Leases:
         return sorted(candidates, key=lambda group: not self.is_free(group))
 
     @property
-    def has_script(self) -> bool:
-        return any(lease.announce is not None and lease.announce.kind == "script" for lease in self.by_job.values())
+    def has_open_ended_job(self) -> bool:
+        """Whether the time of a lease is only a limit, so that nobody knows when it ends."""
+        announces = (lease.announce for lease in self.by_job.values())
+        return any(announce is not None and traits(announce.kind).counts_seconds for announce in announces)
 
     def free_at_ms(self, slots: Sequence[DeviceSlot]) -> int:
         """Return the Unix time at which a slot should become free if all run long jobs, or else 0."""

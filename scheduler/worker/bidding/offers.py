@@ -7,13 +7,13 @@ from dataclasses import dataclass, field, replace
 
 from .... import __version__
 from ....protocol.contract.pools import precision_of
+from ....protocol.job_kinds import kind_of_pool
 from ....protocol.limits.compute import MODELS_OFFERED_MAX
 from ....protocol.limits.presence import SLOT_GROUPS_MAX
 from ....protocol.limits.shared import MICRO
 from ....protocol.limits.trade import POOL_MIN_JURORS, REFERENCE_MFLOP_PER_S, UPLINK_DEFAULT_BYTES_PER_S
 from ....protocol.messages.fields import COUNT_MAX
 from ....protocol.messages.presence import Capability, ModelOffer, SlotGroup
-from ....protocol.pool_ids import SCRIPT_POOL
 from ....protocol.ports.compute import ComputeMode
 from ....protocol.ports.price_rule import PriceRule
 from ....protocol.slots import DeviceSlot, SlotKind, SlotStatus, device_text, judging_mb, main_slot
@@ -71,13 +71,14 @@ class OfferSource:
     def offer(self, pool: bytes, group: Group) -> Offer:
         """Return what a group of slots currently offers in a pool."""
         slot = group[0]
-        precision = "float32" if pool == SCRIPT_POOL else precision_of(pool)
+        own_kind = kind_of_pool(pool)
+        precision = "float32" if own_kind else precision_of(pool)
         hubs = self.data.hub.hubs
         offers = self.leaser.compute.offers() if self.serves_models else ()
         model = next((model_offer for model_offer in offers if pool in model_offer.pools), None)
         kinds = ("train", "predict") if precision else ("infer", *(("converse",) if model else ()))
         return Offer(
-            kinds=frozenset(("script",) if pool == SCRIPT_POOL else kinds),
+            kinds=frozenset((own_kind,) if own_kind else kinds),
             memory_mb=min(member.memory_mb for member in group) if precision else slot.judging_mb,
             disk_mb=self._disk_for(group),
             away=self.pause_reason(group) or self.shortage(),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -17,7 +17,6 @@ from ....protocol.limits import trade as limits
 from ....protocol.limits.deal import LEAVING_S
 from ....protocol.limits.shared import AMOUNT_MAX, SLOT_MS
 from ....protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
-from ....protocol.pool_ids import SCRIPT_POOL
 from ....protocol.units import JobId, JobKind, MicroCyx, NodeId, format_cyx
 from ...contract.ignore_list import IgnoreList
 from ...contract.stake import FreeStake, fixed_stake
@@ -65,8 +64,8 @@ class Quoter:
     """
     cooldown_s: Callable[[NodeId], int] = lambda buyer: 0  # see `Situation`
     seconds_left: Callable[[], float] = lambda: math.inf  # Returns the time until the node's working hours end.
-    script_obstacle: Callable[[NodeId, Announce], str] | None = None
-    """Returns why a buyer's script is declined, or an empty string. None if this node cannot run any script."""
+    kind_obstacles: Mapping[JobKind, Callable[[NodeId, Announce], str]] = field(default_factory=dict)
+    """The `KindService.why_declined` of each job kind that an extension runs."""
     rule_pricer: RulePricer | None = None
     _leases: Leases = field(init=False)
 
@@ -162,12 +161,12 @@ class Quoter:
         ):  # Retry with a fresh registry in case a juror has joined.
             jurors = partial(self._count_jurors, *await self.chain.registry(announce.pool, max_age_s), buyer, announce)
             free_in_s = max(0, self.leaser.free_at_ms - self.party.wire.clock.unix_ms()) // 1_000
-            if self._leases.has_script:  # Its time is only a limit.
+            if self._leases.has_open_ended_job:
                 free_in_s = 0
             situation = Situation(purse, own_purse, self.config, jurors, self.judges_least, False, ignored_s, free_in_s)
             situation = replace(situation, cooldown_s=self.cooldown_s(buyer), is_queued=is_queued)
-            if self.script_obstacle is not None and announce.pool == SCRIPT_POOL:
-                situation = replace(situation, script_obstacle=self.script_obstacle(buyer, announce))
+            if (why_declined := self.kind_obstacles.get(announce.kind)) is not None:
+                situation = replace(situation, kind_obstacle=why_declined(buyer, announce))
             reserved_stake = max(reserved_stake, stake_of_earlier_jobs())
             responses = [
                 self._quote_on(job, announce, group, offer, situation, reserved_stake) for group, offer in offers

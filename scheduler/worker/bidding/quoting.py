@@ -77,7 +77,7 @@ class Situation:
     starts_small: bool = False  # the first claims may be shorter, until their pay covers a whole instalment's deposit
     cooldown_s: int = 0  # How much longer this buyer's verified jobs are declined: see `cooldown.py`.
     is_queued: bool = False  # The job would wait for its turn, when the deposits of earlier claims are back.
-    script_obstacle: str = ""  # Why this node does not run the script.
+    kind_obstacle: str = ""  # Why the service of the job's kind does not run it.
 
 
 class Unfit(CyxError):
@@ -177,7 +177,7 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
     available = "are free when the node is idle" if situation.is_queued else "are free"
     for_minutes = f", for about {-(-situation.free_in_s // 60)} minutes" if situation.free_in_s else ""
     checks = (
-        (bool(situation.script_obstacle), Reason.CONSENT, situation.script_obstacle),
+        (bool(situation.kind_obstacle), Reason.CONSENT, situation.kind_obstacle),
         (bool(offer.away), Reason.DRAINING, offer.away),
         (
             situation.ignored_s > 0,

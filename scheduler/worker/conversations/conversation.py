@@ -27,28 +27,29 @@ from ....protocol.contract.statements import acceptance_message
 from ....protocol.envelope.envelope import open_any
 from ....protocol.envelope.identity import verify
 from ....protocol.errors import Refusal
+from ....protocol.evidence.responses import ResponseOutput
 from ....protocol.limits import conversation as limits
 from ....protocol.limits.deal import LEAVING_S
 from ....protocol.limits.shared import FRAME_MAX_BYTES
 from ....protocol.messages.conversation import Answered, Outcome, Prompt, PromptPart, Replay, Stop
 from ....protocol.messages.deal import AcceptAnswer
-from ....protocol.order import ConversationOrder, decode_order, encode_order
+from ....protocol.order import AnyOrder, ConversationOrder, decode_order, encode_order
 from ....protocol.pool_ids import model_pool
 from ....protocol.ports.compute import Models
 from ....protocol.ports.machine import Journal
 from ....protocol.ports.transport import Stream
 from ....protocol.units import JobId, base58
 from ...contract.prompt_parts import PromptAssembler
-from ...contract.usage import ResponseOutput, UsageMeter
+from ...contract.record_keys import INTERACTIVE_PREFIX
+from ...contract.usage import UsageMeter
 from ...contract.watcher import ContractWatcher, FollowedContract
 from ...peers.versions import too_old_text
 from ...wire.protocols import CONVERSATION, OUTDATED_CONVERSATION
 from ...wire.supervision import plain_nursery, supervised
 from ...wire.wire import Wire
-from ..bidding.leaser import SlotLeaser
+from ..extension import InteractiveSelling, SlotLeases
 from .response import PendingResponse
 
-_RECORD_PREFIX = b"conversation/sold/"
 log = structlog.get_logger()
 
 
@@ -75,7 +76,7 @@ class ServedConversation:
     models: Models
     contract: Contract
     usage: UsageMeter
-    leaser: SlotLeaser | None = None
+    leaser: SlotLeases | None = None
     signature: bytes = b""
     response: PendingResponse | None = None
     ended: trio.Event = field(default_factory=trio.Event)
@@ -266,7 +267,7 @@ class ServedConversation:
     def save(self) -> None:
         """Write the signed total to the journal durably."""
         record = _Record(encode_order(self.usage.order), self.usage.units, self.usage.number, self.signature)
-        self.journal.put(_RECORD_PREFIX + self.contract.job, stored.encode(record))
+        self.journal.put(INTERACTIVE_PREFIX + self.contract.job, stored.encode(record))
 
     async def end_at_notice(self, followed: FollowedContract) -> None:
         """End the conversation when the buyer gives notice, to be paid before it can close ten minutes later."""
@@ -282,14 +283,14 @@ class ServedConversation:
         units = self.usage.units
         accept: list[Instruction] = [Accept(job, units, self.signature)] if units > followed.contract.paid_units else []
         await followed.close(*accept)
-        self.journal.put(_RECORD_PREFIX + job, b"")
+        self.journal.put(INTERACTIVE_PREFIX + job, b"")
         self.paid.set()
         log.info("conversation settled", job=base58(job), units=self.usage.units, answers=self.usage.number)
 
 
 def stored_conversations(journal: Journal) -> tuple[JobId, ...]:
     """Return the contract ids of all unsettled conversations."""
-    return tuple(JobId(key.removeprefix(_RECORD_PREFIX)) for key, _ in journal.items(_RECORD_PREFIX))
+    return tuple(JobId(key.removeprefix(INTERACTIVE_PREFIX)) for key, _ in journal.items(INTERACTIVE_PREFIX))
 
 
 @dataclass(slots=True)
@@ -302,18 +303,16 @@ class ConversationWorker:
     models: Models
     _conversations: dict[JobId, ServedConversation] = field(default_factory=dict)
 
-    async def serve(
-        self, contract: Contract, order: ConversationOrder | None = None, leaser: SlotLeaser | None = None
-    ) -> bool:
+    async def serve(self, contract: Contract, order: AnyOrder | None = None, leaser: SlotLeases | None = None) -> bool:
         """Serve a conversation until its contract is closed, and return whether the buyer signed for every response.
 
         Without `order`, the conversation resumes from the journal. A slot of `leaser` is held only while the buyer is
         active.
         """
         if order is not None:
-            self.journal.put(_RECORD_PREFIX + contract.job, stored.encode(_Record(encode_order(order))))
+            self.journal.put(INTERACTIVE_PREFIX + contract.job, stored.encode(_Record(encode_order(order))))
         description = f"the journal's record of conversation {base58(contract.job)}"
-        record = stored.decode(self.journal.get(_RECORD_PREFIX + contract.job) or b"", _Record, description)
+        record = stored.decode(self.journal.get(INTERACTIVE_PREFIX + contract.job) or b"", _Record, description)
         stored_order = decode_order(record.order)
         assert isinstance(stored_order, ConversationOrder)
         usage = UsageMeter(stored_order, contract.terms.units, record.units, record.number)
@@ -352,7 +351,7 @@ class ConversationWorker:
         for job in stored_conversations(self.journal):
             contract = await self.chain.read(job)
             if contract is None or contract.closed:
-                self.journal.put(_RECORD_PREFIX + job, b"")
+                self.journal.put(INTERACTIVE_PREFIX + job, b"")
             else:
                 self.chain.party.nursery.start_soon(supervised, job, self.serve, contract)
 
@@ -427,3 +426,8 @@ async def open_worker(chain: ContractWatcher, models: Models) -> ConversationWor
     wire.transport.serve_stream(OUTDATED_CONVERSATION, partial(_refuse_outdated_buyer, wire))
     await worker.resume()
     return worker
+
+
+class ConversationSelling(InteractiveSelling):
+    async def start(self, chain: ContractWatcher, models: Models) -> ConversationWorker:
+        return await open_worker(chain, models)

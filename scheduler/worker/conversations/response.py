@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from ....protocol.causes import shortened
 from ....protocol.errors import CyxError, LocalError, TransientError
 from ....protocol.evidence.replies import claimed_response, read_reply
+from ....protocol.evidence.responses import ResponseOutput
 from ....protocol.inference import CallDelta, TokenLogprobs, TokensGenerated, max_quiet_s, merge_calls
 from ....protocol.limits.compute import CONTEXT_MAX
 from ....protocol.limits.conversation import (
@@ -35,7 +36,7 @@ from ....protocol.messages.conversation import Answered, Outcome, Piece, Prompt
 from ....protocol.pool_ids import is_replayed
 from ....protocol.ports.compute import InferenceSession, Models
 from ....protocol.ports.transport import Stream
-from ...contract.usage import FREE, ResponseOutput, UsageMeter, billable_tokens
+from ...contract.usage import FREE, UsageMeter, billable_tokens
 from ...wire.supervision import plain_nursery
 
 S = TypeVar("S", str, bytes, tuple[TokenLogprobs, ...])

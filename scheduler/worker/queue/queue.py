@@ -23,7 +23,7 @@ from ...contract.records import ContractStore
 from ...contract.watcher import NO_JOB
 from ...wire.supervision import supervised
 from ..bidding.leases import Group, Lease, Leases, slots_needed
-from ..conversations.conversation import ConversationWorker
+from ..extension import InteractiveWorker
 from .queue_store import QueueStore
 from .turn_order import Ticket, TurnOrder, WorkingPeriod, always_working
 
@@ -44,7 +44,7 @@ class JobQueue:
     pause_reason: Callable[[Group], str]
     suitable_slots: SlotFilter
     is_juror_waiting: Callable[[], bool]  # Whether a verification needs the device.
-    conversations: ConversationWorker | None
+    interactive: InteractiveWorker | None
     resumes_at_ms: Callable[[str], int | None] = lambda slot: None  # When a slot's pause ends, if that is known.
     working_period: WorkingPeriod = always_working
     is_waiting_for_memory: bool = False  # Whether a ready job only lacks free memory.
@@ -172,7 +172,7 @@ class JobQueue:
         now_s = trio.current_time()
         for job in self.leases.conversations(slots):
             self._grace_until_s[job] = earlier_grace.get(job, now_s + RESPONSE_GRACE_S)
-            if self.conversations is not None and self.conversations.give_way(job, now_s >= self._grace_until_s[job]):
+            if self.interactive is not None and self.interactive.give_way(job, now_s >= self._grace_until_s[job]):
                 del self.leases.by_job[job]
 
     def _is_ready(self, ticket: Ticket) -> bool:

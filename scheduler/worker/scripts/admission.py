@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from ....protocol.causes import shortened
@@ -10,22 +11,26 @@ from ....protocol.evidence.ranking import AwardAudit
 from ....protocol.messages.scripts import CredentialsRequest, ScriptCredentials
 from ....protocol.messages.trade import Reason
 from ....protocol.order import AnyOrder, ScriptOrder
+from ....protocol.ports.scripts import ScriptConsent, ScriptSandbox
 from ....protocol.scripts import Continuation
-from ....protocol.units import JobId
+from ....protocol.units import JobId, NodeId
 from ...contract.stored_script import StoredScript
 from ...wire.protocols import SCRIPT_CREDENTIALS
 from ..bidding.quoting import Unfit
+from ..extension import KindContext
 from .inputs import EARLIER_FILES_GONE, read_earlier_result, read_upload
-from .service import ScriptService
 from .session import NO_VOUCHER
 
 
 @dataclass(slots=True)
 class ScriptAdmission:
-    """The two steps that a script adds to the admission of a job. Both raise Unfit, and do nothing for other kinds."""
+    """The `Admission` of a script. `watch` keeps an admitted job under the owner's consent."""
 
-    scripts: ScriptService
     award: AwardAudit
+    consent: ScriptConsent
+    sandbox: ScriptSandbox
+    context: KindContext
+    watch: Callable[[JobId, NodeId, StoredScript], None]
     _order: ScriptOrder | None = None
     _credentials: ScriptCredentials | None = field(default=None, repr=False)
 
@@ -34,12 +39,12 @@ class ScriptAdmission:
         if not isinstance(order, ScriptOrder):
             return
         buyer = self.award.requester
-        wire = self.scripts.records.chain.party.wire
+        wire = self.context.party.wire
         request = CredentialsRequest(
-            self.award.job, shortened(", and ".join(dict.fromkeys(self.scripts.pause_occasions())))
+            self.award.job, shortened(", and ".join(dict.fromkeys(self.context.pause_occasions())))
         )
         credentials = (await wire.ask(buyer, SCRIPT_CREDENTIALS, request, ScriptCredentials)).message
-        if not self.scripts.host.consent.is_vouched(buyer, credentials.voucher):
+        if not self.consent.is_vouched(buyer, credentials.voucher):
             raise Unfit(Reason.CONSENT, NO_VOUCHER)
         if dict(credentials.secrets).keys() != set(order.secret_names):
             raise Unfit(Reason.ORDER, "the buyer has sent other secrets than the order names")
@@ -52,7 +57,7 @@ class ScriptAdmission:
             return
         job = self.award.job
         buyer = self.award.requester
-        records = self.scripts.records
+        records = self.context.records
         try:
             details = (await read_upload(self._order, records.data.of_buyer(buyer).blobs)).details
             earlier_cids = await self._earlier_blobs(details.continues) if details and details.continues else ()
@@ -64,12 +69,12 @@ class ScriptAdmission:
             earlier_result=earlier_cids[0] if earlier_cids else "",
         )
         records.open(job, buyer, records.chain.party.me, script=script, blobs=earlier_cids)
-        self.scripts.watch(job, buyer, script)
-        self.scripts.host.sandbox.keep_secrets(job, dict(self._credentials.secrets))
+        self.watch(job, buyer, script)
+        self.sandbox.keep_secrets(job, dict(self._credentials.secrets))
 
     async def _earlier_blobs(self, continuation: Continuation) -> tuple[str, ...]:
         """Return the CIDs of the continued job's result and then of its files. Raises RemoteError if one is gone."""
-        records = self.scripts.records
+        records = self.context.records
         record = records.get(JobId(continuation.job))
         if record is None or record.requester != self.award.requester:
             raise RemoteError(EARLIER_FILES_GONE)

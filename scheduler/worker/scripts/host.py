@@ -5,6 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from ....protocol.ports.scripts import ScriptConsent, ScriptSandbox
+from ....protocol.units import JobKind
+from ..extension import KindContext
+from .service import ScriptService
 
 
 @dataclass(frozen=True, slots=True)
@@ -13,3 +16,9 @@ class ScriptHost:
 
     consent: ScriptConsent
     sandbox: ScriptSandbox
+    kind: JobKind = "script"
+
+    def start_service(self, context: KindContext) -> ScriptService:
+        service = ScriptService(self.consent, self.sandbox, context)
+        service.start()
+        return service

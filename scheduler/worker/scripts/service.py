@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -13,32 +13,30 @@ from msgspec.structs import replace
 from ....common.text import duration_text
 from ....protocol.contract.footprint import disk_mb
 from ....protocol.errors import DiskFull, LocalError
+from ....protocol.evidence.ranking import AwardAudit
 from ....protocol.limits import scripts as limits
 from ....protocol.limits.deal import SHORTAGE_BACKOFF_S
 from ....protocol.limits.shared import MICRO
 from ....protocol.messages.trade import Announce
 from ....protocol.order import ScriptOrder, decode_order
 from ....protocol.ports.compute import BatchDone, Order, WorkSession
+from ....protocol.ports.scripts import ScriptConsent, ScriptSandbox
 from ....protocol.scripts import ScriptExit
-from ....protocol.slots import DeviceSlot
 from ....protocol.units import JobId, NodeId
 from ...contract.records import ContractStore
 from ...contract.stored_script import StoredScript
 from ...contract.watcher import NO_JOB, backoff
 from ...wire.party import Party
 from ...wire.supervision import supervised
+from ..extension import KindContext
+from .admission import ScriptAdmission
 from .delivery import Delivery
 from .file_server import FileServer
-from .host import ScriptHost
 from .output import OutputServer
-from .session import ScriptSession, StopRequest
+from .session import ScriptSession
 
 WITHDRAWN = "the worker's owner no longer allows this member's scripts"
 CLOSED = "the job's contract was closed before the script had ended"
-
-
-async def _keep_models(slots: Sequence[str]) -> None:
-    """The default of `ScriptService.make_room`, for a node without language models."""
 
 
 async def _ignore_progress(event: BatchDone) -> None:
@@ -47,33 +45,32 @@ async def _ignore_progress(event: BatchDone) -> None:
 
 @dataclass(slots=True)
 class ScriptService:
-    """A node's script jobs. `evict` ends one with a reason, and `stop_request` says why one is being stopped."""
+    """The `KindService` of script jobs."""
 
-    host: ScriptHost
-    party: Party
-    records: ContractStore
-    slots: Callable[[], Sequence[DeviceSlot]]
-    evict: Callable[[JobId, str], None]
-    stop_request: Callable[[JobId], StopRequest]
-    make_room: Callable[[Sequence[str]], Awaitable[None]] = _keep_models  # Unloads the models from these slots.
-    pause_occasions: Callable[[], list[str]] = list  # Returns when the owner's rules pause the node.
+    consent: ScriptConsent
+    sandbox: ScriptSandbox
+    context: KindContext
+    party: Party = field(init=False)
+    records: ContractStore = field(init=False)
     delivery: Delivery = field(init=False)
     _output: OutputServer = field(init=False)
     _open_jobs: dict[JobId, tuple[NodeId, StoredScript]] = field(default_factory=dict)
     _sessions: dict[JobId, ScriptSession] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        self.delivery = Delivery(self.records, self.host.sandbox)
-        self._output = OutputServer(self.party, self.records, self.host.sandbox)
+        self.party = self.context.party
+        self.records = self.context.records
+        self.delivery = Delivery(self.records, self.sandbox)
+        self._output = OutputServer(self.party, self.records, self.sandbox)
 
     def start(self) -> None:
         """Begin to serve, and deal with the folders of the jobs that ended before a restart."""
         self._output.start()
-        FileServer(self.party, self.records, self.host.sandbox, self.delivery).start()
+        FileServer(self.party, self.records, self.sandbox, self.delivery).start()
         for job in self.records.open_jobs():
             if (record := self.records.get(job)) is not None and record.script is not None:
                 self.watch(job, NodeId(record.requester), record.script)
-        for job in self.host.sandbox.jobs():
+        for job in self.sandbox.jobs():
             if job not in self._open_jobs:
                 self.party.nursery.start_soon(supervised, job, self._clear_away, job)
 
@@ -82,17 +79,26 @@ class ScriptService:
 
         A job with the default time limit accepts a lower one, since its buyer has not said how long it needs.
         """
-        consent = self.host.consent
+        consent = self.consent
         if not self.party.policy.runs_scripts:
             return "scripts run only on a network with a closed member list"
         if announce.min_jury:
             return "no juror can verify a script"
-        if refusal := consent.why_refused(buyer) or self.host.sandbox.obstacle:
+        if refusal := consent.why_refused(buyer) or self.sandbox.obstacle:
             return refusal
         if consent.time_limit_s < announce.units != limits.TIME_LIMIT_DEFAULT_S:
             return f"its owner limits a script to {duration_text(consent.time_limit_s)}"
         needed_mb = disk_mb(announce.kind, announce.data_mb, 0, announce.units)
         return self.delivery.why_no_room(MICRO * needed_mb, MICRO * announce.data_mb)
+
+    def admission(self, award: AwardAudit) -> ScriptAdmission:
+        return ScriptAdmission(award, self.consent, self.sandbox, self.context, self.watch)
+
+    def undelivered_jobs(self) -> Sequence[JobId]:
+        return self.delivery.jobs()
+
+    def release(self, job: JobId) -> None:
+        self.delivery.release(job)
 
     def watch(self, job: JobId, buyer: NodeId, script: StoredScript) -> None:
         """Keep an open job under the owner's consent until it ends."""
@@ -102,7 +108,7 @@ class ScriptService:
 
     async def _watch_open_jobs(self) -> None:
         """End the jobs that have lost the owner's consent, and delete the folders and secrets of those that ended."""
-        consent = self.host.consent
+        consent = self.consent
         while self._open_jobs:
             await trio.sleep(limits.CONSENT_POLL_S)
             for job, (buyer, script) in list(self._open_jobs.items()):
@@ -110,7 +116,7 @@ class ScriptService:
                     del self._open_jobs[job]
                     self.party.nursery.start_soon(supervised, job, self._clear_away, job)
                 elif consent.why_refused(buyer) or not consent.is_vouched(buyer, script.voucher):
-                    self.evict(job, WITHDRAWN)
+                    self.context.evict(job, WITHDRAWN)
 
     async def _clear_away(self, job: JobId) -> None:
         """Delete an ended job's folder. If its contract has closed before its claim, its files are collected first."""
@@ -127,30 +133,31 @@ class ScriptService:
             return
         script_exit = script.exit or ScriptExit(cause="stopped", code=limits.KILLED_CODE, detail=CLOSED)
         self.records.update(job, script=replace(script, is_running=False, exit=script_exit))
-        order = decode_order(record.order)
-        assert isinstance(order, ScriptOrder)
-        async with self.work(Order(record.order, {}, job), order) as session:
+        async with self.work(Order(record.order, {}, job)) as session:
             session.stop()
             await session.work(_ignore_progress)
 
     # running ----------------------------------------------------------------------------------------------------------
 
     @asynccontextmanager
-    async def work(self, order: Order, script_order: ScriptOrder) -> AsyncIterator[WorkSession]:
+    async def work(self, order: Order) -> AsyncIterator[WorkSession]:
         """Open a script's session on the slots of `order.placement`."""
         job = JobId(order.job)
+        script_order = decode_order(order.encoded)
+        assert isinstance(script_order, ScriptOrder)
         if self.records.of(job).script is None:
             raise LocalError("this node has lost the job's voucher and secrets", field="job", fix="submit it again")
         names = order.placement.slots
         session = self._sessions[job] = ScriptSession(
             job,
             script_order,
-            lambda: [slot for slot in self.slots() if slot.name in names],
-            self.host,
+            lambda: [slot for slot in self.context.slots() if slot.name in names],
+            self.consent,
+            self.sandbox,
             self.records,
             self.delivery,
-            partial(self.stop_request, job),
-            partial(self.make_room, names),
+            partial(self.context.stop_request, job),
+            partial(self.context.make_room, names),
             partial(self._output.announce_end, job),
         )
         try:
@@ -163,4 +170,4 @@ class ScriptService:
         for job, session in self._sessions.items():
             if any(job_slot.name == slot for job_slot in session.slots()):
                 session.is_suspended = is_suspended
-                self.host.sandbox.suspend(job, is_suspended)
+                self.sandbox.suspend(job, is_suspended)

@@ -30,30 +30,21 @@ from ....protocol.limits import scripts as limits
 from ....protocol.order import ScriptOrder
 from ....protocol.ports.compute import BatchDone, WorkDone
 from ....protocol.ports.machine import Blobs
-from ....protocol.ports.scripts import CollectedFiles, ScriptLaunch
+from ....protocol.ports.scripts import CollectedFiles, ScriptConsent, ScriptLaunch, ScriptSandbox
 from ....protocol.scripts import LACKS, ScriptExit, ScriptResult, read_script_result
 from ....protocol.slots import DeviceSlot
 from ....protocol.units import JobId, NodeId
 from ...contract.records import ContractStore
 from ...contract.stored_script import StoredScript
 from ...wire.supervision import plain_nursery
+from ..extension import RESTART_FIX, StopRequest
 from ..training.faults import when_disk_has_room
 from .delivery import Delivery
-from .host import ScriptHost
 from .inputs import read_earlier_result, read_upload
 
 TERMINATED = 128 + 15  # the exit code after SIGTERM
-RESTART_FIX = "with --restart, a job starts again afterwards"
 CRASH = "the node has crashed or was switched off"
 NO_VOUCHER = "the buyer has not proved that it belongs to a home whose scripts this node runs"
-
-
-@dataclass(frozen=True, slots=True)
-class StopRequest:
-    """Why a script has to stop. If it `is_pause`, it may be started again."""
-
-    reason: str
-    is_pause: bool
 
 
 def _exit_with(script_exit: ScriptExit, lacking: str) -> ScriptExit:
@@ -71,7 +62,8 @@ class ScriptSession:
     job: JobId
     order: ScriptOrder
     slots: Callable[[], Sequence[DeviceSlot]]
-    host: ScriptHost
+    consent: ScriptConsent
+    sandbox: ScriptSandbox
     records: ContractStore
     delivery: Delivery
     stop_request: Callable[[], StopRequest]
@@ -123,7 +115,7 @@ class ScriptSession:
 
     async def _run(self, emit: Callable[[BatchDone], Awaitable[None]]) -> None:
         """Start the script once, and store how it has ended."""
-        sandbox = self.host.sandbox
+        sandbox = self.sandbox
         if not self._stored.starts and (obstacle := self.delivery.why_no_room()):
             raise DiskFull(obstacle)
         with trio.CancelScope() as preparation:
@@ -151,15 +143,15 @@ class ScriptSession:
     def _launch(self) -> ScriptLaunch:
         """Return the next start, after checking the owner's consent once more."""
         stored = self._stored
-        consent = self.host.consent
+        consent = self.consent
         buyer = NodeId(self.records.of(self.job).requester)
         if refusal := consent.why_refused(buyer) or ("" if consent.is_vouched(buyer, stored.voucher) else NO_VOUCHER):
             raise RemoteError(refusal)
         time_limit_s = min(self.order.time_limit_s, consent.time_limit_s)
         if time_limit_s < self.order.time_limit_s and not stored.starts:
-            self.host.sandbox.note(self.job, f"this node's owner limits a script to {duration_text(time_limit_s)}")
+            self.sandbox.note(self.job, f"this node's owner limits a script to {duration_text(time_limit_s)}")
         if stored.starts:
-            self.host.sandbox.note(self.job, f"restart {stored.starts} of at most {limits.RESTARTS_MAX}")
+            self.sandbox.note(self.job, f"restart {stored.starts} of at most {limits.RESTARTS_MAX}")
         return ScriptLaunch(
             job=self.job,
             home=stored.voucher.home,
@@ -208,12 +200,12 @@ class ScriptSession:
             self._note_exit(replace(script_exit, detail=shortened(detail)))
         else:
             self._store(is_running=False)
-            self.host.sandbox.note(self.job, f"interrupted: {script_exit.detail}")
+            self.sandbox.note(self.job, f"interrupted: {script_exit.detail}")
 
     def _note_exit(self, script_exit: ScriptExit) -> None:
         self._store(is_running=False, exit=script_exit)
         if script_exit.detail:
-            self.host.sandbox.note(self.job, script_exit.detail)
+            self.sandbox.note(self.job, script_exit.detail)
 
     async def _stored_result(self) -> bytes:
         """Return the encoded result, after collecting the files and the log unless that is done."""
@@ -231,7 +223,7 @@ class ScriptSession:
         blobs = self._blobs
         until_ms = self.records.kept_until_ms()
         collected = await self._collect_files(until_ms)
-        log_bytes = self.host.sandbox.log_bytes(self.job)
+        log_bytes = self.sandbox.log_bytes(self.job)
         result = ScriptResult(
             exit=_exit_with(stored.exit, collected.lacking),
             files=tuple(replace(entry, modified_ns=UNSET) for entry in collected.files),
@@ -253,7 +245,7 @@ class ScriptSession:
 
     async def _collect_files(self, until_ms: int) -> CollectedFiles:
         """Return the script's files, or none if that keeps failing: the log and the exit code are still delivered."""
-        sandbox = self.host.sandbox
+        sandbox = self.sandbox
         for delay_s in limits.COLLECT_DELAYS_S:
             await trio.sleep(delay_s)
             try:
@@ -265,7 +257,7 @@ class ScriptSession:
 
     def _log_pieces(self, size: int) -> Iterator[bytes]:
         for offset in range(0, size, CHUNK_BYTES):
-            yield self.host.sandbox.read_log(self.job, offset, min(CHUNK_BYTES, size - offset))
+            yield self.sandbox.read_log(self.job, offset, min(CHUNK_BYTES, size - offset))
 
     async def _refuse(self, *_: object) -> NoReturn:
         raise ExecutionFailed("a script has no trial and no jurors")

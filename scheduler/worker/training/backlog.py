@@ -13,7 +13,7 @@ from ....protocol.job_kinds import traits
 from ....protocol.limits.deal import HISTORY_MAX_BYTES, JUROR_DISK_MIN_BYTES, UNPAID_MAX
 from ....protocol.limits.shared import MICRO
 from ....protocol.limits.verification import CHECKPOINTS_MAX, REBUILT_KEPT
-from ....protocol.order import AnswerOrder, decode_order
+from ....protocol.order import AnswerOrder, ClaimedOrder, decode_order
 from ....protocol.units import JobId
 from ...contract import instalments
 from ...contract.records import ContractStore, StoredClaim
@@ -36,7 +36,7 @@ class Instalment:
 
     job: JobId
     done: int
-    order: instalments.ClaimedOrder
+    order: ClaimedOrder
     units: int
     previous: StoredClaim | None
 

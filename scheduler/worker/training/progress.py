@@ -21,11 +21,10 @@ from ....protocol.limits.deal import ALIVE_INTERVAL_S, MOMENTS_MAX, PROGRESS_MIN
 from ....protocol.limits.shared import MICRO, STATUS_DIGEST_INTERVAL_MS
 from ....protocol.messages.deal import Moment, Progress, Update
 from ....protocol.messages.fields import COUNT_MAX
-from ....protocol.order import TrainOrder
+from ....protocol.order import ClaimedOrder, TrainOrder
 from ....protocol.ports.compute import BatchDone, WorkDone
 from ....protocol.retry import NODE_DELAYS_S, retry
 from ....protocol.units import base58
-from ...contract.instalments import ClaimedOrder
 from ...contract.step_timer import StepTimer
 from ...contract.watcher import ContractWatcher, log
 from ...wire.protocols import PROGRESS, UPDATE

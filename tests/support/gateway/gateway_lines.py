@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 
-from cyxnode.executor.text.model import ModelManifest, model_id
 from cyxnode.gateway.routing.market import Market
 from cyxnode.gateway.routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
 from cyxnode.gateway.routing.router import Router
 from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.language_model import ModelManifest, model_id
 from cyxnode.protocol.ports.compute import Models
 from cyxnode.protocol.units import MicroCyx, NodeId
 from cyxnode.scheduler.wire.supervision import plain_nursery

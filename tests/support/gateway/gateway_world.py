@@ -14,13 +14,13 @@ import httpx
 from trio.testing import MockClock
 
 from cyxnode.client.requester.session import JobSession
-from cyxnode.executor.text.model import ModelManifest
 from cyxnode.gateway.app import GatewayContext, gateway
 from cyxnode.gateway.auth.budgets import Budgets
 from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.routing.market import Market
 from cyxnode.gateway.routing.router import Router
 from cyxnode.gateway.server import serve_app
+from cyxnode.protocol.language_model import ModelManifest
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from support.gateway.api_contract import checked
 from support.market.talkers_world import Talkers, talkers

@@ -13,7 +13,6 @@ import msgspec
 import trio
 
 from contract_model.chain import CYX, ModelChain, ModelLedger
-from cyxnode.executor.text.model import ModelManifest, model_id
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.p2p.memory.network import MemoryNetwork
 from cyxnode.p2p.memory.transport import MemoryTransport
@@ -22,6 +21,7 @@ from cyxnode.protocol.contract.instructions import Start
 from cyxnode.protocol.contract.statements import award_message, job_id
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.language_model import ModelManifest, model_id
 from cyxnode.protocol.order import ConversationOrder, encode_order, order_hash
 from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.protocol.ports.compute import Models

@@ -147,7 +147,7 @@ async def open_script_group(*machines):
     async with open_world(replace(PLAN, private=True)) as world:
         for number, machine in enumerate(machines or (MACHINE,)):
             peer = world.new_peer(f"pc{number}", machine, micro_cyx=stake_of(machine))
-            peer.scripts = ScriptHost(ListedConsent(world.founder.roster), SleepingSandbox())
+            peer.kind_host = ScriptHost(ListedConsent(world.founder.roster), SleepingSandbox())
             world.peers.append(peer)
         buyer = world.new_peer("buyer", micro_cyx=REAL_BALANCE)
         auditor = Auditor(world, await world.ledger(buyer.key).config())

@@ -10,8 +10,8 @@ from typing import Any
 
 import trio
 
-from cyxnode.executor.serving.answers.compute import AnswerCompute
-from cyxnode.executor.text.model import ModelManifest
+from cyxnode.executor.answers.compute import AnswerCompute
+from cyxnode.protocol.language_model import ModelManifest
 from cyxnode.protocol.messages.presence import ModelOffer
 from cyxnode.protocol.ports.compute import Models
 from cyxnode.protocol.units import NodeId

@@ -14,8 +14,8 @@ from gguf import GGUFWriter, TokenType
 
 from cyxnode.executor.serving.backends.llama import LlamaInference, LlamaModel
 from cyxnode.executor.serving.backends.llama_cpp.options import BASE_VARIANT, LoadOptions, Variant, files_digest
-from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.inference import Generated, InferTask, TokensGenerated
+from cyxnode.protocol.language_model import ModelFiles, ModelManifest
 
 BOS = "<s>"
 EOS = "</s>"

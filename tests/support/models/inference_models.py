@@ -16,13 +16,13 @@ from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.executor.data.tokens import END, VOCABULARY
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.text.decoder import LOGITS, check_text_program
-from cyxnode.executor.text.model import Inference, ModelFiles, ModelManifest
 from cyxnode.executor.training.work import TrainingWork
 from cyxnode.prepare.capture.use import capture_model
 from cyxnode.prepare.jobs.text_model import captured_text_model
 from cyxnode.prepare.request import prepare_request
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
+from cyxnode.protocol.language_model import Inference, ModelFiles, ModelManifest
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order, WorkDone
 

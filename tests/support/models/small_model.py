@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 from cyxnode.executor.gguf.location import gguf_file
-from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import CyxError
+from cyxnode.protocol.language_model import ModelFiles, ModelManifest
 from support.serving.llama_logits import LoadedFile
 
 REPOSITORY = "HuggingFaceTB/SmolLM2-135M-Instruct"

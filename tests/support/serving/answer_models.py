@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from cyxnode.executor.text.model import ModelFiles, model_id
 from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.language_model import ModelFiles, model_id
 from cyxnode.protocol.messages.presence import ModelOffer
 from cyxnode.protocol.order import AnswerOrder, encode_order
 from cyxnode.protocol.ports.compute import InferenceSession, Order

@@ -27,6 +27,7 @@ from cyxnode.protocol.messages.hosting import (
     adapter_job,
 )
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
+from cyxnode.scheduler.buyer.converse import converse
 from cyxnode.scheduler.data.hub import HubFetcher
 from cyxnode.scheduler.node import open_node
 from cyxnode.scheduler.wire.protocols import HOSTING
@@ -78,7 +79,7 @@ class Market:
         node = self.node.party.me
         buyer.providers.private_offers[node, offer.model] = offer
         providers = ModelProviders(offer.name, offer.model, {node: offer}, Sellers(only=frozenset({node})))
-        async with buyer.converse(conversation_request(providers, 0)) as conversation:
+        async with converse(buyer, conversation_request(providers, 0)) as conversation:
             turn = question if isinstance(question, Turn) else Turn("user", question)
             return await conversation.ask(InferTask(prompts=("",), num_predict=tokens).with_dialogue((turn,)))
 

@@ -16,8 +16,8 @@ from cyxnode.executor.device.class_digest import class_digest
 from cyxnode.executor.device.description import describe
 from cyxnode.executor.device.determinism import DeviceChoice, choose_device, pin_torch
 from cyxnode.executor.text import generation
-from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
+from cyxnode.protocol.language_model import ModelFiles
 
 T = TypeVar("T")
 

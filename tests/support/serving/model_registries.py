@@ -13,9 +13,9 @@ from cyxnode.executor.serving.backends.placement import DEFAULT_PLACEMENT, Model
 from cyxnode.executor.serving.models.record import ModelRecord, RegisteredModel, write_record
 from cyxnode.executor.serving.models.registry import ModelRegistry
 from cyxnode.executor.serving.models.sources import AvailableModel
-from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.language_model import ModelFiles, ModelManifest
 from cyxnode.protocol.ports.compute import InferenceSession
 from support.models.inference_models import ask
 from support.serving.simulated_models import SimulatedInference

@@ -12,7 +12,7 @@ from typing import Any
 
 import trio
 
-from cyxnode.executor.text.model import ModelFiles, ModelManifest
+from cyxnode.protocol.language_model import ModelFiles, ModelManifest
 
 DIGEST = bytes(range(32))
 MANIFEST = ModelManifest(

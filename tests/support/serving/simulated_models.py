@@ -18,9 +18,16 @@ from msgspec import UNSET, UnsetType
 
 from cyxnode.executor.data.tokens import encode_prompt
 from cyxnode.executor.device.class_digest import class_digest
-from cyxnode.executor.text.model import EXCESS_MAX_PPM, ModelFiles, ModelManifest, check_manifest, check_task, model_id
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokenLogprobs, TokensGenerated
+from cyxnode.protocol.language_model import (
+    EXCESS_MAX_PPM,
+    ModelFiles,
+    ModelManifest,
+    check_manifest,
+    check_task,
+    model_id,
+)
 from cyxnode.protocol.limits.compute import MODELS_OFFERED_MAX
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.messages.presence import ModelOffer

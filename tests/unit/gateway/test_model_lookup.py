@@ -13,7 +13,7 @@ from trio.testing import MockClock
 
 from cyxnode.executor.serving.models.record import RegisteredModel
 from cyxnode.executor.serving.models.registry import open_registry
-from cyxnode.executor.text.model import model_id
+from cyxnode.protocol.language_model import model_id
 from support.gateway.gateway_lines import open_router, say
 from support.market.conversation_world import MODEL
 from support.serving.model_registries import CountingSource, register_models

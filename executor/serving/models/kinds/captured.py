@@ -11,11 +11,11 @@ import trio
 from .....protocol.envelope.cid import cid_of
 from .....protocol.errors import ExecutionFailed
 from .....protocol.inference import InferTask
+from .....protocol.language_model import ModelFiles, ModelManifest
 from .....protocol.limits.shared import STATE_MAX_BYTES
 from .....protocol.ports.compute import InferenceSession
 from ....data.tokens import encode_prompt
 from ....text.engine_names import TORCH_ENGINE
-from ....text.model import ModelFiles, ModelManifest
 from ....text.writing import encode_prompts
 from ...backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..adding import ModelDraft, checked_record

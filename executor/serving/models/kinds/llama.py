@@ -9,16 +9,16 @@ import trio
 
 from .....protocol.bounded_dict import BoundedDict
 from .....protocol.errors import ExecutionFailed, LocalError
+from .....protocol.language_model import ModelFiles, ModelManifest
+from ....data.gguf_header import GgufHeader, read_gguf_header
 from ....limits import MODEL_FILE_MAX_BYTES, MODEL_RETRY_S, REGISTERED_MODELS_MAX
 from ....sandbox.sandbox import SandboxChoice
 from ....text.engine_names import llama_engine
-from ....text.model import ModelFiles, ModelManifest
 from ...backends.llama import LlamaInference, LlamaModel
 from ...backends.llama_cpp.options import SEQUENCES_MAX, GpuDevice, LoadOptions, files_digest
 from ...backends.llama_cpp.template import reasoning_tags
 from ...backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from ..adding import ModelDraft, checked_record, context_length, known_quantisation
-from ..gguf import GgufHeader, read_gguf_header
 from ..gguf_files import check_projector, model_shards
 from ..record import RegisteredModel
 from ..sources import AvailableModel, stat_files

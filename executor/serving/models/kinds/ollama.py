@@ -7,10 +7,10 @@ import re
 import trio
 
 from .....protocol.errors import ExecutionFailed, LocalError
+from .....protocol.language_model import ModelManifest
 from .....protocol.limits.compute import MODEL_SERVER_LOAD_S
 from ....device.local_servers import is_local
 from ....limits import MODEL_POLL_TIMEOUT_S, OLLAMA_CACHE_BYTES_PER_TOKEN, OLLAMA_UNLOAD_POLL_S
-from ....text.model import ModelManifest
 from ...backends.features import ModelFeatures
 from ...backends.ollama import OllamaInference, num_ctx_of, open_ollama
 from ...backends.placement import DEFAULT_PLACEMENT, ModelPlacement

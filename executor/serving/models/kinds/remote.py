@@ -10,8 +10,8 @@ import trio
 
 from .....protocol.errors import TransientError
 from .....protocol.inference import InferTask
+from .....protocol.language_model import Inference, ModelFiles
 from .....protocol.ports.compute import InferenceSession
-from ....text.model import Inference, ModelFiles
 from ....text.vectors import check_dimensions
 from ..record import RegisteredModel
 

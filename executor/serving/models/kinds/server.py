@@ -6,12 +6,12 @@ from msgspec import UNSET
 
 from .....protocol.causes import shortened
 from .....protocol.errors import ExecutionFailed, LocalError
+from .....protocol.language_model import ModelManifest
 from .....protocol.limits.compute import CONTEXT_MAX, MODEL_SERVER_LOAD_S
 from ....limits import (
     MODEL_POLL_TIMEOUT_S,
     SERVER_CONCURRENCY_DEFAULT,
 )
-from ....text.model import ModelManifest
 from ...backends.ollama import is_ollama, open_ollama
 from ...backends.placement import DEFAULT_PLACEMENT, ModelPlacement
 from ...backends.reading import template_suffix

@@ -22,6 +22,7 @@ from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.messages.presence import Capability, ModelOffer
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
+from cyxnode.scheduler.buyer.converse import converse
 from support.harness.command_line import Command
 from support.market.talkers_world import talkers
 from support.network.sample_messages import MESSAGES
@@ -130,7 +131,7 @@ async def test_a_chat_uses_the_named_node(autojump_clock: MockClock) -> None:
     async with talkers() as here:
         only = frozenset({here.peers["node3"].node_id})
         served = await find_model(here.service, "sim", only=only)
-        async with here.service.converse(conversation_request(served, MicroCyx(0))) as conversation:
+        async with converse(here.service, conversation_request(served, MicroCyx(0))) as conversation:
             assert {conversation.contract.worker} == only == served.nodes.keys()
         with pytest.raises(LocalError, match=r"node: .* is unreachable, or unknown"):
             await find_model(here.service, "sim", only=frozenset({here.buyer.node_id}))

@@ -8,14 +8,14 @@ import pytest
 from msgspec.structs import replace
 
 from cyxnode.client.requester.job_index import open_job_index
+from cyxnode.client.requester.script_results import StoredScript
 from cyxnode.client.scripts.script_command import shell_word
-from cyxnode.client.scripts.stored import StoredScript
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.scripts import ScriptExit, ScriptResult
 from cyxnode.protocol.units import base58
-from cyxnode.scheduler.buyer.log.commands import write_command
+from cyxnode.scheduler.buyer.log.commands import StoredCommand, write_command
 from support.market.chronicles import NAMED, PLACED, STATES, write
 from support.market.script_world import sleeping_script
 
@@ -35,7 +35,7 @@ def add_script(home):
             write(journal, (placed, replace(NAMED, job=job), *STATES["unsold"][2:]))
             if words:
                 order = replace(sleeping_script(1).order, command=words, variables=variables)
-                write_command(journal, len(job_ids), order)
+                write_command(journal, len(job_ids), StoredCommand(order.command, order.variables))
         with open_job_index(home, "requester") as job_index:
             job_log = job_index.find(job_ids[-1])
             script = StoredScript(job_log, job_index.results_folder(job_log))

@@ -20,8 +20,8 @@ from cyxnode.client.requester.estimate import estimate_of
 from cyxnode.client.requester.explanation import explain
 from cyxnode.client.requester.progress import JobProgress, stage_text
 from cyxnode.client.requester.worker_reports import ask_workers
+from cyxnode.executor.scripts.settings import SCRIPTS_FOLDER
 from cyxnode.executor.scripts.storage import Storage
-from cyxnode.node.scripts.config import SCRIPTS_FOLDER
 from cyxnode.node.status.worked import WorkedJobs
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.cid import cid_of

@@ -11,7 +11,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from cyxnode.cli.models.market import (
+from cyxnode.cli.market import (
     NO_NODES_HINT,
     QUIET_S,
     group_offers,

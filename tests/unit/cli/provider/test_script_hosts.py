@@ -13,7 +13,7 @@ from cyxnode.node.checks import script_hosts
 from cyxnode.node.checks.examination import Examination
 from cyxnode.node.process import ProcessRecord
 from cyxnode.node.saved_choices import SavedChoices
-from cyxnode.node.scripts.config import ScriptConfig
+from cyxnode.node.script_options import ScriptConfig
 from cyxnode.node.scripts.current_limits import CurrentLimits
 from support.network.script_group import ScriptGroup
 

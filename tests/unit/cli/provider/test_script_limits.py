@@ -7,7 +7,7 @@ import pytest
 from cyxnode.cli.provider import up as up_command
 from cyxnode.node.process import ProcessRecord
 from cyxnode.node.saved_choices import SavedChoices
-from cyxnode.node.scripts.config import ScriptConfig
+from cyxnode.node.script_options import ScriptConfig
 from cyxnode.node.scripts.current_limits import LIMITS_FILE, CurrentLimits
 from support.harness.command_line import refused
 from support.network.script_group import ScriptGroup

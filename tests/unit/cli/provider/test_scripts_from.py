@@ -11,7 +11,8 @@ from cyxnode.executor.scripts.sandbox import BubblewrapScripts
 from cyxnode.node.checks import script_hosts
 from cyxnode.node.checks.scripts import check_scripts
 from cyxnode.node.process import ProcessRecord
-from cyxnode.node.status.script_grants import CONSENT_FOLDER, script_consent
+from cyxnode.node.status.extension import script_consent
+from cyxnode.node.status.script_grants import CONSENT_FOLDER
 from support.harness.command_line import refused
 from support.network.script_group import ScriptGroup
 

@@ -8,9 +8,9 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
+from cyxnode.client.requester.local_paths import local_paths
 from cyxnode.client.requester.script_output import wait_with_output
 from cyxnode.client.requester.session import JobSession
-from cyxnode.client.scripts.download import local_paths
 from cyxnode.client.scripts.logs import LogReader, log_tail
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import DiskFull, LocalError, PeerUnreachable, RemoteError, TransientError
@@ -187,7 +187,7 @@ async def test_the_output_is_complete_although_responses_are_lost(autojump_clock
     monkeypatch.setattr(Wire, "ask", lose_some_responses)
     async with open_script_group() as (group, peer), group.command() as (service, _), plain_nursery() as nursery:
         session = JobSession(service, nursery, tmp_path)
-        nursery.start_soon(write_lines, peer.scripts.sandbox)
+        nursery.start_soon(write_lines, peer.kind_host.sandbox)
         job = await session.submit(sleeping_script(30))
         await wait_with_output(session, LogReader(job, follows=True), lambda: session.result(job), show)
         assert "".join(texts) == "".join(["training\n", *lines])

@@ -41,9 +41,9 @@ async def test_only_an_accepted_home_gets_the_job_and_is_not_asked_about_again(a
             ["pc1 may run this job, and could then read HF_TOKEN. Allow that?"],
             "",
         )
-        assert not fast_peer.scripts.sandbox.launches
+        assert not fast_peer.kind_host.sandbox.launches
         assert await run_script(group, set(), secrets={}) == ([], "")
-        assert fast_peer.scripts.sandbox.launches
+        assert fast_peer.kind_host.sandbox.launches
 
 
 @pytest.mark.slow
@@ -52,7 +52,7 @@ async def test_a_home_that_was_not_seen_before_the_question_cannot_win(autojump_
         async with group.command() as (service, run):
             quote = await service.priced(sleeping_script(1, secrets=SECRETS))
             await run.run(quote.with_terms(sellers=replace(quote.request.terms.sellers, homes=frozenset({"pc0"}))))
-        assert peer.scripts.sandbox.launches and not fast_peer.scripts.sandbox.launches
+        assert peer.kind_host.sandbox.launches and not fast_peer.kind_host.sandbox.launches
 
 
 @pytest.mark.slow
@@ -60,7 +60,7 @@ async def test_a_no_ends_the_submission_and_a_program_is_warned_once(autojump_cl
     async with open_script_group() as (group, peer):
         with pytest.raises(LocalError, match="no member who could run the job may have its secrets"):
             await run_script(group, set())
-        assert not peer.scripts.sandbox.launches
+        assert not peer.kind_host.sandbox.launches
         assert "HF_TOKEN may go to pc0" in (await run_script(group))[1]
         assert await run_script(group) == await run_script(group, set()) == ([], "")
 

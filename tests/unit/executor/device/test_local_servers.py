@@ -9,7 +9,7 @@ import pytest
 from cyxnode.executor.device.local_servers import is_local
 from cyxnode.executor.device.usage import ForeignUsage
 from cyxnode.executor.serving.models.served import ServedModel
-from cyxnode.node.models import UsedServers
+from cyxnode.node.models import RegistryOnSlot
 
 
 @pytest.mark.parametrize(
@@ -24,8 +24,8 @@ def test_a_server_is_exempt_only_while_the_node_uses_it():
     with socket.create_server(("127.0.0.1", 0)) as listener:
         record = SimpleNamespace(server=f"http://127.0.0.1:{listener.getsockname()[1]}")
         entry = ServedModel(SimpleNamespace(record=record), None)
-        servers = UsedServers(SimpleNamespace(served=(entry,)))
-        usage = ForeignUsage(lambda own_pids, since_us: float(server_pid not in own_pids), servers.since_last_call)
+        servers = RegistryOnSlot(SimpleNamespace(served=(entry,)), None)
+        usage = ForeignUsage(lambda own_pids, since_us: float(server_pid not in own_pids), servers.used_servers)
         usage._read_own_cpu_s = lambda: ({}, 0.0)  # This process plays the server, and not the node.
         assert usage.look().card == 1
         entry.users = 1

@@ -18,9 +18,9 @@ from cyxnode.executor.gguf.location import gguf_file
 from cyxnode.executor.serving.backends.llama import LlamaInference
 from cyxnode.executor.serving.models.adding import try_draft
 from cyxnode.executor.serving.models.kinds.llama import LlamaSource, draft_gguf
-from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.language_model import ModelFiles
 from support.models.byte_gguf import respond, serving
 from support.models.inference_models import EXAMPLES, answers, ask
 from support.models.small_model import EMBEDDER, small_gguf

@@ -15,8 +15,8 @@ import pytest
 
 from cyxnode.executor.gguf.location import gguf_file
 from cyxnode.executor.serving.backends.llama import LlamaInference
-from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.language_model import ModelFiles
 from support.harness.patience import HANG_S
 from support.models.gguf_families import FAMILIES, saved_family
 from support.models.inference_models import Heard, ask

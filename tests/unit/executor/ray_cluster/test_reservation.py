@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from cyxnode.executor.ray_cluster.address import checked_ray_address
 from cyxnode.executor.ray_cluster.reservation import (
     ClusterMachine,
     MachineLimits,
@@ -13,6 +12,7 @@ from cyxnode.executor.ray_cluster.reservation import (
     offers_compute,
     reserve,
 )
+from cyxnode.node.ray_address import checked_ray_address
 from cyxnode.protocol.errors import LocalError
 
 GB = 10**9

@@ -9,9 +9,10 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
+from cyxnode.common.allowed_hosts import check_host, parse_host
 from cyxnode.executor.scripts import limits
 from cyxnode.executor.scripts.proxy import is_public
-from cyxnode.executor.scripts.settings import DEFAULT_HOSTS, check_host, parse_host
+from cyxnode.executor.scripts.settings import DEFAULT_HOSTS
 from cyxnode.protocol.errors import LocalError
 from support.processes.script_sandbox import THROUGH_PROXY, ScriptNode, needs_bubblewrap, serving
 

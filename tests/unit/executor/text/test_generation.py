@@ -19,11 +19,11 @@ from cyxnode.executor.data.tokens import END, spell
 from cyxnode.executor.limits import TOKENS_DELAY_MAX_MS
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.text.decoder import LOGITS, Decoder, check_model
-from cyxnode.executor.text.model import Inference, ModelFiles, model_id
 from cyxnode.executor.text.writing import TokenBuffer
 from cyxnode.prepare.capture.use import capture_model
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.inference import Generated, TokensGenerated
+from cyxnode.protocol.language_model import Inference, ModelFiles, model_id
 from cyxnode.protocol.limits.compute import MODELS_OFFERED_MAX
 from support.models.inference_models import (
     Heard,

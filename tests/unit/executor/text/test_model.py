@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from cyxnode.executor.text.model import ModelManifest, check_manifest, check_task
 from cyxnode.protocol.envelope.codec import decode, encode
 from cyxnode.protocol.errors import LocalError, RemoteError
 from cyxnode.protocol.inference import Image, InferTask, Tool, ToolCall, Turn, max_prompt_tokens
+from cyxnode.protocol.language_model import ModelManifest, check_manifest, check_task
 from cyxnode.protocol.limits.compute import PREDICT_MAX, PROMPT_MAX_BYTES, PROMPTS_MAX, TURNS_MAX
 
 TORCH: dict[str, Any] = {

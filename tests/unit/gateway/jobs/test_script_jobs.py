@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from cyxnode.client.requester.packed import write_packed
-from cyxnode.client.scripts.stored import StoredScript
+from cyxnode.client.requester.script_results import StoredScript
 from cyxnode.gateway.auth.orders import Orders
 from cyxnode.gateway.description import DECLARATIONS
 from cyxnode.gateway.refusals import Refused

@@ -8,12 +8,12 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from cyxnode.executor.text.model import model_id
 from cyxnode.gateway.limits import LATENCY_ENTRIES_MAX, LATENCY_TTL_S, MODEL_SEARCH_INTERVAL_S
 from cyxnode.gateway.refusals import Refused
 from cyxnode.gateway.routing.latency import Latency, LatencyHistory, measure_latency
 from cyxnode.gateway.routing.market import PINNED_MODEL
 from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.language_model import model_id
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.ports.compute import Models
 from cyxnode.protocol.units import NodeId, base58

@@ -12,13 +12,13 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from cyxnode.executor.text.model import model_id
 from cyxnode.gateway.limits import CONNECTION_IDLE_S, CONNECTIONS_MAX, SOLD_OUT_S
 from cyxnode.gateway.refusals import Refused
 from cyxnode.gateway.routing.connections import ConnectionPool
 from cyxnode.gateway.routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.inference import InferTask, Turn
+from cyxnode.protocol.language_model import model_id
 from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.scheduler.buyer.auction.busy import NodesBusy
 from cyxnode.scheduler.buyer.conversation import Conversation

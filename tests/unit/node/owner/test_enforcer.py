@@ -17,6 +17,7 @@ from cyxnode.protocol.errors import TransientError
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.order import encode_order
+from cyxnode.scheduler.buyer.converse import converse
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.simulation.world.world import STAKE
 from support.market.laptop_world import MACHINE, PRICE_PER_STEP, open_laptop
@@ -185,7 +186,7 @@ async def test_no_bid_for_work_that_would_outlast_the_hours(autojump_clock, left
 
 
 async def test_a_response_that_is_being_written_is_given_up_for_free_and_earlier_ones_are_paid(autojump_clock):
-    async with talkers() as here, here.service.converse(CONVERSATION_REQUEST) as conversation:
+    async with talkers() as here, converse(here.service, CONVERSATION_REQUEST) as conversation:
         node = next(node for node in here.nodes.values() if node.leaser.busy)
         paid = await conversation.ask(InferTask(prompts=("a",), num_predict=20), lambda text: None)
         with pytest.raises(TransientError):

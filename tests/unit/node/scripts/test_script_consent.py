@@ -12,7 +12,8 @@ from cyxnode.client.network.enrolment import home_key
 from cyxnode.client.network.membership import forget_membership
 from cyxnode.node.scripts.consent import REFUSAL_MAX_CHARS, OwnerConsent
 from cyxnode.node.scripts.removals import erase_removed_homes
-from cyxnode.node.status.script_grants import CONSENT_FOLDER, ScriptGrants, script_consent
+from cyxnode.node.status.extension import script_consent
+from cyxnode.node.status.script_grants import CONSENT_FOLDER, ScriptGrants
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.members.greeting import vouch
 from cyxnode.protocol.ports.members import PUBLIC

@@ -5,8 +5,8 @@ import os
 import trio.testing
 
 from cyxnode.client.network.admission import stored_members
-from cyxnode.executor.scripts.settings import DEFAULT_HOSTS
-from cyxnode.node.scripts.config import SCRIPTS_FOLDER, ScriptConfig
+from cyxnode.executor.scripts.settings import DEFAULT_HOSTS, SCRIPTS_FOLDER
+from cyxnode.node.script_options import ScriptConfig
 from cyxnode.node.scripts.current_limits import ScriptLimits, read_limits, write_limits
 from cyxnode.node.scripts.host import open_script_host
 from support.network.script_group import PROGRAM, ScriptGroup

@@ -10,9 +10,9 @@ import trio
 
 import cyxnode
 from cyxnode.executor.serving.models.kinds.llama import draft_gguf
-from cyxnode.executor.text.model import ModelFiles
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.language_model import ModelFiles
 from support.models.byte_gguf import serving
 from support.models.random_adapters import TOKENS, save_adapter
 from support.models.small_model import loaded_gguf, logits_of
@@ -132,7 +132,7 @@ def test_new_tokens_and_their_template_reach_both_formats(base, tmp_path):
 
 @pytest.mark.parametrize(("kind", "error"), [("q8_0", 0.03), ("q5_1", 0.2), ("q4_0", 0.4), ("bf16", 0.03)])
 def test_a_quantized_file_runs(base, tmp_path, kind, error):
-    from cyxnode.executor.serving.models.gguf import read_gguf_header
+    from cyxnode.executor.data.gguf_header import read_gguf_header
 
     expected = save_adapter(load(base, dtype=torch.float32), tmp_path / "adapter")[0]
     path = cyxnode.export(tmp_path / "adapter", tmp_path / "a.gguf", format="gguf", quantize=kind).path

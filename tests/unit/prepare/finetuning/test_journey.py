@@ -10,7 +10,7 @@ import pytest
 import trio
 
 import cyxnode
-from cyxnode.cli.submit.render import adapter_hints
+from cyxnode.cli.extension import adapter_hints
 from cyxnode.client.chat.adapter_folder import read_adapter
 from cyxnode.client.requester.adapter import AdapterPlan, export_adapter, write_adapter_config
 from cyxnode.executor.data.tensors import read_tensors

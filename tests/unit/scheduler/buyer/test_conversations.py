@@ -12,14 +12,15 @@ from trio.testing import MockClock
 
 from cyxnode.client.requester.explanation import explain
 from cyxnode.client.requester.summary import summarise
-from cyxnode.executor.text.model import model_id
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.language_model import model_id
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S, SIGNING_TIMEOUT_S
 from cyxnode.protocol.limits.job import ACCOUNTS_POLL_S
 from cyxnode.protocol.ports.transport import Stream
 from cyxnode.protocol.units import JobId
 from cyxnode.scheduler.buyer.conversation import Conversation
+from cyxnode.scheduler.buyer.converse import converse
 from cyxnode.scheduler.buyer.log.job_log import read_job_logs
 from cyxnode.simulation.world.world import BALANCE
 from support.market.conversation_world import MODEL, ORDER
@@ -31,7 +32,7 @@ pytestmark = pytest.mark.slow
 async def test_a_conversation_is_sold_and_paid_by_usage(autojump_clock: MockClock) -> None:
     async with talkers() as network:
         chunks: list[str] = []
-        async with network.service.converse(CONVERSATION_REQUEST) as conversation:
+        async with converse(network.service, CONVERSATION_REQUEST) as conversation:
             answers = [
                 await conversation.ask(InferTask(prompts=(text,), num_predict=20), chunks.append) for text in "ab"
             ]
@@ -62,16 +63,16 @@ async def test_a_node_refuses_a_buyer_after_two_unpaid_responses(
         for peer in list(network.peers.values())[1:]:
             network.kill(peer.node_id)
         for _ in range(2):
-            async with network.service.converse(CONVERSATION_REQUEST) as conversation:
+            async with converse(network.service, CONVERSATION_REQUEST) as conversation:
                 assert (await conversation.ask(InferTask(prompts=("a",), num_predict=20))).text
             await trio.sleep(2 * SIGNING_TIMEOUT_S)
         with pytest.raises(LocalError, match="no worker accepted the job"):
-            async with network.service.converse(CONVERSATION_REQUEST):
+            async with converse(network.service, CONVERSATION_REQUEST):
                 raise AssertionError("a third answer for nothing")
 
 
 async def test_a_node_that_leaves_is_paid_for_its_conversation_first(autojump_clock: MockClock) -> None:
-    async with talkers() as network, network.service.converse(CONVERSATION_REQUEST) as conversation:
+    async with talkers() as network, converse(network.service, CONVERSATION_REQUEST) as conversation:
         await conversation.ask(InferTask(prompts=("a",), num_predict=20))
         worker = next(node for node in network.nodes.values() if node.party.me == conversation.contract.worker)
         with trio.fail_after(9):
@@ -81,7 +82,7 @@ async def test_a_node_that_leaves_is_paid_for_its_conversation_first(autojump_cl
 
 async def test_a_conversation_resumes_after_its_worker_restarts(autojump_clock: MockClock) -> None:
     async with talkers() as network:
-        async with network.service.converse(CONVERSATION_REQUEST) as conversation:
+        async with converse(network.service, CONVERSATION_REQUEST) as conversation:
             first = await conversation.ask(InferTask(prompts=("a",), num_predict=20))
             name = network.kill(conversation.contract.worker)
             await network.world.nursery.start(partial(network.add, serves_models=True), name)
@@ -94,7 +95,7 @@ async def test_a_conversation_resumes_after_its_worker_restarts(autojump_clock: 
 
 async def test_locked_funds_are_refunded_after_the_worker_dies(autojump_clock: MockClock) -> None:
     async with talkers() as network:
-        async with network.service.converse(CONVERSATION_REQUEST) as conversation:
+        async with converse(network.service, CONVERSATION_REQUEST) as conversation:
             for peer in network.peers.values():
                 network.kill(peer.node_id)
             with pytest.raises(TransientError, match="connection to the worker was lost"):
@@ -110,12 +111,12 @@ async def test_locked_funds_are_refunded_after_the_worker_dies(autojump_clock: M
 async def test_nodes_without_the_model_decline_a_conversation(autojump_clock: MockClock) -> None:
     async with talkers(serves_models=False) as network:
         with pytest.raises(LocalError, match="5 nodes without the model"):
-            async with network.service.converse(CONVERSATION_REQUEST.with_terms(budget=BALANCE // 2)):
+            async with converse(network.service, CONVERSATION_REQUEST.with_terms(budget=BALANCE // 2)):
                 pass
 
 
 async def test_an_idle_conversation_does_not_block_a_paying_buyer(autojump_clock: MockClock) -> None:
-    async with talkers() as network, network.service.converse(CONVERSATION_REQUEST) as idle:
+    async with talkers() as network, converse(network.service, CONVERSATION_REQUEST) as idle:
         await idle.ask(InferTask(prompts=("a",), num_predict=20))
         worker = next(node for node in network.nodes.values() if node.party.me == idle.contract.worker)
         await trio.sleep(IDLE_RESERVATION_S / 2)
@@ -140,7 +141,7 @@ async def test_conversations_that_resume_after_idling_still_share_a_model_server
     async with talkers(SERVED) as network:
         for peer in list(network.peers.values())[1:]:
             network.kill(peer.node_id)
-        async with network.service.converse(SHARED) as one, network.service.converse(SHARED) as other:
+        async with converse(network.service, SHARED) as one, converse(network.service, SHARED) as other:
             for _ in range(2):
                 for session in one, other:
                     assert (await session.ask(InferTask(prompts=("a",), num_predict=20))).text

@@ -7,7 +7,7 @@ import pytest
 import trio
 from msgspec import structs
 
-from cyxnode.cli.models.market import node_lines
+from cyxnode.cli.market import node_lines
 from cyxnode.client.requester.session import JobSession
 from cyxnode.client.scripts.logs import LogReader
 from cyxnode.client.scripts.script_command import script_command
@@ -85,7 +85,7 @@ async def test_a_script_for_a_node_of_release_0_6_names_the_update(autojump_cloc
 
 async def test_a_node_full_of_results_names_the_commands_that_free_it(autojump_clock):
     async with open_script_group() as (group, peer):
-        peer.scripts.sandbox.outputs = {"model": os.urandom(12_000_000)}
+        peer.kind_host.sandbox.outputs = {"model": os.urandom(12_000_000)}
         peer.node.data.store._inventory.quota_bytes = 10_000_000
         job = await group.detach(sleeping_script(5, details=DETAILS))
         await until(lambda: job.contract.closed)
@@ -118,8 +118,8 @@ async def test_a_submission_stores_its_command_and_that_of_release_0_7_is_found(
 async def test_following_a_tail_neither_loses_nor_repeats_output(autojump_clock, tmp_path):
     async with open_script_group() as (group, peer):
         job = await group.detach(sleeping_script(100))
-        await until(lambda: peer.scripts.sandbox.running)
-        logs = peer.scripts.sandbox.logs
+        await until(lambda: peer.kind_host.sandbox.running)
+        logs = peer.kind_host.sandbox.logs
         logs[job.id] += b"early\n" * 100_000 + b"last\ncaf\xc3"
         async with group.command() as (service, _), plain_nursery() as nursery:
             session = JobSession(service, nursery, tmp_path)

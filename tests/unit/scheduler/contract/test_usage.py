@@ -8,12 +8,13 @@ import pytest
 from msgspec.structs import replace
 
 from cyxnode.protocol.errors import RemoteError
+from cyxnode.protocol.evidence.responses import ResponseOutput
 from cyxnode.protocol.inference import CallDelta, ToolCall
 from cyxnode.protocol.limits.compute import PREDICT_MAX
 from cyxnode.protocol.limits.conversation import PIECE_MAX_CHARS, SILENT_TOKENS_MAX
 from cyxnode.protocol.messages.conversation import Answered, Piece, Prompt
 from cyxnode.protocol.order import ConversationOrder
-from cyxnode.scheduler.contract.usage import MeteredResponse, ResponseOutput, UsageMeter, overcharged
+from cyxnode.scheduler.contract.usage import MeteredResponse, UsageMeter, overcharged
 from support.models.inference_models import ask
 from support.serving.tool_tasks import QUESTION
 

@@ -10,11 +10,11 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from cyxnode.executor.text.model import model_id
 from cyxnode.p2p.memory import stream
 from cyxnode.protocol.contract.instructions import Accept, Close, Notice
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.language_model import model_id
 from cyxnode.protocol.limits.conversation import CONVERSATION_IDLE_S, CONVERSATIONS_MAX, PIECE_INTERVAL_S
 from cyxnode.protocol.messages.conversation import Prompt
 from cyxnode.scheduler.buyer.conversation import open_conversation

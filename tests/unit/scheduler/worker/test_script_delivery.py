@@ -78,7 +78,7 @@ async def disturb(group, peer, job, event):
         await trio.sleep(60)
         await group.world.start(peer)
     elif event == "full disk":
-        peer.scripts.sandbox.is_disk_full = True
+        peer.kind_host.sandbox.is_disk_full = True
         await trio.sleep(1_000)
         evict_all_that_may_go(peer)
 
@@ -87,7 +87,7 @@ async def disturb(group, peer, job, event):
 @pytest.mark.parametrize("stage", ["running", "waiting for disk space", "ended", "closed without a claim"])
 async def test_no_event_at_any_stage_costs_a_file(autojump_clock, stage, event):
     async with open_script_group() as (group, peer):
-        sandbox = peer.scripts.sandbox
+        sandbox = peer.kind_host.sandbox
         sandbox.is_disk_full = stage in ("waiting for disk space", "closed without a claim")
         job = await group.detach(sleeping_script(30, details=DETAILS))
         await until(lambda: sandbox.running)
@@ -115,7 +115,7 @@ async def test_no_event_at_any_stage_costs_a_file(autojump_clock, stage, event):
 
 async def test_what_was_fetched_gives_way_and_a_checkpoint_stays_until_it_is_given_up(autojump_clock):
     async with open_script_group() as (group, peer):
-        peer.scripts.sandbox.outputs = {"model": b"final", "out/checkpoint-5/model": b"early"}
+        peer.kind_host.sandbox.outputs = {"model": b"final", "out/checkpoint-5/model": b"early"}
         job = await run_script(group, sleeping_script(5, details=DETAILS))
         await release(group, job, keeps_checkpoints=True)
         await trio.sleep(60)
@@ -146,7 +146,7 @@ async def test_a_file_that_two_jobs_have_written_stays_until_both_are_fetched(au
 @pytest.mark.parametrize("remedy", ["discard", "evict"])
 async def test_a_full_node_starts_no_script_until_a_result_goes(autojump_clock, remedy):
     async with open_script_group() as (group, peer):
-        sandbox = peer.scripts.sandbox
+        sandbox = peer.kind_host.sandbox
         sandbox.outputs = {"model": os.urandom(12 * MB)}
         limit_store(peer, 10 * MB)
         first_job = await group.detach(sleeping_script(30, details=DETAILS))
@@ -179,7 +179,7 @@ async def test_a_result_that_lacks_files_is_no_success_and_its_folder_stays(auto
         raise ExecutionFailed("the collector has died")
 
     async with open_script_group() as (group, peer):
-        sandbox = peer.scripts.sandbox
+        sandbox = peer.kind_host.sandbox
         sandbox.collect = fail
         job = await group.detach(sleeping_script(10, details=DETAILS))
         outcome = await job.result()
@@ -197,7 +197,7 @@ async def test_a_kept_folder_that_fills_the_node_keeps_scripts_out_until_it_is_g
         raise ExecutionFailed("the collector has died")
 
     async with open_script_group() as (group, peer):
-        sandbox = peer.scripts.sandbox
+        sandbox = peer.kind_host.sandbox
         sandbox.collect = fail
         sandbox.outputs = {"model": bytes(12 * MB)}
         sandbox.limit_bytes = 10 * MB
@@ -222,7 +222,7 @@ async def test_only_the_buyers_home_can_give_up_a_result(autojump_clock):
 async def test_a_script_that_the_machine_has_stopped_starts_again(autojump_clock):
     """At a reboot, systemd can end the script's scope before it tells the node."""
     async with open_script_group() as (group, peer):
-        sandbox = peer.scripts.sandbox
+        sandbox = peer.kind_host.sandbox
         run = sandbox.run
 
         async def interrupt_first_start(launch, wait_for_stop):
@@ -242,7 +242,7 @@ async def test_a_job_continues_with_fetched_files_or_is_told_that_they_are_gone(
         await trio.sleep(30)
         if is_evicted:
             evict_all_that_may_go(peer)
-        peer.scripts.sandbox.outputs = {"later": b"later"}
+        peer.kind_host.sandbox.outputs = {"later": b"later"}
         details = UploadDetails(modified_ns=(1,), continues=Continuation(job=earlier_job.id, submitted_ns=2))
         async with group.command() as (service, run):
             outcome = await run.run(await service.priced(sleeping_script(6, details=details)))

@@ -38,7 +38,7 @@ async def submit(group, request):
 async def start(group, request):
     """Submit a job detached, and return it once its script runs."""
     job = await group.detach(request)
-    await until(lambda: job.id in job.worker.scripts.sandbox.running)
+    await until(lambda: job.id in job.worker.kind_host.sandbox.running)
     return job
 
 
@@ -64,7 +64,7 @@ async def test_a_script_is_paid_for_its_seconds_and_gets_a_receipt_of_version_7(
         with pytest.raises(LocalError, match=r"evidence\.award"):
             verify_receipt(VERSION_6.sign(receipt | {"version": 6}, group.buyer.key))
         assert not is_secret_stored(peer, group.buyer)
-        assert not peer.scripts.sandbox.secrets and not peer.scripts.sandbox.logs
+        assert not peer.kind_host.sandbox.secrets and not peer.kind_host.sandbox.logs
         assert not peer.node.leaser.active_leases
 
 
@@ -81,7 +81,7 @@ async def test_a_failure_is_final_and_delivers_the_files(autojump_clock, script,
         result = await job.result()
         assert (job.log.outcome, result.reason) == (Outcome.FAILED, reason)
         assert read_script_result(result.result).files and 1 <= job.contract.paid_units <= 20
-        assert sum(len(peer.scripts.sandbox.launches) for peer in peers) == 1
+        assert sum(len(peer.kind_host.sandbox.launches) for peer in peers) == 1
 
 
 async def test_the_fastest_free_node_wins_and_a_slow_free_one_beats_a_busy_one(autojump_clock):
@@ -93,11 +93,11 @@ async def test_the_fastest_free_node_wins_and_a_slow_free_one_beats_a_busy_one(a
 
 async def test_without_consent_the_buyer_soon_hears_why(autojump_clock):
     async with open_script_group() as (group, peer):
-        peer.scripts.consent.homes.clear()
+        peer.kind_host.consent.homes.clear()
         began_s = trio.current_time()
         result = await submit(group, sleeping_script(5))
         assert "its owner has not allowed your scripts" in result.reason and trio.current_time() - began_s < 15
-        assert not peer.scripts.sandbox.launches
+        assert not peer.kind_host.sandbox.launches
 
 
 async def test_a_listed_key_without_its_homes_voucher_uploads_nothing(autojump_clock):
@@ -111,7 +111,7 @@ async def test_a_listed_key_without_its_homes_voucher_uploads_nothing(autojump_c
 
 async def test_the_owners_time_limit_caps_the_default_and_declines_a_longer_timeout(autojump_clock):
     async with open_script_group() as (group, peer):
-        peer.scripts.consent.time_limit_s = 60
+        peer.kind_host.consent.time_limit_s = 60
         reason = (await submit(group, sleeping_script(5, time_limit_s=61))).reason
         assert "limits a script to 60 s" in reason and "(fix: lower --timeout" in reason
         result = read_script_result((await submit(group, sleeping_script(100))).result)
@@ -123,14 +123,14 @@ async def test_withdrawn_consent_ends_the_running_and_the_queued_job(autojump_cl
         running_job = await start(group, sleeping_script(500))
         queued_job = await group.detach(sleeping_script(501, secrets={"HF_TOKEN": SECRET}))
         assert (queued_job.entry.state, queued_job.entry.starts_at_ms) == ("queued", None)
-        assert peer.scripts.sandbox.secrets[queued_job.id] == {"HF_TOKEN": SECRET}
+        assert peer.kind_host.sandbox.secrets[queued_job.id] == {"HF_TOKEN": SECRET}
         assert not is_secret_stored(peer, group.buyer)
-        peer.scripts.consent.homes.clear()
+        peer.kind_host.consent.homes.clear()
         await until(lambda: running_job.contract.closed and queued_job.contract.closed, 15)
         for job in (running_job, queued_job):
             assert "no longer allows this member's scripts" in (await job.result()).reason
             assert job.log.outcome is Outcome.FAILED
-        assert len(peer.scripts.sandbox.launches) == 1 and not peer.scripts.sandbox.secrets
+        assert len(peer.kind_host.sandbox.launches) == 1 and not peer.kind_host.sandbox.secrets
 
 
 async def test_a_cancelled_script_delivers_what_it_has_written(autojump_clock):
@@ -164,7 +164,7 @@ async def test_an_interruption_ends_the_job_with_its_files(autojump_clock, way, 
         result = await job.result()
         assert job.log.outcome is Outcome.FAILED and cause in result.reason and "--restart" in result.reason
         assert read_script_result(result.result).files and job.contract.paid_units < 15
-        assert sum(len(peer.scripts.sandbox.launches) for peer in peers) == 1
+        assert sum(len(peer.kind_host.sandbox.launches) for peer in peers) == 1
 
 
 @pytest.mark.parametrize("way", ["pause", "shutdown", "crash"])
@@ -174,7 +174,7 @@ async def test_with_restart_the_script_starts_again_and_knows_it(autojump_clock,
         await interrupt(group, peer, way)
         result = read_script_result((await job.result()).result)
         assert (result.exit.has_succeeded, result.restarts) == (True, 1) and 50 <= result.seconds < 60
-        assert [launch.restarts for launch in peer.scripts.sandbox.launches] == [0, 1]
+        assert [launch.restarts for launch in peer.kind_host.sandbox.launches] == [0, 1]
 
 
 async def test_the_buyer_hears_at_the_award_which_rules_could_end_its_script(autojump_clock):
@@ -199,12 +199,12 @@ async def test_restarts_are_bounded(autojump_clock):
     async with open_script_group() as (group, peer):
         job = await start(group, sleeping_script(500, restart=True))
         for _ in range(RESTARTS_MAX + 1):
-            await until(lambda: peer.scripts.sandbox.running)
+            await until(lambda: peer.kind_host.sandbox.running)
             pause(peer)
             await trio.sleep(3)
             peer.node.pause({}, ())
         assert f"has had its {RESTARTS_MAX} restarts" in (await job.result()).reason
-        assert len(peer.scripts.sandbox.launches) == RESTARTS_MAX + 1
+        assert len(peer.kind_host.sandbox.launches) == RESTARTS_MAX + 1
 
 
 async def test_a_paused_script_is_cancelled_with_its_files_while_the_pause_lasts(autojump_clock):
@@ -217,7 +217,7 @@ async def test_a_paused_script_is_cancelled_with_its_files_while_the_pause_lasts
 
 async def test_an_exit_is_final_even_if_the_node_crashes_before_the_files_are_stored(autojump_clock):
     async with open_script_group() as (group, peer):
-        sandbox = peer.scripts.sandbox
+        sandbox = peer.kind_host.sandbox
         sandbox.is_disk_full = True
         job = await start(group, sleeping_script(10, restart=True))
         await until(lambda: "disk space" in job.entry.reason)
@@ -232,7 +232,7 @@ async def test_a_silent_worker_keeps_its_script(autojump_clock):
         group.world.kill(job.worker)
         with trio.move_on_after(400):
             await job.result()
-        assert not job.contract.notice_slot and sum(len(peer.scripts.sandbox.launches) for peer in peers) == 1
+        assert not job.contract.notice_slot and sum(len(peer.kind_host.sandbox.launches) for peer in peers) == 1
 
 
 async def test_only_the_buyers_home_reads_log_and_files_and_needs_no_chain(autojump_clock):
@@ -297,7 +297,7 @@ async def test_a_script_that_is_cancelled_while_its_worker_is_off_keeps_its_file
         result = await job.result(cancel=True)
         assert result.result is None and "cyxnode job checkpoint" in result.reason
         await group.world.start(peer)
-        await until(lambda: not peer.scripts.sandbox.secrets)
+        await until(lambda: not peer.kind_host.sandbox.secrets)
         async with group.command() as (service, _):
             script_result = await fetch_script_result(service.purchases.records.data, peer.node_id, job.id)
         assert (len(script_result.files), script_result.exit.cause, job.contract.paid_units) == (1, "stopped", 0)

@@ -16,11 +16,13 @@ from cyxnode.executor.compute import NodeCompute
 from cyxnode.executor.serving.models.served import ServedModel
 from cyxnode.executor.slot_set import SlotSet
 from cyxnode.node.desktop import Devices
+from cyxnode.node.models import RegistryOnSlot
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S, RESPONSE_GRACE_S
 from cyxnode.protocol.phrases.hints import split_wait
 from cyxnode.protocol.pool_ids import model_pool
+from cyxnode.scheduler.buyer.converse import converse
 from cyxnode.scheduler.buyer.terms import terms_of
 from cyxnode.scheduler.node import open_node
 from cyxnode.simulation.world import world
@@ -60,13 +62,13 @@ class CardSlots:
 async def gaming_pc(folder):
     async with shared_gpu(folder, small=2, large=8) as card:
 
-        def open_serving_node(ports, compute, settings, scripts):
+        def open_serving_node(ports, compute, settings, kind_hosts):
             node_compute = NodeCompute(CardSlots(compute, card), card.registry)
-            return open_node(ports, node_compute, settings, card.registry, scripts=scripts)
+            return open_node(ports, node_compute, settings, card.registry, kind_hosts=kind_hosts)
 
         with patch.object(world, "open_node", open_serving_node):
             async with shared_machine() as machine:
-                Devices(SlotSet(), (), card.registry, card.slot).share_with(machine.node)
+                Devices(SlotSet(), (), RegistryOnSlot(card.registry, card.slot)).share_with(machine.node)
                 yield machine, card, await machine.buyer("ada"), await machine.buyer("bob")
 
 
@@ -77,7 +79,7 @@ def training(seconds, memory_gb):
 
 def chat(buyer, card, name):
     order = msgspec.structs.replace(CONVERSATION_REQUEST.order, model=card.ids[name])
-    return buyer.service.converse(replace(CONVERSATION_REQUEST, order=order, model=name))
+    return converse(buyer.service, replace(CONVERSATION_REQUEST, order=order, model=name))
 
 
 def change_offers(monkeypatch, changes):

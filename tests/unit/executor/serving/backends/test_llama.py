@@ -14,9 +14,9 @@ import trio
 from cyxnode.executor.sandbox import landlock
 from cyxnode.executor.serving.backends.llama import LlamaInference
 from cyxnode.executor.serving.backends.repeated_text import compare
-from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, PeerUnreachable
 from cyxnode.protocol.inference import Generated, TokensGenerated, Turn
+from cyxnode.protocol.language_model import ModelFiles, ModelManifest
 from support.models.byte_gguf import CONTEXT_MAX, byte_model, respond, serving
 from support.models.inference_models import Heard, answers, ask
 from support.models.small_model import small_model

@@ -12,9 +12,9 @@ import trio
 from msgspec.structs import replace as replace_fields
 
 from cyxnode.executor.serving.backends.ollama import OllamaInference, open_ollama
-from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError, PeerUnreachable, TransientError
 from cyxnode.protocol.inference import TokensGenerated, Turn
+from cyxnode.protocol.language_model import ModelFiles, ModelManifest
 from support.harness.patience import HANG_S
 from support.models.inference_models import Heard, answers, ask, check_generation
 from support.serving.ollama_script import DIGEST, END, MANIFEST, MODEL, Send, Server, part, says_good_day

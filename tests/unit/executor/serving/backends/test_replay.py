@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 from msgspec import structs
 
-from cyxnode.executor.serving.answers.compute import AnswerCompute
-from cyxnode.executor.serving.answers.work import AnswerWork
+from cyxnode.executor.answers.compute import AnswerCompute
+from cyxnode.executor.answers.work import AnswerWork
 from cyxnode.executor.serving.backends.llama import LlamaInference, LlamaModel
 from cyxnode.executor.serving.backends.llama_cpp.options import LoadOptions
 from cyxnode.executor.serving.backends.sampler_hook import install_hook

@@ -12,9 +12,9 @@ import pytest
 import trio
 
 from cyxnode.executor.serving.backends.server import ServerInference, digest_of, open_server
-from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
 from cyxnode.protocol.inference import ToolCall
+from cyxnode.protocol.language_model import ModelFiles, ModelManifest
 from support.models.inference_models import Heard, answers, ask
 from support.serving.ollama_script import Script, Send, Server
 from support.serving.tool_tasks import CALL, CALL_TEXT, QUESTION

@@ -15,9 +15,9 @@ import trio
 
 from cyxnode.executor.serving.backends.reading import template_suffix
 from cyxnode.executor.serving.backends.server import ServerInference, digest_of, open_server
-from cyxnode.executor.text.model import ModelFiles, ModelManifest
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, TransientError
 from cyxnode.protocol.inference import Generated, InferTask
+from cyxnode.protocol.language_model import ModelFiles, ModelManifest
 from support.models.inference_models import Heard, answers, ask
 from support.serving.ollama_script import Server
 

@@ -9,7 +9,7 @@ from msgspec import structs
 pytest.importorskip("xllamacpp")
 
 from cyxnode.client.asking import ModelProviders
-from cyxnode.executor.serving.answers.compute import AnswerCompute
+from cyxnode.executor.answers.compute import AnswerCompute
 from cyxnode.executor.serving.models.kinds.llama import LlamaSource, draft_gguf
 from cyxnode.executor.serving.models.kinds.server import ServerSource, draft_server
 from cyxnode.executor.serving.models.record import RegisteredModel, write_record

@@ -12,8 +12,8 @@ import pytest
 
 from cyxnode.executor.limits import MODEL_RECORD_MAX_BYTES
 from cyxnode.executor.serving.models.record import find_registered, read_registry, remove_record, short_id, write_record
-from cyxnode.executor.text.model import model_id
 from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.language_model import model_id
 from cyxnode.protocol.limits.shared import MICRO
 from support.serving.model_registries import gguf_record, register_models
 

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from cyxnode.executor.data.gguf_header import GgufHeader
 from cyxnode.executor.gguf.conversion import ChatSettings
 from cyxnode.executor.serving.backends.llama import LlamaModel
 from cyxnode.executor.serving.backends.llama_cpp.options import Placement
 from cyxnode.executor.serving.models import sizing
-from cyxnode.executor.serving.models.gguf import GgufHeader
 from cyxnode.executor.serving.models.hosted import HostedFiles
 from cyxnode.executor.serving.models.kinds.llama import LlamaSource
 from cyxnode.executor.serving.models.sharing import SharedProcesses

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from io import BufferedReader
 from pathlib import Path
 
-from ....protocol.errors import LocalError
-from ....protocol.limits.compute import CONTEXT_MAX, DIMENSIONS_MAX, GGUF_ELEMENTS_MAX, GGUF_EMPTY_STRINGS_MAX
-from ...limits import GGUF_HEADER_MAX_BYTES, GGUF_KEYS_MAX
+from ...protocol.errors import LocalError
+from ...protocol.limits.compute import CONTEXT_MAX, DIMENSIONS_MAX, GGUF_ELEMENTS_MAX, GGUF_EMPTY_STRINGS_MAX
+from ..limits import GGUF_HEADER_MAX_BYTES, GGUF_KEYS_MAX
 
 _NUMBER_FORMATS = {0: "B", 1: "b", 2: "<H", 3: "<h", 4: "<I", 5: "<i", 6: "<f", 7: "?", 10: "<Q", 11: "<q", 12: "<d"}
 _TEXT = 8

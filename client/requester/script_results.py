@@ -8,16 +8,19 @@ JOB.files/      the files that the script has created or changed; it appears onc
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import os
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from ...prepare.finetuning.settings import CONFIG, WEIGHTS
 from ...protocol.errors import LocalError, RemoteError
 from ...protocol.job_kinds import traits
 from ...protocol.scripts import FileEntry, ScriptResult, read_script_result
 from ...protocol.units import JobId, NodeId
 from ...scheduler.buyer.log.job_log import JobLog
 from ..limits import ID_SHOWN
+from .local_paths import file_places
 
 SCRIPT_FILES = {"folder": "files", "log": "log", "manifest": "manifest"}
 """The file name suffix of each key that a script adds to `Result.files`."""
@@ -80,3 +83,21 @@ class StoredScript:
     def result(self) -> ScriptResult | None:
         """Return how the script has ended and which files it has written, or None until that is downloaded."""
         return read_stored_result(self.path(SCRIPT_FILES["manifest"]))
+
+
+def missing_checkpoints(result: ScriptResult | None, folder: str | None) -> dict[str, int]:
+    """Return the size of each intermediate checkpoint that is not complete in a result's folder, by its path."""
+    if result is None or folder is None:
+        return {}
+    places = file_places(Path(folder), result.files)
+    return checkpoint_sizes(entry for entry in result.files if not os.path.lexists(places[entry.path]))
+
+
+def adapter_folders(files: Mapping[str, str]) -> list[Path]:
+    """Return the folders with a PEFT adapter in safetensors format among a script's `Result.files`, outermost first."""
+    result = read_stored_result(files.get("manifest"))
+    if result is None or "folder" not in files:
+        return []
+    paths = file_places(Path(files["folder"]).absolute(), result.files).values()
+    folders = [path.parent for path in paths if path.name == CONFIG and os.path.isfile(path.with_name(WEIGHTS))]
+    return sorted(folders, key=lambda folder: len(folder.parts))

@@ -14,15 +14,15 @@ from typing import Any
 import trio
 from msgspec import UNSET, structs
 
-from ....protocol.causes import shortened
-from ....protocol.envelope.codec import encode
-from ....protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
-from ....protocol.evidence.replies import Replies, Reply, leaf_bytes, tree_of
-from ....protocol.inference import InferTask, TokensGenerated, max_billable_tokens, merge_calls
-from ....protocol.limits.verification import PERTURBED_RUNS_MAX
-from ....protocol.ports.compute import BatchDone, InferenceSession, TrialResult, WorkDone
-from ....protocol.tree import Part, ShownState, single
-from ...limits import MODEL_TEST_TOKENS
+from ...protocol.causes import shortened
+from ...protocol.envelope.codec import encode
+from ...protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
+from ...protocol.evidence.replies import Replies, Reply, leaf_bytes, tree_of
+from ...protocol.inference import InferTask, TokensGenerated, max_billable_tokens, merge_calls
+from ...protocol.limits.verification import PERTURBED_RUNS_MAX
+from ...protocol.ports.compute import BatchDone, InferenceSession, TrialResult, WorkDone
+from ...protocol.tree import Part, ShownState, single
+from ..limits import MODEL_TEST_TOKENS
 
 OpenSession = Callable[[InferTask], AbstractAsyncContextManager[InferenceSession]]
 Emit = Callable[[Any], Awaitable[None]]

@@ -12,19 +12,19 @@ from typing import TYPE_CHECKING, Any
 import click
 import trio
 
-from ...client.profile import program_id
-from ...client.seeds import SeedSources, current_sources, no_peers_error, seeds
-from ...common.text import aligned, plain
-from ...protocol.limits.shared import MICRO
-from ...protocol.messages.presence import Capability, ModelOffer
-from ...protocol.units import MicroCyx, NodeId, base58, format_cyx
-from ..options.display import current_display
-from ..options.paying import send_policy, sends_no_transaction
-from ..options.seeding import IN_HOME, seed_options
-from ..options.settings import Command, chain_options, home_option
+from ..client.profile import program_id
+from ..client.seeds import SeedSources, current_sources, no_peers_error, seeds
+from ..common.text import aligned, plain
+from ..protocol.limits.shared import MICRO
+from ..protocol.messages.presence import Capability, ModelOffer
+from ..protocol.units import MicroCyx, NodeId, base58, format_cyx
+from .options.display import current_display
+from .options.paying import send_policy, sends_no_transaction
+from .options.seeding import IN_HOME, seed_options
+from .options.settings import Command, chain_options, home_option
 
 if TYPE_CHECKING:
-    from ...scheduler.peers.service import PresenceService
+    from ..scheduler.peers.service import PresenceService
 
 SHORT_CHARS = 16
 NO_NODES_HINT = "no node was found: try again, or use a longer --wait, or give --bootstrap a running node's address"
@@ -216,15 +216,15 @@ async def observe(
     home: Path, rpc: str, program: bytes, peers: tuple[str, ...], wait_s: float
 ) -> dict[NodeId, Capability]:
     """Join the network with a temporary key, and return the nodes that announce themselves within `wait_s`."""
-    from ...client.network.admission import gate_of
-    from ...client.network.observer import sharing_peers
-    from ...client.world import SystemClock, SystemRandomness
-    from ...ledger.client.http import open_http_rpc
-    from ...ledger.client.ledger import LedgerClient
-    from ...p2p.transport import Libp2pTransport
-    from ...protocol.envelope.identity import KeyPair
-    from ...scheduler.node import open_presence
-    from ...scheduler.wire.wire import Wire
+    from ..client.network.admission import gate_of
+    from ..client.network.observer import sharing_peers
+    from ..client.world import SystemClock, SystemRandomness
+    from ..ledger.client.http import open_http_rpc
+    from ..ledger.client.ledger import LedgerClient
+    from ..p2p.transport import Libp2pTransport
+    from ..protocol.envelope.identity import KeyPair
+    from ..scheduler.node import open_presence
+    from ..scheduler.wire.wire import Wire
 
     key = KeyPair.generate()
     async with open_http_rpc(rpc, send_policy()) as client:

@@ -13,14 +13,14 @@ from typing import Protocol, runtime_checkable
 
 from msgspec import UNSET, structs
 
-from ....protocol.errors import ExecutionFailed, LocalError
-from ....protocol.evidence.replies import check_job_size, open_replies
-from ....protocol.inference import InferTask
-from ....protocol.order import AnswerOrder, decode_order, order_hash
-from ....protocol.pool_ids import inference_pool, is_replayed
-from ....protocol.ports.compute import Finding, InferenceSession, JudgingTask, Models, Order, RevealState
-from ....protocol.units import Buffer
-from ...text.model import check_task
+from ...protocol.errors import ExecutionFailed, LocalError
+from ...protocol.evidence.replies import check_job_size, open_replies
+from ...protocol.inference import InferTask
+from ...protocol.language_model import check_task
+from ...protocol.order import AnswerOrder, decode_order, order_hash
+from ...protocol.pool_ids import inference_pool, is_replayed
+from ...protocol.ports.compute import Finding, InferenceSession, JudgingTask, Models, Order, RevealState
+from ...protocol.units import Buffer
 from .judge import AnswerJudge
 from .work import AnswerWork
 

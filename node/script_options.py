@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from ...common.options import setting
-from ...executor.scripts.settings import check_host
-from ...protocol.errors import LocalError
-from ...protocol.limits.scripts import TIME_LIMIT_DEFAULT_S, TIME_LIMIT_MAX_S
-
-SCRIPTS_FOLDER = "scripts"  # in the node's folder
+from ..common.allowed_hosts import check_host
+from ..common.options import setting
+from ..protocol.errors import LocalError
+from ..protocol.limits.scripts import TIME_LIMIT_DEFAULT_S, TIME_LIMIT_MAX_S
 
 
 def parse_hosts(hosts: tuple[str, ...], field: str = "script-host") -> tuple[str, ...]:
@@ -20,14 +18,14 @@ def parse_hosts(hosts: tuple[str, ...], field: str = "script-host") -> tuple[str
 
 
 def _parse_time_limit(text: str) -> int:
-    from ...scheduler.buyer.terms import parse_duration
+    from ..scheduler.buyer.terms import parse_duration
 
     return parse_duration(TIME_LIMIT_MAX_S, f"{TIME_LIMIT_MAX_S // 86_400}d, such as 2h", "script-time-limit", text)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScriptConfig:
-    """The limits on scripts. Whose scripts may run is not a setting: `node.status.script_grants` stores that."""
+    """The limits on scripts. Whose scripts may run is not a setting: the owner's consent is stored apart."""
 
     script_host: tuple[str, ...] = setting(
         (),

@@ -12,13 +12,13 @@ import msgspec
 import pytest
 import trio
 
-from cyxnode.executor.serving.answers.compute import AnswerCompute
-from cyxnode.executor.serving.answers.work import AnswerWork
-from cyxnode.executor.text.model import ModelFiles, model_id
+from cyxnode.executor.answers.compute import AnswerCompute
+from cyxnode.executor.answers.work import AnswerWork
 from cyxnode.protocol.envelope.codec import encode
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, RemoteError
 from cyxnode.protocol.evidence.replies import Replies, Reply, billable_units, read_replies, tree_of
 from cyxnode.protocol.inference import InferTask, TokensGenerated, max_billable_tokens
+from cyxnode.protocol.language_model import ModelFiles, model_id
 from cyxnode.protocol.order import ConversationOrder, decode_order, encode_order
 from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.protocol.ports.compute import BatchDone, ClaimStatus, Finding, Models, Order, WorkDone

@@ -14,12 +14,12 @@ from itertools import accumulate
 
 from msgspec import UNSET
 
-from ....protocol.contract.draw import drawn_units
-from ....protocol.errors import RemoteError
-from ....protocol.evidence.replies import Reply, claimed_response, read_replies
-from ....protocol.inference import InferTask
-from ....protocol.ports.compute import ClaimStatus, Finding, InferenceSession, JudgingTask
-from ....protocol.units import JobId
+from ...protocol.contract.draw import drawn_units
+from ...protocol.errors import RemoteError
+from ...protocol.evidence.replies import Reply, claimed_response, read_replies
+from ...protocol.inference import InferTask
+from ...protocol.ports.compute import ClaimStatus, Finding, InferenceSession, JudgingTask
+from ...protocol.units import JobId
 
 
 class AnswerJudge:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 
-from ...protocol.errors import LocalError
+from ..protocol.errors import LocalError
 
 
 def checked_ray_address(text: str) -> str:
@@ -22,7 +22,7 @@ def checked_ray_address(text: str) -> str:
         fix = "write HOST:PORT of the Ray head, or `auto` for the cluster that this machine has joined"
         raise LocalError(f"{text!r} is not an address", field="ray", fix=fix)
     if importlib.util.find_spec("ray") is None:
-        from ...common.hints import extra_command
+        from ..common.hints import extra_command
 
         raise LocalError("Ray is not installed", field="ray", fix=extra_command("ray"))
     return text

@@ -12,14 +12,14 @@ from typing import Annotated, Literal, Protocol, get_args
 import msgspec
 from msgspec import Meta
 
-from ...protocol.causes import shortened
-from ...protocol.errors import LocalError, PromptError
-from ...protocol.inference import InferTask, ModelKind, ModelName, Turn
-from ...protocol.json_text import is_json_object
-from ...protocol.limits import compute as limits
-from ...protocol.limits.shared import MICRO
-from ...protocol.ports.compute import InferenceSession
-from ...protocol.units import Bytes32, CidText
+from .causes import shortened
+from .errors import LocalError, PromptError
+from .inference import InferTask, ModelKind, ModelName, Turn
+from .json_text import is_json_object
+from .limits import compute as limits
+from .limits.shared import MICRO
+from .ports.compute import InferenceSession
+from .units import Bytes32, CidText
 
 EXCESS_MAX_PPM = 10**12  # reported for a claim that no honest worker could have sent
 _TEXT_LIMIT = f"at most {limits.PROMPT_MAX_BYTES} bytes"

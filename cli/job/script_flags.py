@@ -1,0 +1,61 @@
+"""The arguments of `job rerun` that apply only to a script."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+from typing import Any
+
+import click
+
+from ...common.options import Command, Heading, option, stacked
+from ...protocol.errors import LocalError
+from ..options.settings import bundled
+
+
+@dataclass(frozen=True, slots=True)
+class ScriptFlags:
+    """The arguments of `job rerun` that apply only to a script."""
+
+    words: tuple[str, ...]
+    continues: bool
+    packages: tuple[str, ...]
+    env: tuple[str, ...]
+    secrets: tuple[str, ...]
+    include: tuple[str, ...]
+    exclude: tuple[str, ...]
+    timeout: str | None
+    restart: bool | None
+    vram: str | None
+    yes: bool
+
+    def refuse(self) -> None:
+        """Raise LocalError if one of them was given."""
+        flags = {"continues": "continue", "packages": "with", "secrets": "secret", "words": "args"}
+        for name in (field.name for field in fields(self)):
+            if getattr(self, name) or (name == "restart" and self.restart is not None):
+                fix = "leave it out; the flags of `finetune` and `submit train` change a training"
+                raise LocalError("applies only to script jobs", field=flags.get(name, name), fix=fix)
+
+
+def script_flags(command: Command) -> Command:
+    """Add the flags for a script, and pass them as `script_flags: ScriptFlags`."""
+
+    def flag(*names: str, text: str, **attributes: Any) -> Any:
+        return option(*names, help=f"For a script: {text}", group=Heading.JOB, **attributes)
+
+    return stacked(
+        click.argument("words", nargs=-1, metavar="[-- ARGS...]"),
+        flag(
+            "--continue", "continues", is_flag=True, text="start on the same node, with the files that it has written."
+        ),
+        flag("--with", "packages", multiple=True, metavar="PACKAGE", text="also install this package."),
+        flag("--env", "-e", multiple=True, metavar="NAME[=VALUE]", text="set or change a variable."),
+        flag("--secret", "-s", "secrets", multiple=True, metavar="NAME[=VALUE]", text="give a secret."),
+        flag("--include", multiple=True, metavar="PATH", text="also upload this ignored path."),
+        flag("--exclude", multiple=True, metavar="PATTERN", text="do not upload what matches this pattern."),
+        flag("--timeout", metavar="DURATION", text="a new time limit."),
+        flag("--restart/--no-restart", default=None, text="start it again after a pause, a crash or a reboot."),
+        flag("--vram", metavar="SIZE", text="require a GPU with this much memory."),
+        flag("--yes", "-y", is_flag=True, text="do not ask before a large upload or a member's first secret."),
+        bundled("script_flags", ScriptFlags),
+    )(command)

@@ -1,0 +1,15 @@
+"""The interface through which an extension acts on the options of `cyxnode run` and `cyxnode up`."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+
+import click
+
+from .config import NodeConfig
+
+
+class RunOptions(ABC):
+    @abstractmethod
+    def apply(self, ctx: click.Context, options: NodeConfig) -> None:
+        """Store the owner's answers that the options give, before the node starts. Raises LocalError."""

@@ -1,0 +1,5 @@
+"""Declares `--ray`, with which one node sells the machines of a Ray cluster."""
+
+from ...common.extensions import Extension
+
+EXTENSION = Extension(parts={"RemoteSlots": "cyxnode.node.ray_slots:RaySlots"})

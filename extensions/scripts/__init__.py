@@ -1,0 +1,1 @@
+"""Script jobs, which run a member's own program in a sandbox, without a jury."""

@@ -1,0 +1,1 @@
+"""Completions and chats: serving language models, buying their responses, and exporting adapters for them."""

@@ -1,0 +1,15 @@
+"""The interface through which an extension adds checks to `cyxnode doctor`."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from .checkup import Check
+
+
+class DoctorChecks(ABC):
+    @abstractmethod
+    def checks(self, folder: Path) -> Mapping[str, Sequence[Check]]:
+        """Return the checks for the node in an identity's folder, by the name of the core's check that they follow."""
