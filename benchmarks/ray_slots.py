@@ -29,7 +29,7 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 from cyxnode.cli.logs import configure_logs
 from cyxnode.executor.local_slots import SlotPlan, open_local_slots
 from cyxnode.executor.slot_set import SlotSet
-from cyxnode.node.ray_slots import open_ray_slots
+from cyxnode.extensions.ray.slots import open_ray_slots
 from cyxnode.protocol.ports.compute import BatchDone, Order
 from cyxnode.protocol.ports.machine import BlobFile
 from support.programs.ray_world import ADDRESS, ray_world, why_not

@@ -2,4 +2,4 @@
 
 from ...common.extensions import Extension
 
-EXTENSION = Extension(parts={"RemoteSlots": "cyxnode.node.ray_slots:RaySlots"})
+EXTENSION = Extension(parts={"RemoteSlots": "cyxnode.extensions.ray.slots:RaySlots"})

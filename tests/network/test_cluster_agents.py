@@ -13,11 +13,11 @@ import pytest
 import trio
 
 from cyxnode.executor.local_slots import SlotPlan, open_local_slots
-from cyxnode.executor.ray_cluster.agent import MachineAgent
-from cyxnode.executor.ray_cluster.blob_cache import BlobCache
-from cyxnode.executor.ray_cluster.cluster_slots import ClusterSlots
-from cyxnode.executor.ray_cluster.machine_link import MachineLink
-from cyxnode.node.ray_agent import agent_arguments
+from cyxnode.extensions.ray.agent import MachineAgent
+from cyxnode.extensions.ray.agent_process import agent_arguments
+from cyxnode.extensions.ray.blob_cache import BlobCache
+from cyxnode.extensions.ray.cluster_slots import ClusterSlots
+from cyxnode.extensions.ray.machine_link import MachineLink
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES
 from cyxnode.protocol.errors import RemoteError, SlotLost
 from cyxnode.protocol.order import as_judged, decode_order
@@ -80,7 +80,7 @@ def partial_data(order, path):
 
 @pytest.mark.slow
 async def test_a_job_moves_with_its_checkpoints_and_reveals_states_without_any_machine(tmp_path, monkeypatch):
-    monkeypatch.setattr("cyxnode.executor.ray_cluster.mirror.MIRROR_PAUSE_MIN_S", 0)
+    monkeypatch.setattr("cyxnode.extensions.ray.mirror.MIRROR_PAUSE_MIN_S", 0)
     order = replace(posted(train=examples(40_000, 5), epochs=1), job=JOB)
     steps = []
 

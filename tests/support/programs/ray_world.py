@@ -66,7 +66,7 @@ class RayWorld:
         found = []
         for one in psutil.process_iter(["cmdline"]):
             with suppress(psutil.Error):
-                is_agent = "cyxnode.node.ray_agent" in (one.info["cmdline"] or ())
+                is_agent = "cyxnode.extensions.ray.agent_process" in (one.info["cmdline"] or ())
                 if is_agent and one.environ().get("TMPDIR") == str(self.folder / str(number)):
                     found += [one, *one.children(recursive=True)]
         return found

@@ -39,7 +39,7 @@ EXEMPT = {
     "node/status/running:publish_url": "the URL counts only while its process holds the lock",
     "executor/gguf/writing:write_gguf": "its staging folder is moved durably",
     "executor/predicting/saved_outputs:write": "it writes to a descriptor that the node owns",
-    "executor/ray_cluster/blob_cache:add": "only the running agent reads its cache",
+    "extensions/ray/blob_cache:add": "only the running agent reads its cache",
     "executor/sandbox/files:_open": "it writes to a descriptor that the node owns",
     "executor/sandbox/kept_checkpoints:open": "it opens a worker's scratch file",
     "executor/sandbox/namespaces:unshare": "it writes to /proc",

@@ -10,10 +10,10 @@ from itertools import pairwise
 import pytest
 import trio
 
-from cyxnode.executor.ray_cluster.blob_cache import BlobCache
-from cyxnode.executor.ray_cluster.channel import SlotChannel, data_ranges
-from cyxnode.executor.ray_cluster.mirror import CheckpointMirror, choose_position
 from cyxnode.executor.sandbox.kept_checkpoints import KeptCheckpoints
+from cyxnode.extensions.ray.blob_cache import BlobCache
+from cyxnode.extensions.ray.channel import SlotChannel, data_ranges
+from cyxnode.extensions.ray.mirror import CheckpointMirror, choose_position
 from cyxnode.protocol.errors import DiskFull, ExecutionFailed
 from cyxnode.protocol.limits.verification import PIECE_BYTES
 from cyxnode.protocol.ports.compute import SavedCheckpoint

@@ -1,4 +1,4 @@
-"""`python -m cyxnode.executor.ray_cluster.driver ADDRESS`: the only process of a node that imports Ray.
+"""`python -m cyxnode.extensions.ray.driver ADDRESS`: the only process of a node that imports Ray.
 
 Its standard input is the node's control socket (`control.py`). It decides nothing. When the node closes the socket or
 dies, the driver exits, and Ray then ends the actors that it owns.

@@ -15,10 +15,10 @@ from pathlib import Path
 import structlog
 import trio
 
+from ...executor.sandbox.kept_checkpoints import KeptCheckpoints
 from ...protocol.errors import DiskFull, ExecutionFailed, SlotLost
 from ...protocol.ports.compute import SavedCheckpoint
 from ...protocol.units import base58
-from ..sandbox.kept_checkpoints import KeptCheckpoints
 from .limits import MIRROR_PAUSE_FACTOR, MIRROR_PAUSE_MIN_S, MIRROR_RETRY_S, MIRRORED_MAX
 
 Fetch = Callable[[int, int, int, int], Awaitable[None]]

@@ -10,6 +10,10 @@ from dataclasses import replace
 import structlog
 import trio
 
+from ...executor.sandbox.files import open_blobs
+from ...executor.sandbox.kept_checkpoints import KeptCheckpoints
+from ...executor.sandbox.wire import Probed, Rechecked, ShownParts
+from ...executor.training.case import StateRequest, WantedChunks
 from ...protocol.envelope.cid import CHUNK_BYTES
 from ...protocol.errors import ExecutionFailed
 from ...protocol.limits.verification import PERTURBED_RUNS_MAX
@@ -18,10 +22,6 @@ from ...protocol.ports.machine import Blob, BlobFile
 from ...protocol.tree import Part, ShownState
 from ...protocol.units import Buffer, base58
 from ...scheduler.wire.supervision import plain_nursery
-from ..sandbox.files import open_blobs
-from ..sandbox.kept_checkpoints import KeptCheckpoints
-from ..sandbox.wire import Probed, Rechecked, ShownParts
-from ..training.case import StateRequest, WantedChunks
 from .channel import SlotChannel, data_ranges, without_parts
 from .machine_link import MachineLink
 from .messages import (

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from ...executor.sandbox.wire import Probed, Rechecked, ShownParts, WorkerFailure
+from ...executor.training.case import StateRequest, WantedChunks
 from ...protocol.ports.compute import BatchDone, ComputeMode, Finding, JudgingTask, TrialResult, WorkDone
 from ...protocol.slots import DeviceSlot, Placement
 from ...protocol.tree import Part, ShownState
-from ..sandbox.wire import Probed, Rechecked, ShownParts, WorkerFailure
-from ..training.case import StateRequest, WantedChunks
 
 
 @dataclass(frozen=True, slots=True)

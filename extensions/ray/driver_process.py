@@ -69,7 +69,7 @@ async def open_driver(address: str) -> AsyncIterator[DriverProcess]:
     with node_end:
         with driver_end:
             process = await trio.lowlevel.open_process(
-                [sys.executable, "-P", "-m", "cyxnode.executor.ray_cluster.driver", address],
+                [sys.executable, "-P", "-m", "cyxnode.extensions.ray.driver", address],
                 stdin=driver_end.fileno(),
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,

@@ -6,11 +6,11 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 
+from ...executor.slot_set import SlotRunner, SlotSet
 from ...protocol.errors import SlotLost
 from ...protocol.ports.compute import Finding, JudgingTask, Order, RevealState, WorkSession
 from ...protocol.slots import DeviceSlot
 from ...protocol.units import Buffer
-from ..slot_set import SlotRunner, SlotSet
 from .machine_link import MachineLink
 from .messages import MachineStatus
 from .remote_sessions import judge_remotely, open_remote_work

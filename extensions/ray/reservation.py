@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from ..device.determinism import DeviceChoice
+from ...executor.device.determinism import DeviceChoice
 from .limits import SLOT_RAM_MIN_BYTES
 
 

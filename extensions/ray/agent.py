@@ -14,16 +14,16 @@ from typing import assert_never
 
 import trio
 
+from ...executor.device.failures import write_failure
+from ...executor.sandbox.kept_checkpoints import KeptCheckpoints
+from ...executor.sandbox.wire import Probed, Rechecked, ShownParts, to_failure
+from ...executor.slot_set import SlotSet
+from ...executor.training.case import StateRequest, WantedChunks
 from ...protocol.errors import CyxError, ExecutionFailed, SlotLost
 from ...protocol.ports.compute import Order, WorkSession
 from ...protocol.ports.machine import Blob, BlobFile
 from ...protocol.tree import Part, ShownState
 from ...scheduler.wire.supervision import plain_nursery
-from ..device.failures import write_failure
-from ..sandbox.kept_checkpoints import KeptCheckpoints
-from ..sandbox.wire import Probed, Rechecked, ShownParts, to_failure
-from ..slot_set import SlotSet
-from ..training.case import StateRequest, WantedChunks
 from .blob_cache import BlobCache
 from .channel import SlotChannel, without_parts
 from .limits import HEARTBEAT_S, ORPHANED_S

@@ -1,4 +1,4 @@
-"""`python -m cyxnode.node.ray_agent CYXNODE TORCH PLAN`: the agent that a Ray actor starts on a cluster machine.
+"""`python -m cyxnode.extensions.ray.agent_process CYXNODE TORCH PLAN`: the agent that a Ray actor starts on a cluster machine.
 
 It opens and measures the machine's slots as a node would, writes one byte to its standard input (the actor's socket),
 and serves the node. If the machine cannot be used, the last line of its standard error says why.
@@ -23,16 +23,16 @@ from pathlib import Path
 import msgspec
 import trio
 
-from .. import __version__
-from ..executor.device.determinism import CpuSettings, choose_instructions
-from ..executor.local_slots import SlotPlan, open_local_slots
-from ..executor.ray_cluster.agent import MachineAgent
-from ..executor.ray_cluster.blob_cache import BlobCache
-from ..executor.ray_cluster.channel import wait_for_hangup
-from ..executor.sandbox.runner import ProcessRunner
-from ..protocol.errors import CyxError, DeviceFailed, LocalError, TransientError
-from ..scheduler.wire.supervision import plain_nursery
-from .qualification import measure_slot, qualify_gpus
+from ... import __version__
+from ...executor.device.determinism import CpuSettings, choose_instructions
+from ...executor.local_slots import SlotPlan, open_local_slots
+from ...executor.sandbox.runner import ProcessRunner
+from ...node.qualification import measure_slot, qualify_gpus
+from ...protocol.errors import CyxError, DeviceFailed, LocalError, TransientError
+from ...scheduler.wire.supervision import plain_nursery
+from .agent import MachineAgent
+from .blob_cache import BlobCache
+from .channel import wait_for_hangup
 
 MEASURING_WAIT_S = 20.0  # a busy machine takes longer, and reports its throughput later
 
@@ -40,7 +40,7 @@ MEASURING_WAIT_S = 20.0  # a busy machine takes longer, and reports its throughp
 def agent_arguments(plan: SlotPlan) -> tuple[str, ...]:
     """Return the Python arguments that start an agent with `plan`. The agent chooses `scratch` itself."""
     encoded = msgspec.json.encode(replace(plan, scratch=None)).decode()
-    return "-P", "-m", "cyxnode.node.ray_agent", *versions(), encoded
+    return "-P", "-m", "cyxnode.extensions.ray.agent_process", *versions(), encoded
 
 
 @cache

@@ -14,14 +14,14 @@ from typing import Any, Self
 
 import trio
 
+from ...executor.device.failures import write_failure
+from ...executor.limits import WORKER_FRAME_MAX_BYTES
+from ...executor.sandbox.large import scratch_file
+from ...executor.sandbox.wire import HEADER, WorkerFailure, decode_frame, encode_frame, frame_length, from_failure
 from ...protocol.errors import SlotLost
 from ...protocol.limits.verification import PIECE_BYTES
 from ...protocol.tree import ShownState
 from ...protocol.units import Buffer
-from ..device.failures import write_failure
-from ..limits import WORKER_FRAME_MAX_BYTES
-from ..sandbox.large import scratch_file
-from ..sandbox.wire import HEADER, WorkerFailure, decode_frame, encode_frame, frame_length, from_failure
 from .messages import KINDS, Extent
 
 Range = tuple[int, int]  # offset and size

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cyxnode.executor.ray_cluster.reservation import (
+from cyxnode.extensions.ray.reservation import (
     ClusterMachine,
     MachineLimits,
     RayReservation,

@@ -7,17 +7,17 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import replace
 from functools import partial
 
-from ..executor.local_slots import SlotPlan, open_local_slots
-from ..executor.ray_cluster.cluster_slots import ClusterSlots
-from ..executor.ray_cluster.ray_cluster import ClusterSettings, open_ray_cluster
-from ..executor.ray_cluster.reservation import MachineLimits, RayReservation
-from ..executor.sandbox.runner import ProcessRunner
-from ..executor.slot_set import SlotSet
-from ..protocol.errors import LocalError
-from ..protocol.limits.shared import MICRO
-from .config import ProviderConfig
-from .extension import RemoteSlots
-from .ray_agent import agent_arguments
+from ...executor.local_slots import SlotPlan, open_local_slots
+from ...executor.sandbox.runner import ProcessRunner
+from ...executor.slot_set import SlotSet
+from ...node.config import ProviderConfig
+from ...node.extension import RemoteSlots
+from ...protocol.errors import LocalError
+from ...protocol.limits.shared import MICRO
+from .agent_process import agent_arguments
+from .cluster_slots import ClusterSlots
+from .ray_cluster import ClusterSettings, open_ray_cluster
+from .reservation import MachineLimits, RayReservation
 
 
 class RaySlots(RemoteSlots):
