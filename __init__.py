@@ -17,7 +17,7 @@ _HOMES = {
     "Predictions": "client.training.predict",
     "Recipe": "prepare.jobs.order",
     "Run": "client.training.run",
-    "ScriptJob": "client.scripts.job",
+    "ScriptJob": "extensions.scripts.buyer.job",
     "chat": "client.chat.chat",
     "estimate": "client.training.estimate",
     "evaluate": "client.evaluation.evaluate",
@@ -29,7 +29,7 @@ _HOMES = {
     "local_network": "client.local.context",
     "predict": "client.training.predict",
     "push_to_hub": "client.training.hub_push",
-    "run_script": "client.run_script",
+    "run_script": "extensions.scripts.buyer.run_script",
     "simulate": "simulation.sweep.simulate",
     "train": "client.training.train",
     # Errors and warnings

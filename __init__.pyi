@@ -23,8 +23,6 @@ from .client.requester.queue import QueuedJob as QueuedJob
 from .client.requester.result import Result as Result
 from .client.requester.session import Balance as Balance
 from .client.requester.summary import JobSummary as JobSummary
-from .client.run_script import run_script as run_script
-from .client.scripts.job import ScriptJob as ScriptJob
 from .client.training.estimate import estimate as estimate
 from .client.training.finetune import finetune as finetune
 from .client.training.hub_push import push_to_hub as push_to_hub
@@ -32,6 +30,8 @@ from .client.training.predict import Predictions as Predictions
 from .client.training.predict import predict as predict
 from .client.training.run import Run as Run
 from .client.training.train import train as train
+from .extensions.scripts.buyer.job import ScriptJob as ScriptJob
+from .extensions.scripts.buyer.run_script import run_script as run_script
 from .prepare.datasets.notes import DataWarning as DataWarning
 from .prepare.exporting.export import ExportedModel as ExportedModel
 from .prepare.exporting.export import export as export

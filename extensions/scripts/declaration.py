@@ -6,18 +6,18 @@ EXTENSION = Extension(
     kinds=("script",),
     parts={
         # The buyer
-        "KindSelling": "cyxnode.scheduler.buyer.scripts.selling:ScriptSelling",
-        "KindClient": "cyxnode.client.scripts.session:ScriptClient",
-        "LogReading": "cyxnode.client.scripts.logs:ScriptLogs",
+        "KindSelling": "cyxnode.extensions.scripts.buyer.selling:ScriptSelling",
+        "KindClient": "cyxnode.extensions.scripts.buyer.session:ScriptClient",
+        "LogReading": "cyxnode.extensions.scripts.buyer.logs:ScriptLogs",
         # The provider
-        "KindHosting": "cyxnode.node.scripts.host:ScriptHosting",
-        "NodeFacts": "cyxnode.node.status.script_grants:ScriptFacts",
-        "DoctorChecks": "cyxnode.node.checks.scripts:ScriptChecks",
-        "GpuChecks": "cyxnode.node.hardware.script:ScriptGpuChecks",
+        "KindHosting": "cyxnode.extensions.scripts.provider.host:ScriptHosting",
+        "NodeFacts": "cyxnode.extensions.scripts.provider.grants:ScriptFacts",
+        "DoctorChecks": "cyxnode.extensions.scripts.provider.checks:ScriptChecks",
+        "GpuChecks": "cyxnode.extensions.scripts.provider.gpu_checks:ScriptGpuChecks",
         # The commands
-        "CommandExtension": "cyxnode.cli.submit.script_commands:ScriptCommands",
-        "KindCommands": "cyxnode.cli.job.script_commands:ScriptJobCommands",
-        "RunOptions": "cyxnode.cli.node.script_consent:ConsentOptions",
-        "UpSteps": "cyxnode.cli.provider.script_limits:ScriptSteps",
+        "CommandExtension": "cyxnode.extensions.scripts.cli.commands:ScriptCommands",
+        "KindCommands": "cyxnode.extensions.scripts.cli.job_commands:ScriptJobCommands",
+        "RunOptions": "cyxnode.extensions.scripts.cli.consent:ConsentOptions",
+        "UpSteps": "cyxnode.extensions.scripts.cli.limits:ScriptSteps",
     },
 )

@@ -9,8 +9,8 @@ from msgspec import Struct
 from starlette.requests import Request
 
 from ...client.requester.script_results import StoredScript
-from ...client.scripts.logs import log_tail, needs_worker
-from ...client.scripts.script_command import script_command
+from ...extensions.scripts.buyer.logs import log_tail, needs_worker
+from ...extensions.scripts.buyer.script_command import script_command
 from ...protocol.errors import CyxError
 from ..jobs.looking import VisibleJobs
 from ..limits import SCRIPT_LOG_TIMEOUT_S

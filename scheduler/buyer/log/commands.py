@@ -22,7 +22,7 @@ class StoredCommand(msgspec.Struct, frozen=True):
 
     command: tuple[str, ...]
     variables: tuple[tuple[str, str], ...] = ()
-    recipe: bytes = b""  # see `client/scripts/recipe.py`
+    recipe: bytes = b""  # see `extensions/scripts/buyer/recipe.py`
 
 
 def write_command(journal: Journal, number: int, command: StoredCommand) -> None:

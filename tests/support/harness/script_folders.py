@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from cyxnode import ScriptJob
-from cyxnode.client.scripts.job import check_script
+from cyxnode.extensions.scripts.buyer.job import check_script
 from cyxnode.protocol.scripts import read_manifest
 from cyxnode.scheduler.buyer.terms import JobTerms
 

@@ -8,16 +8,16 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
+from cyxnode.extensions.scripts.buyer.request import script_request
+from cyxnode.extensions.scripts.ports import CollectedFiles
+from cyxnode.extensions.scripts.worker.host import ScriptHost
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import DiskFull
 from cyxnode.protocol.members.greeting import is_valid_voucher
 from cyxnode.protocol.order import ScriptOrder
-from cyxnode.protocol.ports.scripts import CollectedFiles
 from cyxnode.protocol.scripts import FileEntry, Manifest, ScriptExit, UploadDetails
-from cyxnode.scheduler.buyer.scripts.request import script_request
 from cyxnode.scheduler.buyer.terms import JobTerms
-from cyxnode.scheduler.worker.scripts.host import ScriptHost
 from cyxnode.simulation.invariants import Auditor
 from cyxnode.simulation.world.world import REAL_BALANCE, open_world, stake_of
 from support.market.group_world import Group

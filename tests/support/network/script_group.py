@@ -12,10 +12,10 @@ from cyxnode.client.network.joining import join_network
 from cyxnode.client.network.member_file import store_list
 from cyxnode.client.network.membership import joined_invite
 from cyxnode.client.profile import identity
+from cyxnode.extensions.scripts.provider.consent import OwnerConsent
+from cyxnode.extensions.scripts.provider.grants import ScriptGrants
 from cyxnode.node.network.registry import MemberRegistry
 from cyxnode.node.network.state import CURRENT_INVITE, NetworkFolder, NetworkState
-from cyxnode.node.scripts.consent import OwnerConsent
-from cyxnode.node.status.script_grants import ScriptGrants
 from cyxnode.p2p.peer_id import peer_id_text
 from cyxnode.protocol.members.enrolment import ListChange
 from cyxnode.protocol.members.greeting import vouch

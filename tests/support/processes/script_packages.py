@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from importlib.metadata import distribution
 from pathlib import Path
 
-from cyxnode.executor.scripts import mounts, script_run
+from cyxnode.extensions.scripts.sandbox import mounts, script_run
 from support.processes.script_sandbox import THROUGH_PROXY, ScriptNode, serving
 
 NODE_PACKAGES = [("torch", "2.0"), ("numbers2", "2.0"), ("tables", "1.0", "numbers2>=2"), ("plots", "1.0", "tables")]

@@ -17,12 +17,12 @@ import trio
 
 from cyxnode.client.world import SystemClock
 from cyxnode.executor.sandbox.sandbox import choose_sandbox
-from cyxnode.executor.scripts.sandbox import BubblewrapScripts
-from cyxnode.executor.scripts.settings import SandboxSettings
+from cyxnode.extensions.scripts.ports import CollectedFiles, ScriptLaunch
+from cyxnode.extensions.scripts.sandbox.sandbox import BubblewrapScripts
+from cyxnode.extensions.scripts.sandbox.settings import SandboxSettings
 from cyxnode.p2p.store.backends import MemoryStorage
 from cyxnode.p2p.store.store import BlobStore
 from cyxnode.protocol.order import ScriptOrder
-from cyxnode.protocol.ports.scripts import CollectedFiles, ScriptLaunch
 from cyxnode.protocol.scripts import FileEntry, Manifest, ScriptExit, ScriptResult
 from cyxnode.protocol.slots import DeviceSlot
 from cyxnode.protocol.units import JobId

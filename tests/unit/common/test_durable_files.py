@@ -20,10 +20,10 @@ EXEMPT = {
     "client/local/processes:open_child": "a child's log grows in place",
     "client/programs:collect_stores": "the blobs are flushed, and are found under either name",
     "client/programs:reserve": "a reservation ends with its process",
-    "client/scripts/download:_download": "its temporary file is moved durably",
-    "client/scripts/download:download_current_files": "the log is flushed, and the worker caches it",
-    "client/scripts/download:into_folder": "the files are flushed before the rename, and the folder after it",
-    "client/scripts/sync:_copy": "a live copy, whose original stays on the worker",
+    "extensions/scripts/buyer/download:_download": "its temporary file is moved durably",
+    "extensions/scripts/buyer/download:download_current_files": "the log is flushed, and the worker caches it",
+    "extensions/scripts/buyer/download:into_folder": "the files are flushed before the rename, and the folder after it",
+    "extensions/scripts/buyer/sync:_copy": "a live copy, whose original stays on the worker",
     "client/training/run:_save_tensors": "its staging folder is moved durably",
     "common/files:atomic_file": "it is the durable write",
     "common/files:_create_from": "atomic_file flushes before and after it",
@@ -44,13 +44,13 @@ EXEMPT = {
     "executor/sandbox/kept_checkpoints:open": "it opens a worker's scratch file",
     "executor/sandbox/namespaces:unshare": "it writes to /proc",
     "executor/sandbox/sandbox:limit_self": "it writes to /proc",
-    "executor/scripts/unpacking:_new_file": "its staging folder is flushed before it is renamed",
-    "executor/scripts/unpacking:unpack_files": "the disk is flushed first, and a lost rename is repeated",
-    "executor/scripts/job_files:collect": "the archive is flushed before the list that names it is written",
-    "executor/scripts/job_log:append": "a script's log grows in place",
-    "executor/scripts/mounts:script_mounts": "each start writes these files again",
-    "executor/scripts/process:memory_file": "the file is never on disk",
-    "executor/scripts/storage:_move_to_trash": "a lost rename is repeated",
+    "extensions/scripts/sandbox/unpacking:_new_file": "its staging folder is flushed before it is renamed",
+    "extensions/scripts/sandbox/unpacking:unpack_files": "the disk is flushed first, and a lost rename is repeated",
+    "extensions/scripts/sandbox/job_files:collect": "the archive is flushed before the list that names it is written",
+    "extensions/scripts/sandbox/job_log:append": "a script's log grows in place",
+    "extensions/scripts/sandbox/mounts:script_mounts": "each start writes these files again",
+    "extensions/scripts/sandbox/process:memory_file": "the file is never on disk",
+    "extensions/scripts/sandbox/storage:_move_to_trash": "a lost rename is repeated",
     "prepare/datasets/dataset:_write": "its staging folder is moved durably",
     "prepare/datasets/dataset:write_dataset": "its staging folder is moved durably",
     "prepare/datasets/export:_write_csv": "its staging folder is moved durably",
@@ -130,7 +130,7 @@ def test_stored_files_are_written_through_common_files():
     for package in (ROOT / "src" / "cyxnode").iterdir():
         for path in (ROOT / package.name).rglob("*.py"):
             module = path.relative_to(ROOT).with_suffix("").as_posix()
-            if module.startswith("executor/scripts/inside/"):
+            if module.startswith("extensions/scripts/sandbox/inside/"):
                 continue  # It runs in a script's sandbox, and sees none of the node's own files.
             text = path.read_text("utf-8")
             if re.search(r"(replace|rename|move|write_text|write_bytes|open)\(|replace_file|shutil|save", text):

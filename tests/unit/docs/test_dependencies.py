@@ -19,7 +19,7 @@ REQUIRED = {package_name(text) for text in PROJECT["dependencies"]}
 EXTRAS = {extra: {package_name(text) for text in texts} for extra, texts in PROJECT["optional-dependencies"].items()}
 IMPORTED_BY_OTHERS = {"python-multipart", "pip", "uv"}  # Starlette parses uploads with the first; scripts run the rest
 MAY_NEED_DEV = {"node/status/page/bundle.py", "ledger/program/build.py"}
-MAY_NEED_DEV |= {"executor/scripts/inside/notebook.py"}  # A notebook's sandbox installs what this imports.
+MAY_NEED_DEV |= {"extensions/scripts/sandbox/inside/notebook.py"}  # A notebook's sandbox installs what this imports.
 
 
 def imports(node):

@@ -71,7 +71,11 @@ def test_every_cause_and_wait_is_read_from_a_decline_that_workers_send():
     )
     declines = [decline for module in modules for decline in Source(f"scheduler/worker/{module}").declines()]
     declines.append((Reason.ORDER, too_old_text("the provider", "0.5.0")))  # in place of an outdated node's bid
-    for module in ("node/scripts/consent", "scheduler/worker/scripts/service", "scheduler/worker/scripts/delivery"):
+    for module in (
+        "extensions/scripts/provider/consent",
+        "extensions/scripts/worker/service",
+        "extensions/scripts/worker/delivery",
+    ):
         declines += [(Reason.CONSENT, sentence) for sentence in Source(module).sentences()]
     assert {decline_cause(*decline) for decline in declines} == {None, *DeclineCause}
     assert ("another job is running", 420) in [split_wait(hint) for _, hint in declines]

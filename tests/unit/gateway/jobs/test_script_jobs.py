@@ -10,6 +10,7 @@ import trio
 
 from cyxnode.client.requester.packed import write_packed
 from cyxnode.client.requester.script_results import StoredScript
+from cyxnode.extensions.scripts.buyer.request import script_request
 from cyxnode.gateway.auth.orders import Orders
 from cyxnode.gateway.description import DECLARATIONS
 from cyxnode.gateway.refusals import Refused
@@ -18,7 +19,6 @@ from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.network_policy import NetworkPolicy
 from cyxnode.protocol.order import ScriptOrder
 from cyxnode.protocol.scripts import FileEntry, Manifest, ScriptExit, ScriptResult
-from cyxnode.scheduler.buyer.scripts.request import script_request
 from cyxnode.scheduler.buyer.terms import JobTerms
 from support.gateway.gateway_world import opened
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 import pytest
 
-import cyxnode.node.scripts.consent
+import cyxnode.extensions.scripts.provider.consent
 import cyxnode.scheduler.worker
 from cyxnode.cli.help import option_groups
 from cyxnode.cli.job.text import explanation_json, explanation_lines
@@ -58,7 +58,7 @@ def test_every_view_shows_the_cause_and_a_fix_but_no_reason_code(reason, hint):
 
 def test_the_phrases_that_select_a_fix_occur_in_the_workers_source():
     source = "".join(path.read_text() for path in Path(cyxnode.scheduler.worker.__file__).parent.rglob("*.py"))
-    source += Path(cyxnode.node.scripts.consent.__file__).read_text()
+    source += Path(cyxnode.extensions.scripts.provider.consent.__file__).read_text()
     source += too_old_text("the provider", "0.5.0")  # The buyer puts this in place of an outdated node's bid.
     assert DECLINES.keys() == set(Reason) and not [words for _, words in PHRASES.values() if words not in source]
     assert "--uplink" not in decline_text("SLOW", "the first steps take more than 60 s on this node").owner

@@ -1,0 +1,40 @@
+"""Suggests the option that mends a known error at the end of a failed script's log."""
+
+from __future__ import annotations
+
+import re
+
+from ..sandbox.inside.imports import WELL_KNOWN_PACKAGES
+
+_COLOUR = re.compile(r"\x1b\[[\d;]*m")
+_FIRST_QUOTED_MODULE = re.compile(r"""ModuleNotFoundError: [^'`"\n]*['`"](\w+)['`"]""")
+_IMPORT_ERROR = re.compile(r"\b(?:Import|ModuleNotFound)Error: ")
+_ADVICE = re.compile(r"""(?i)(?=\b(?:install|requires?)\s+(?:(?:the|-U|--upgrade)\s+)?['`"]?(\w[\w-]*))""")
+_PACKAGES_BY_NAME = {
+    name.lower().replace("_", "-"): package
+    for module, package in WELL_KNOWN_PACKAGES.items()
+    for name in (module, package)
+}
+_HINTS = {
+    r"removed in the NumPy 2.0|numpy.dtype size changed": "the script needs NumPy 1: add --with 'numpy<2'",
+    r"(LR\w*|Restarts)\.__init__\(\) got an unexpected keyword argument 'verbose'": (
+        "PyTorch 2.7 has removed the schedulers' `verbose`: delete that argument, or add --with 'torch<2.7'"
+    ),
+    r"by default with weights_only": "if you trust its checkpoints: add --env TORCH_FORCE_NO_WEIGHTS_ONLY_LOAD=1",
+    r"relative import with no known parent": "run it as a module: cyxnode submit script -- python -m PACKAGE.MODULE",
+}
+
+
+def failure_hints(log_end: str) -> list[str]:
+    """Return the hints for a log. Only a well-known package is named, since a guess could be a stranger's."""
+    text = _COLOUR.sub("", log_end)
+    hints = [hint for pattern, hint in _HINTS.items() if re.search(pattern, text)]
+    modules = _FIRST_QUOTED_MODULE.findall(text)
+    messages = _IMPORT_ERROR.split(text)[1:]
+    advised_names = [name.lower().replace("_", "-") for name in _ADVICE.findall(messages[-1] if messages else "")]
+    advised_package = next(filter(None, map(_PACKAGES_BY_NAME.get, advised_names)), None)
+    if package := WELL_KNOWN_PACKAGES.get(modules[-1] if modules else "") or advised_package:
+        return [f"a package is missing: add --with '{package}'", *hints]
+    if "ModuleNotFoundError" in text or (messages and "install " in messages[-1].lower()):
+        return ["name the missing package: --with PACKAGE, or --with '.[EXTRA]'", *hints]
+    return hints

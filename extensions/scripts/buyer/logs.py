@@ -1,0 +1,164 @@
+"""Reads a script job's log: from its worker, or from this machine once the result is downloaded."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+import trio
+
+from ....client.limits import LOG_POLL_S, LOG_RETRY_S, TAIL_LINE_BYTES, TAIL_MAX_BYTES, TAIL_MIN_BYTES
+from ....client.requester.extension import LogReading
+from ....client.requester.script_results import StoredScript
+from ....protocol.errors import LocalError, NotReady, RemoteError, TransientError, file_errors
+from ....protocol.limits.scripts import LOG_MAX_BYTES, LOG_PIECE_BYTES
+from ....scheduler.wire.wire import Wire
+from .output import ask_output
+from .screen import Screen
+from .terminal import OutputFilter, page_text
+
+_LINE_START = re.compile(rb"(?<=\n)|(?=\r[^\n])")
+
+
+@dataclass(frozen=True, slots=True)
+class LogPiece:
+    """Unfiltered bytes of a log that has `log_bytes` so far. With `is_final`, the log does not grow any more."""
+
+    data: bytes
+    log_bytes: int
+    is_final: bool
+
+
+def needs_worker(script: StoredScript) -> bool:
+    """Return whether only the job's worker has its log."""
+    return script.contract is not None and not script.log.is_file()
+
+
+async def read_piece(wire: Wire | None, script: StoredScript, offset: int, *, waits: bool = False) -> LogPiece:
+    """Return a log from `offset` on. `wire` may be None unless it `needs_worker`. Raises CyxError."""
+    if script.job_log.is_deleted:
+        raise LocalError("was deleted, and its log with it", field="job_id", fix="submit it again")
+    if script.log.is_file():
+        with file_errors(script.log, field="job_id", fix="check its owner and mode"), script.log.open("rb") as file:
+            file.seek(offset)
+            return LogPiece(file.read(LOG_PIECE_BYTES), script.log.stat().st_size, is_final=True)
+    if script.contract is None:
+        return LogPiece(b"", 0, is_final=script.job_log.ended)
+    if wire is None:
+        raise TransientError("the log is on the job's worker, and this process is not connected")
+    output = await ask_output(wire, *script.contract, offset, waits=waits)
+    log_bytes = max(output.log_bytes, offset + len(output.data)) if output.data else min(output.log_bytes, offset)
+    if log_bytes > 2 * LOG_MAX_BYTES:
+        raise RemoteError("the worker sends a longer log than a job can have", peer=script.contract[0])
+    return LogPiece(output.data, log_bytes, is_final=output.result is not None or script.job_log.ended)
+
+
+async def log_tail(wire: Wire | None, script: StoredScript) -> tuple[str, bool]:
+    """Return the end of a log as plain text for a page, and whether earlier lines are left out. Raises CyxError."""
+    piece = await read_piece(wire, script, 0)
+    if piece.log_bytes <= len(piece.data):
+        return page_text(piece.data), False
+    piece = await read_piece(wire, script, max(0, piece.log_bytes - LOG_PIECE_BYTES))
+    return page_text(piece.data.partition(b"\n")[2] or piece.data), True
+
+
+async def read_last_lines(wire: Wire | None, script: StoredScript, count: int) -> tuple[LogPiece, bool]:
+    """Return an end of a log that fills `count` lines of a terminal, and whether the search gave up before that.
+
+    It reads backwards, by the requests that any worker serves, and doubles the amount each time. Raises CyxError.
+    """
+    end = await read_piece(wire, script, 2 * LOG_MAX_BYTES)
+    first_offset = max(0, end.log_bytes - min(TAIL_MAX_BYTES, TAIL_MIN_BYTES + count * TAIL_LINE_BYTES))
+    start = end.log_bytes
+    data = b""
+    is_enough = False
+    while start > first_offset and not is_enough:
+        earlier_start = max(first_offset, start - max(LOG_PIECE_BYTES, len(data)))
+        data = await _read_range(wire, script, earlier_start, start) + data
+        start = earlier_start
+        is_enough = await trio.to_thread.run_sync(_line_count, data) > count  # The first line is incomplete.
+    if start and (line_start := _LINE_START.search(data, 0, LOG_PIECE_BYTES // 2)):
+        data = data[line_start.start() :]
+    return LogPiece(data, end.log_bytes, end.is_final), bool(start and count and not is_enough)
+
+
+async def _read_range(wire: Wire | None, script: StoredScript, start: int, end: int) -> bytes:
+    data = bytearray()
+    while start + len(data) < end:
+        if not (piece := await read_piece(wire, script, start + len(data))).data:
+            raise TransientError("the log has become shorter while it was read")
+        data += piece.data
+    return bytes(data[: end - start])
+
+
+def _line_count(data: bytes) -> int:
+    return Screen(OutputFilter().feed(data)).line_count
+
+
+@dataclass(slots=True)
+class LogReader:
+    """Reads one log in order, as harmless text. It keeps its offset, so a disconnection loses and repeats nothing.
+
+    `name` finds the job. Without `follows`, the reader is finished at the log's present end. With `tail`, it begins
+    with that many last lines, in which a progress bar has only its last state.
+    """
+
+    name: str = ""
+    follows: bool = False
+    filter: OutputFilter = field(default_factory=OutputFilter)
+    tail: int | None = None
+    is_tail_short: bool = False  # The log has further lines that were asked for, but they lie too far back.
+    is_finished: bool = False
+    problem: str = ""  # Why the last request of a following reader has failed.
+    _offset: int = 0
+    _job: str = ""
+    _end: int | None = None
+    _next_request_s: float = 0.0
+    _has_begun: bool = False
+
+    def __post_init__(self) -> None:
+        if self.tail is not None and not (type(self.tail) is int and self.tail >= 0):
+            raise LocalError(f"{self.tail!r:.60} is not a number of lines", field="tail", fix="give 0 or more")
+
+    async def read(self, wire: Wire | None, find: Callable[[str], StoredScript]) -> str:
+        """Return the next text, which may be empty. `find` gives a job's current state. Cancelling loses nothing.
+
+        Raises CyxError, but a following reader only notes that its worker is unreachable.
+        """
+        if self._next_request_s:
+            await trio.sleep_until(self._next_request_s)
+        script = find(self.name)
+        if script.job_log.jobs:  # A later job may get the same run name.
+            self.name = script.job_log.name
+        if script.job_log.name != self._job:  # Another node has taken a job that had not started.
+            self._job = script.job_log.name
+            self._offset = 0
+        tail = None if self._has_begun else self.tail
+        try:
+            if tail is None:
+                piece = await read_piece(wire, script, self._offset, waits=self.follows)
+            else:
+                piece, self.is_tail_short = await read_last_lines(wire, script, tail)
+        except (TransientError, NotReady) as error:
+            if not self.follows or script.job_log.ended:
+                raise
+            self.problem = str(error)
+            self._next_request_s = trio.current_time() + LOG_RETRY_S
+            return ""
+        self.problem = ""
+        self._has_begun = True
+        self._offset = self._offset + len(piece.data) if tail is None else piece.log_bytes
+        if self._end is None and (piece.is_final or not self.follows):
+            self._end = piece.log_bytes
+        self.is_finished = self._end is not None and self._offset >= min(self._end, piece.log_bytes)
+        self._next_request_s = trio.current_time() + LOG_POLL_S if self._offset >= piece.log_bytes else 0.0
+        text = self.filter.feed(piece.data)
+        if tail is None:
+            return text
+        return self.filter.show_instead(Screen(text).last_lines(tail, restores_cursor=not self.is_finished))
+
+
+class ScriptLogs(LogReading):
+    def open(self, job: str, *, follows: bool, tail: int | None) -> LogReader:
+        return LogReader(job, follows=follows, tail=tail)

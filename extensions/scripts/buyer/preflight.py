@@ -1,0 +1,200 @@
+"""Finds the mistakes that would end a job on its worker. It refuses those that are certain, and warns of the others."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+import sys
+from collections.abc import Iterator, Sequence
+from importlib.machinery import PathFinder
+from itertools import pairwise
+from pathlib import Path
+
+from ....common.text import plain
+from ....protocol.errors import LocalError
+from .entry_point import EntryPoint
+from .selection import HOMES, SECRETS, TOOLS, Selection
+from .sources import Source, argument_values, imported_names, module_files
+
+WARNINGS_MAX = 5  # of each kind
+PARENTS_SEARCHED = 3  # folders above the upload in which an imported module is looked for
+_JOB_FOLDERS = re.compile(r"/(job|content)/")
+_OUTPUT = re.compile(r"(?:^| )-*(?:o|out|(?:output|save|log|logging|cache)[-_]?(?:dir|path|file)?|out[-_]?dir)[ =](.+)")
+# Lines that Python 3.11 rejects and a later one may accept.
+_NEWER_SYNTAX = re.compile(
+    r"""(?i:\b(r?[ft]|[ft]r))["']|\b(def|class)\s+\w+\s*\[|\btype\s+\w+\s*[=\[]|\bexcept\b.*,|\blazy\s|[\[({]\s*\*"""
+)
+
+
+def check_program(entry: EntryPoint | None, sources: Sequence[Source], selection: Selection) -> Iterator[str]:
+    """Yield warnings of a program's code. Raises LocalError if it cannot start."""
+    if entry is None:
+        return
+    yield from _check_module(entry, selection) if entry.kind == "module" else _check_file(entry, selection)
+    uploaded = [source for source in sources if _relative(source.path, selection) in selection.sizes]
+    for source in uploaded:
+        is_started = source is sources[0] and entry.kind in ("python", "module") and entry.is_certain
+        yield from _check_syntax(source, _relative(source.path, selection), is_started=is_started)
+    if uploaded and uploaded[0] is sources[0] and entry.kind == "python":
+        yield from _check_relative_import(entry, sources[0], selection)
+    yield from list(_missing_modules(uploaded, selection))[:WARNINGS_MAX]
+
+
+def input_values(arguments: Sequence[str]) -> list[str]:
+    """Return the parts of a command line that may be paths, except for those of options such as --output_dir."""
+    outputs = {match[1] for pair in pairwise(["", *arguments]) if (match := _OUTPUT.search(" ".join(pair)))}
+    return [value for value in dict.fromkeys(argument_values(arguments)) if value not in outputs]
+
+
+def missing_files(
+    entry: EntryPoint | None, sources: Sequence[Source], arguments: Sequence[str], selection: Selection, start: str = ""
+) -> list[str]:
+    """Warn of the paths that exist here and not in the upload: the arguments, and the strings in the script."""
+    values = [value for value in argument_values(arguments) if entry is None or value != entry.name]
+    start_folder = (
+        sources[0].path.parent if sources and entry and entry.kind == "notebook" else selection.folder / start
+    )
+    texts = sorted(text for source in sources[:1] for text in source.texts if re.search(r"\w[./]\w|^\.\./\w", text))
+    of_arguments = [
+        f"the script will not find its argument {value}: {cause}"
+        for value in input_values(arguments)
+        if value in values and (cause := _why_missing(value, selection.folder / start, selection))
+    ]
+    of_texts = [
+        f"if the script reads {text}, it will not find it: {cause}"
+        for text in texts
+        if text not in values and (cause := _why_missing(text, start_folder, selection))
+    ]
+    return of_arguments[:WARNINGS_MAX] + of_texts[:WARNINGS_MAX]
+
+
+def _why_missing(text: str, start_folder: Path, selection: Selection) -> str:
+    """Say why a path that exists on this machine is not in the job, or return an empty string."""
+    path = Path(os.path.abspath(start_folder / os.path.expanduser(text)))
+    relative_path = _relative(path, selection)
+    if os.path.isabs(text) or text.startswith("~"):
+        if not os.path.exists(path) or re.match(r"/(dev|proc|sys|usr|bin|etc|content)\b|(/tmp|~)?/*$", text):
+            return ""
+        return f"write it as {relative_path}" if relative_path else "it is outside the folder; copy it there"
+    if not os.path.exists(path):
+        is_elsewhere = os.path.isfile(text) and start_folder == selection.folder
+        return f"it starts in a copy of {selection.folder}; see --folder" if is_elsewhere else ""
+    if not relative_path:
+        return "it is outside the folder; copy it there, or name a parent with --folder"
+    if selection.has(relative_path):
+        return "the worker runs Linux, so write it with /" if os.sep == "\\" and "\\" in text else ""
+    return _left_out_text(relative_path, selection)
+
+
+def _left_out_text(path: str, selection: Selection) -> str:
+    parts = (part.as_posix() for part in (Path(path), *Path(path).parents))
+    reason = next((selection.left_out[part] for part in parts if part in selection.left_out), "")
+    if reason == HOMES:
+        return "it lies in a cyxnode home"
+    if reason in (SECRETS, TOOLS) and os.path.basename(path).startswith("."):
+        return f"it is not sent ({reason})"
+    if reason or os.path.isdir(selection.folder / path):
+        return f"it is not sent{f' ({reason})' if reason else ''}; add --include {path}"
+    return "Linux needs the name's exact spelling, with its case and accents"
+
+
+def _check_file(entry: EntryPoint, selection: Selection) -> Iterator[str]:
+    if _JOB_FOLDERS.match(entry.name) or "://" in entry.name:
+        return
+    cause = _why_missing(entry.name, selection.folder / entry.start, selection)
+    if os.path.isabs(entry.name):  # The worker may have the same path.
+        if cause:
+            yield f"the job may not find {entry.name}: {cause}"
+    elif not selection.has(entry.path):
+        problem = f"{entry.name} is not among the uploaded files"
+        fix = cause or f"give its path relative to {selection.folder}"
+        if entry.is_certain:
+            raise LocalError(plain(problem), field="script", fix=plain(fix))
+        yield f"{problem}: {fix}"
+
+
+def _check_module(entry: EntryPoint, selection: Selection) -> Iterator[str]:
+    package = entry.name.partition(".")[0]
+    stem = posixpath.join(entry.start, entry.name.replace(".", "/"))
+    package_path = posixpath.join(entry.start, package)
+    if "/" in entry.name or (entry.name.endswith(".py") and entry.name in selection.sizes):
+        name = entry.name.removesuffix(".py").replace("/", ".")
+        raise LocalError(plain(f"{entry.name} is a path, and no module"), field="script", fix=plain(f"write -m {name}"))
+    if any(path.startswith((f"{stem}.", f"{stem}/", f"src/{stem}.", f"src/{stem}/")) for path in selection.sizes):
+        return
+    local_path = next((path for path in (f"{stem}.py", stem) if os.path.exists(selection.folder / path)), "")
+    problem = f"the module {entry.name} is not among the uploaded files"
+    fix = _left_out_text(local_path, selection) if local_path else "check its name"
+    if (
+        f"{package_path}/__init__.py" in selection.sizes
+        and entry.is_certain
+        and not _extends_path(package_path, selection)
+    ):
+        raise LocalError(plain(problem), field="script", fix=plain(fix))
+    if local_path or selection.has(package_path):
+        yield f"{problem}: {fix}"
+    elif package not in sys.stdlib_module_names and PathFinder.find_spec(package) is None:
+        yield f"{problem}, nor installed here, so one of the job's packages must have it"
+
+
+def _extends_path(package: str, selection: Selection) -> bool:
+    """Return whether a package may find modules that are not in its folder."""
+    try:
+        code = (selection.folder / package / "__init__.py").read_bytes()
+    except OSError:
+        return True
+    return bool(re.search(rb"__path__|meta_path|declare_namespace|sys\.modules", code))
+
+
+def _check_syntax(source: Source, path: str, *, is_started: bool) -> Iterator[str]:
+    if (error := source.syntax_error) is None:
+        return
+    problem = f"{path}, line {error.lineno or 1}: {error.msg}"
+    first_line = error.lineno or 1
+    lines = source.code.split("\n")[first_line - 1 : max(first_line, error.end_lineno or 0)] or [error.text or ""]
+    if "f-string" in error.msg or _NEWER_SYNTAX.search("\n".join(lines)):
+        yield f"{problem}; the worker's Python must be newer than {sys.version_info[0]}.{sys.version_info[1]} to run it"
+    elif is_started:
+        raise LocalError(plain(problem), field="script", fix="correct the syntax error")
+    else:
+        yield f"a syntax error in {problem}"
+
+
+def _check_relative_import(entry: EntryPoint, source: Source, selection: Selection) -> Iterator[str]:
+    if not source.relative_import_line or re.search(r"__package__|__spec__", source.code):
+        return
+    top_package = source.path.parent
+    while os.path.isfile(top_package.parent / "__init__.py") and top_package != top_package.parent:
+        top_package = top_package.parent
+    module = ".".join(source.path.with_suffix("").relative_to(top_package.parent).parts)
+    path = _relative(source.path, selection)
+    problem = f"line {source.relative_import_line} of {path} is a relative import, which fails in a script"
+    fix = f"run it as a module, in {top_package.parent}: cyxnode submit script -- python -m {module}"
+    if entry.is_certain:
+        raise LocalError(plain(problem), field="script", fix=plain(fix))
+    yield f"{problem}; {fix}"
+
+
+def _missing_modules(sources: Sequence[Source], selection: Selection) -> Iterator[str]:
+    files = dict.fromkeys(file for source in sources for file in source.neighbours if file.suffix == ".py")
+    for file in files:
+        if (path := _relative(file, selection)) and path not in selection.sizes:
+            yield f"the script imports {path}: {_left_out_text(path, selection)}"
+    roots = [*{source.path.parent for source in sources}, selection.folder, selection.folder / "src"]
+    parents = [
+        parent for parent in selection.folder.parents[:PARENTS_SEARCHED] if not Path.home().is_relative_to(parent)
+    ]
+    found = dict[str, Path]()
+    for name in imported_names(sources):
+        for parent in () if module_files(name, roots) else parents:
+            if module_files(name, [parent, parent / "src"]):
+                found.setdefault(name.partition(".")[0], parent)
+    for package, parent in found.items():
+        yield f"the script imports {package}, which lies outside the upload; --folder {parent} sends it"
+
+
+def _relative(path: Path, selection: Selection) -> str:
+    """Return a path as the upload has it, or an empty string if it is outside the folder."""
+    is_inside = path.is_relative_to(selection.folder)
+    return posixpath.normpath(path.relative_to(selection.folder).as_posix()) if is_inside else ""

@@ -1,0 +1,63 @@
+"""What a script job was submitted with, so that `job rerun` can repeat or continue it. It never leaves the home."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+
+import msgspec
+
+from ....protocol import stored
+from ....protocol.errors import LocalError
+from ....protocol.units import JobId, NodeId
+from ....scheduler.buyer.log.commands import read_command
+from ....scheduler.buyer.log.job_log import JobLog
+from ....scheduler.buyer.terms import JobTerms
+from .script_command import script_command
+
+
+class Recipe(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings of a `ScriptJob`, without its secrets' values. Paths are bytes, since they need not be text."""
+
+    directory: bytes  # The other paths are relative to it.
+    script: bytes
+    args: tuple[str, ...] = ()
+    folder: bytes | None = None
+    include: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()
+    packages: tuple[str, ...] = ()
+    variables: dict[str, str] = {}
+    secret_names: tuple[str, ...] = ()
+    secrets_file: bytes | None = None
+    timeout_s: int | None = None
+    restart: bool = False
+    vram: str | None = None
+    gpus: int | None = None
+    terms: JobTerms = JobTerms()
+    submitted_ns: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class EarlierJob:
+    """A job whose files another one starts with."""
+
+    name: str
+    worker: NodeId
+    job: JobId
+    submitted_ns: int
+
+
+def working_directory() -> bytes:
+    """Return the current directory, or the root if that has been deleted, since every path is absolute then."""
+    return os.getcwdb() if os.path.exists(os.curdir) and os.stat(os.curdir).st_nlink else os.fsencode(os.sep)
+
+
+def read_recipe(job_log: JobLog) -> Recipe:
+    """Return a script job's recipe. Raises LocalError if it has none."""
+    record = read_command(job_log.journal, job_log.number)
+    if record is not None and record.recipe and not job_log.is_deleted:
+        return stored.decode(record.recipe, Recipe, "a script's settings")
+    command = script_command(job_log)
+    fix = f"in its folder, run: cyxnode submit script -- {command.line}" if command else "submit it again"
+    cause = "its run was deleted" if job_log.is_deleted else "release 0.7.0 did not record its folder"
+    raise LocalError(f"cannot be repeated, because {cause}", field="job_id", fix=fix)

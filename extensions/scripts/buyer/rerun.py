@@ -1,0 +1,123 @@
+"""Builds the job that repeats or continues an earlier script."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from contextlib import chdir
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from msgspec import UNSET
+
+from ....client.requester.script_results import StoredScript
+from ....common.text import plain
+from ....protocol.errors import LocalError
+from ....protocol.scripts import LACKS
+from ....scheduler.buyer.terms import JobTerms
+from ....scheduler.data.service import DataService
+from .job import CheckedScript, ScriptJob, check_script
+from .output import fetch_script_result
+from .recipe import EarlierJob, Recipe
+from .variables import read_variables
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScriptChanges:
+    """How a rerun differs. Lists are added to those of the earlier job, and None keeps its setting."""
+
+    words: Sequence[str] = ()
+    include: Sequence[str] = ()
+    exclude: Sequence[str] = ()
+    packages: Sequence[str] = ()
+    env: Sequence[str] = ()
+    secrets: Sequence[str] = ()
+    timeout: str | None = None
+    restart: bool | None = None
+    vram: str | None = None
+    gpus: int | None = None
+
+
+def check_rerun(recipe: Recipe, changes: ScriptChanges, terms: JobTerms, home: Path) -> CheckedScript:
+    """Check a job again in the directory from which it was submitted, with today's files. Raises LocalError."""
+    directory = os.fsdecode(recipe.directory)
+    if not os.path.isdir(directory):
+        fix = "restore it, or use cyxnode submit script where the project is now"
+        raise LocalError(plain(f"was submitted in {directory}, which is gone"), field="job_id", fix=fix)
+    home = home.absolute()
+    with chdir(directory):
+        return check_script(_changed_job(recipe, changes), terms, home)
+
+
+def _changed_job(recipe: Recipe, changes: ScriptChanges) -> ScriptJob:
+    script = os.fsdecode(recipe.script)
+    args = (*recipe.args, *changes.words)
+    if changes.words and os.path.normpath(changes.words[0]) == os.path.normpath(script):
+        args = tuple(changes.words[1:])
+    secrets_file = None if recipe.secrets_file is None else Path(os.fsdecode(recipe.secrets_file))
+    new_variables = read_variables(changes.env, None, "env")
+    secrets = read_variables(changes.secrets, secrets_file, "secret")
+    for name in recipe.secret_names:
+        if name not in secrets:
+            secrets |= _secret_from_environment(name)
+    return ScriptJob(
+        script,
+        args,
+        folder=None if recipe.folder is None else os.fsdecode(recipe.folder),
+        include=tuple(dict.fromkeys((*recipe.include, *changes.include))),
+        exclude=(*recipe.exclude, *changes.exclude),
+        packages=_with_packages(recipe.packages, changes.packages),
+        env={name: value for name, value in recipe.variables.items() if name not in secrets} | new_variables,
+        secrets=secrets,
+        secrets_file=secrets_file,
+        timeout=changes.timeout or (None if recipe.timeout_s is None else f"{recipe.timeout_s}s"),
+        restart=recipe.restart if changes.restart is None else changes.restart,
+        vram=changes.vram or recipe.vram,
+        gpus=changes.gpus or recipe.gpus,
+    )
+
+
+def _with_packages(earlier: Sequence[str], added: Sequence[str]) -> tuple[str, ...]:
+    """Add requirements, each in place of an earlier one of the same package."""
+    from packaging.requirements import InvalidRequirement, Requirement
+    from packaging.utils import canonicalize_name
+
+    def name_of(text: str) -> str:
+        try:
+            return canonicalize_name(Requirement(text).name)
+        except InvalidRequirement:
+            return text
+
+    added_names = set(map(name_of, added))
+    return (*(text for text in earlier if name_of(text) not in added_names), *added)
+
+
+def _secret_from_environment(name: str) -> dict[str, str]:
+    try:
+        return read_variables([name], None, "secret")
+    except LocalError:
+        fix = f"export {name}, or add --secret {name}=VALUE"
+        raise LocalError(f"the job needs {name}, whose value is never stored", field="secret", fix=fix) from None
+
+
+def continuing(checked: CheckedScript, script: StoredScript, recipe: Recipe) -> CheckedScript:
+    """Return a job that starts with an earlier one's files, on its worker. Raises LocalError."""
+    name = script.job_log.name
+    if script.contract is None:
+        raise LocalError("has never run, so it has no files", field="job_id", fix="leave out --continue")
+    earlier = EarlierJob(name, *script.contract, recipe.submitted_ns)
+    sellers = replace(checked.terms.sellers, only=frozenset([earlier.worker]), names=())
+    return replace(checked, terms=replace(checked.terms, sellers=sellers), continues=earlier)
+
+
+async def check_earlier_files(data: DataService, earlier: EarlierJob) -> str:
+    """Raise CyxError unless a job has ended, and its worker can start another with its files. Return a warning."""
+    result = await fetch_script_result(data, earlier.worker, earlier.job)
+    if result is None:
+        fix = f"wait for its end, or stop it with cyxnode job cancel {earlier.name}"
+        raise LocalError("has not ended, so its files are still changing", field="job_id", fix=fix)
+    if result.left_out is UNSET:
+        fix = "its owner can run cyxnode update; for this job, copy its files into your folder, and use --include"
+        raise LocalError("ran on release 0.7.0, which cannot continue a job", field="job_id", fix=fix)
+    _, is_lacking, lacking = result.exit.detail.partition(LACKS)
+    return plain(f"warning: the job starts without{lacking}") if is_lacking else ""

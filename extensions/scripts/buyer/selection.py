@@ -1,0 +1,251 @@
+"""Chooses the files of a script's folder that are uploaded, and says why each other one is left out."""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from collections.abc import Collection
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from pathspec import GitIgnoreSpec
+
+from ....client.limits import LARGE_UPLOAD_BYTES, LARGE_UPLOAD_FILES
+from ....common.text import plain
+from ....protocol.errors import LocalError, file_errors
+from ....protocol.limits.scripts import INPUT_FILES_MAX
+from ....protocol.script_text import path_problem
+from .ignoring import IgnoreRules, is_ignored_by_project
+from .keys import holds_key, is_home, is_identity
+
+IGNORED = "ignored by .gitignore"
+EXCLUDED = "excluded"
+LINKS = "links"
+SECRETS = "secrets"
+TOOLS = "environments and caches"
+RESULTS = "results of earlier jobs"
+SPECIAL = "special files"
+HOMES = "cyxnode homes"
+UNNAMED = "not named by the script"
+BAD_NAMES = "names that are too long, or have a backslash or an unprintable character"
+DOWNLOAD_MARKER = ".cyxnode-download"  # It lies in each folder into which a job's files have been downloaded.
+LINK_DEPTH_MAX = 4  # links to folders that hold further links
+_NAMES = {
+    TOOLS: re.compile(
+        r"\.git|\.hg|\.svn|\.venv|\.tox|\.nox|\.pixi|\.cache|\.(mypy|pytest|ruff)_cache|\.ipynb_checkpoints"
+        r"|__pycache__|node_modules"
+    ),
+    RESULTS: re.compile(r"[1-9A-HJ-NP-Za-km-z]{43,44}\.(files|log|manifest|exit-code|receipt\.json)(\..*)?"),
+}
+_ENVIRONMENT_MARKERS = ("pyvenv.cfg", "conda-meta")
+READ_FIX = "make it readable, or leave it out with --exclude"
+
+
+@dataclass(slots=True)
+class Selection:
+    """The files of one folder that are sent. All paths are relative to it, with "/" as the separator.
+
+    `private_paths` are resolved paths that are never sent, such as the cyxnode home. `excluded` is from --exclude.
+    If `wanted_paths` is given, `add_folder` takes only these files and folders. `generated` files are not on the disk.
+    """
+
+    folder: Path
+    private_paths: Collection[Path] = ()
+    excluded: GitIgnoreSpec = field(default_factory=lambda: GitIgnoreSpec([]))
+    wanted_paths: Collection[str] | None = None
+    sizes: dict[str, int] = field(default_factory=dict)
+    empty_folders: list[str] = field(default_factory=list)
+    left_out: dict[str, str] = field(default_factory=dict)  # the reason for each path
+    generated: dict[str, bytes] = field(default_factory=dict)
+    named_inputs: list[str] = field(default_factory=list)  # the paths that `add_input` has added
+
+    @property
+    def is_large(self) -> bool:
+        return sum(self.sizes.values()) > LARGE_UPLOAD_BYTES or len(self.sizes) > LARGE_UPLOAD_FILES
+
+    def has(self, path: str) -> bool:
+        """Return whether the upload has a file or a folder at a normalized path."""
+        if path in self.sizes or path == ".":
+            return True
+        return any(f"{other}/".startswith(f"{path}/") for other in (*self.sizes, *self.empty_folders))
+
+    def add_folder(self) -> None:
+        """Add everything that no rule leaves out."""
+        with file_errors(plain(str(self.folder)), field="folder", fix=READ_FIX):
+            rules = IgnoreRules.of(self.folder)
+        self._walk(self.folder, rules)
+
+    def add_inner_links(self) -> None:
+        """Add a copy for each link whose target is uploaded, since a manifest has no links.
+
+        A link stays out if it leads to a folder that holds it, or if its copy would make the upload a large one.
+        """
+        real_paths = {
+            link: Path(os.path.realpath(self.folder / link)) for link, why in self.left_out.items() if why == LINKS
+        }
+        targets = {
+            link: self._relative(path)
+            for link, path in real_paths.items()
+            if path.is_relative_to(self.folder) and not (self.folder / link).is_relative_to(path)
+        }
+        spare_bytes = LARGE_UPLOAD_BYTES - sum(self.sizes.values())
+        spare_files = LARGE_UPLOAD_FILES - len(self.sizes)
+        if spare_bytes < 0 or spare_files < 0:  # It needs a confirmation anyway.
+            spare_bytes = LARGE_UPLOAD_BYTES
+            spare_files = INPUT_FILES_MAX - len(self.sizes) - len(self.empty_folders)
+        for _ in range(LINK_DEPTH_MAX):
+            file_count = len(self.sizes)
+            for link, target in targets.items():
+                copies = self._missing_copies(link, target)
+                if copies and sum(copies.values()) <= spare_bytes and len(copies) <= spare_files:
+                    spare_bytes -= sum(copies.values())
+                    spare_files -= len(copies)
+                    self.sizes |= copies
+                    self.left_out.pop(link, None)
+            if len(self.sizes) == file_count:
+                return
+
+    def _missing_copies(self, link: str, target: str) -> dict[str, int]:
+        if os.path.isdir(self.folder / target):
+            sources = [path for path in self.sizes if path.startswith(f"{target}/")]
+        else:
+            sources = [target] if target in self.sizes else []
+        copies = {link + source.removeprefix(target): self.sizes[source] for source in sources}
+        return {
+            path: size
+            for path, size in copies.items()
+            if not (path in self.sizes or path_problem(path) or self.excluded.match_file(path))
+        }
+
+    def include(self, pattern: str) -> None:
+        """Add the matches of a path or glob even if they are ignored. A plain path may also name a secret or a link."""
+        path = Path(os.path.abspath(self.folder / pattern))
+        fix = f"give a path or a pattern below {self.folder}, or a parent as --folder"
+        if not path.is_relative_to(self.folder):
+            raise LocalError(f"{plain(pattern)} is outside the script's folder", field="include", fix=fix)
+        if path.exists():
+            return self.add_named(path)
+        matches = sorted(self.folder.glob(path.relative_to(self.folder).as_posix()))
+        if not matches:
+            raise LocalError(f"nothing matches {plain(pattern)}", field="include", fix=fix)
+        for match in matches:
+            parts = [part for part in (match, *match.parents) if self.folder in part.parents]
+            if not any(self._why_left_out(part, None) for part in parts):
+                self.add_named(match)
+
+    def add_input(self, text: str) -> None:
+        """Add a path that the command names, if only global patterns ignore it or it is part of an earlier download.
+
+        It stays out if the upload would become large. So does an ignored folder, which a plain word such as "wandb" may
+        name by chance.
+        """
+        path = Path(os.path.abspath(self.folder / text))
+        parts = [part for part in (path, *path.parents) if self.folder in part.parents]
+        reasons = {self.left_out.get(self._relative(part)) for part in parts}
+        if not ((IGNORED in reasons and os.path.isfile(path)) or (RESULTS in reasons and os.path.exists(path))):
+            return
+        if self.has(self._relative(path)) or any(part.is_symlink() or self._why_left_out(part, None) for part in parts):
+            return
+        with file_errors(plain(str(path)), field="folder", fix=READ_FIX):
+            if is_ignored_by_project(self.folder, path):
+                return
+        extended = replace(self, sizes=dict(self.sizes), empty_folders=[], left_out={})
+        extended.add_named(path)
+        if not extended.is_large:
+            self.add_named(path)
+            self.named_inputs.append(self._relative(path))
+
+    def add_named(self, path: Path) -> None:
+        """Add a file or a folder that the user has named."""
+        if self._lies_in_private(path):
+            raise LocalError(f"{plain(str(path))} holds keys or secrets", field="include", fix="leave it out")
+        self.left_out.pop(self._relative(path), None)
+        if path.is_dir():
+            self._walk(path, None)
+        else:
+            self.add_file(path)
+
+    def _walk(self, top: Path, top_rules: IgnoreRules | None) -> None:
+        """Add a folder's contents. Without rules, nothing counts as ignored and links to files are followed."""
+        pending = [(top, top_rules)]
+        while pending:
+            folder, rules = pending.pop()
+            with file_errors(plain(str(folder)), field="folder", fix=READ_FIX):
+                rules = rules if rules is None or folder == top else rules.inside(folder)
+                paths = sorted(folder.iterdir())
+                if not paths and folder != self.folder:
+                    self.empty_folders.append(self._checked(folder))
+                for path in paths:
+                    if reason := self._why_left_out(path, rules):
+                        self.left_out[self._relative(path)] = reason
+                    elif path.is_dir():
+                        pending.append((path, rules))
+                    else:
+                        self.add_file(path)
+
+    def _why_left_out(self, path: Path, rules: IgnoreRules | None) -> str:
+        if reason := next((reason for reason, names in _NAMES.items() if names.fullmatch(path.name)), ""):
+            return reason
+        is_link = os.path.islink(path) or getattr(os.path, "isjunction", os.path.islink)(path)
+        is_folder = os.path.isdir(path)
+        relative_path = self._relative(path)
+        if self.excluded.match_file(relative_path + "/" * is_folder):
+            return EXCLUDED
+        if rules is not None and not self._is_wanted(relative_path):
+            return UNNAMED
+        real_path = path.resolve() if rules is None and os.path.exists(path) else path
+        if is_folder and not is_link and (real_path in self.private_paths or _has_own_keys(path)):
+            return HOMES
+        if real_path in self.private_paths or holds_key(path, is_folder=is_folder):
+            return SECRETS
+        if is_folder and any(os.path.exists(path / marker) for marker in _ENVIRONMENT_MARKERS):
+            return TOOLS
+        if rules is not None and is_folder and os.path.exists(path / DOWNLOAD_MARKER):
+            return RESULTS
+        if rules is not None and rules.ignores(path, is_folder=is_folder and not is_link):
+            return IGNORED
+        if is_link and (rules is not None or not os.path.isfile(path)):
+            return LINKS
+        if is_link and (self._lies_in_private(path) or holds_key(real_path, is_folder=False)):
+            return SECRETS
+        return BAD_NAMES if path_problem(relative_path) else ""
+
+    def _is_wanted(self, path: str) -> bool:
+        return self.wanted_paths is None or any(
+            f"{path}/".startswith(f"{wanted}/") or wanted.startswith(f"{path}/") for wanted in self.wanted_paths
+        )
+
+    def _lies_in_private(self, path: Path) -> bool:
+        real_path = path.resolve()
+        return any(
+            part in self.private_paths or (not self.folder.is_relative_to(part) and _has_own_keys(part))
+            for part in (real_path, *real_path.parents)
+        )
+
+    def add_file(self, path: Path) -> None:
+        with file_errors(plain(str(path)), field="folder", fix=READ_FIX):
+            status = path.stat()
+        if not stat.S_ISREG(status.st_mode):
+            self.left_out[self._relative(path)] = SPECIAL
+            return
+        relative_path = self._checked(path)
+        self.left_out.pop(relative_path, None)
+        self.sizes[relative_path] = status.st_size
+        if len(self.sizes) + len(self.empty_folders) > INPUT_FILES_MAX:
+            fix = "leave some out with --exclude or .gitignore, or pack them into an archive"
+            raise LocalError(f"{self.folder} has more than {INPUT_FILES_MAX:,} files", field="folder", fix=fix)
+
+    def _checked(self, path: Path) -> str:
+        relative_path = self._relative(path)
+        if problem := path_problem(relative_path):
+            fix = "rename it, or leave it out with --exclude"
+            raise LocalError(f"the path {plain(relative_path)} {problem}", field="folder", fix=fix)
+        return relative_path
+
+    def _relative(self, path: Path) -> str:
+        return "/".join(path.parts[len(self.folder.parts) :])
+
+
+def _has_own_keys(folder: Path) -> bool:
+    return is_identity(folder) or is_home(folder)

@@ -1,0 +1,35 @@
+"""What a buyer's session does for a script: it warns of secrets, records the command, and downloads the files."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+from ....client.requester.extension import KindClient
+from ....client.requester.finishing import warn_of
+from ....client.requester.script_results import StoredScript
+from ....protocol.order import ScriptOrder
+from ....protocol.ports.machine import Journal
+from ....scheduler.buyer.log.commands import StoredCommand, write_command
+from ....scheduler.buyer.log.job_log import JobLog
+from ....scheduler.buyer.pricing import Pricing
+from ....scheduler.buyer.request import JobRequest
+from ....scheduler.data.service import DataService
+from .download import download_result
+from .secret_consent import secrets_warning
+
+
+class ScriptClient(KindClient):
+    def on_priced(self, buyer: Pricing, request: JobRequest) -> None:
+        if warning := secrets_warning(buyer, request):
+            warn_of(warning, "name the members who may run the job, with --node or node=")
+
+    def on_placed(self, journal: Journal, number: int, request: JobRequest) -> None:
+        order = request.order
+        assert isinstance(order, ScriptOrder)
+        write_command(journal, number, StoredCommand(order.command, order.variables, request.recipe))
+
+    async def download(
+        self, data: DataService, job_log: JobLog, results: Path, report: Callable[[str], None], *, checkpoints: bool
+    ) -> None:
+        await download_result(data, StoredScript(job_log, results), report, checkpoints=checkpoints)

@@ -1,0 +1,69 @@
+"""Decides how much scripts may still write, and deletes what may go when that is too little.
+
+Two things limit them: the disk's free space, and their share of `--max-disk`. Results that their buyers have yet to
+fetch may exceed the blob store's share, and then take that excess from the scripts' share. So the two together stay
+within `--max-disk`, however many scripts run at a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from ....protocol.ports.machine import Store
+from .job_files import JobFiles
+from .settings import SandboxSettings
+from .storage import Storage
+
+
+@dataclass(frozen=True, slots=True)
+class DiskRoom:
+    """The disk space of a node's scripts. `store` is the node's blob store, which lies on the same disk."""
+
+    storage: Storage
+    settings: Callable[[], SandboxSettings]
+    store: Store | None
+
+    def share_left(self, sizes: dict[Path, int | None]) -> int | None:
+        """Return what folders and caches of these sizes leave of the scripts' share, or None without a limit."""
+        limit_bytes = self.settings().disk_bytes
+        if limit_bytes is None:
+            return None
+        excess_bytes = self.store.excess_bytes() if self.store else 0
+        if excess_bytes:  # A result's blobs are hard links to the files of its folder, and must not count twice.
+            folders = map(self.storage.job_folder, self.storage.jobs())
+            excess_bytes -= sum(JobFiles(folder).result_bytes() for folder in folders if folder in sizes)
+        return limit_bytes - sum(filter(None, sizes.values())) - max(0, excess_bytes)
+
+    async def evict(self, size: int = 0) -> bool:
+        """Delete something that can be had again, and return whether there was any.
+
+        If the disk lacks `size` bytes above its reserve, fetched results and other cached blobs go first. Otherwise,
+        or if there are none, an idle cache goes.
+        """
+        shortfall_bytes = 0 if self.storage.lacks_inodes() else size - self.storage.free_bytes()  # A blob has just one.
+        if self.store and shortfall_bytes > 0 and self.store.evict(shortfall_bytes):
+            return True
+        return await self.storage.evict_cache()
+
+    async def make_room_on_disk(self, size: int) -> bool:
+        """Evict until `size` bytes fit above the disk's reserve, and return whether they do."""
+        while size > max(0, self.storage.free_bytes()):
+            if not await self.evict(size):
+                return False
+        return True
+
+    async def make_room_for_folder(self, folder: Path, size: int) -> bool:
+        """Evict until a new folder fits the disk and the scripts' share, and return whether it does."""
+        if self.settings().disk_bytes is not None:
+            sizes = await self.storage.measure() | {folder: 0}  # An interrupted unpacking starts again.
+            idle_caches = self.storage.idle_caches()
+            kept_sizes = {path: each for path, each in sizes.items() if path not in idle_caches}
+            if size > (self.share_left(kept_sizes) or 0):
+                return False  # Deleting the caches would not help.
+            while size > (self.share_left(sizes) or 0):
+                if not await self.storage.evict_cache():
+                    return False
+                sizes = {path: each for path, each in sizes.items() if path.exists()}
+        return await self.make_room_on_disk(size)

@@ -1,1 +1,0 @@
-"""What only the buyer of a script job needs: its request, and its log and files."""

@@ -1,0 +1,139 @@
+"""Folders, caches and unfetched results together stay within the owner's limit, and what is only cached gives way."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+import trio
+
+from cyxnode.extensions.scripts.sandbox import limits
+from cyxnode.extensions.scripts.sandbox.storage import Storage
+from cyxnode.protocol.errors import DiskFull
+from cyxnode.protocol.limits.data import INDEFINITELY_MS
+from support.processes.script_sandbox import FOREVER_MS, HOME, ScriptNode, needs_bubblewrap
+
+pytestmark = [needs_bubblewrap, pytest.mark.slow]
+MB = 10**6
+
+
+def writing(megabytes: int, path: str = "model") -> str:
+    return f"import os; open({path!r}, 'wb').write(os.urandom({megabytes * MB}))"
+
+
+async def test_a_kept_folder_leaves_no_room_for_an_upload_and_costs_no_cache(tmp_path) -> None:
+    node = ScriptNode(tmp_path, disk_bytes=10 * MB)
+    kept_job = await node.job(f"{writing(7)}; open('sparse', 'w').truncate(2 * 1024**3)")
+    await kept_job.output()
+    await kept_job.collect(is_final=True)
+    assert kept_job.collected.lacking
+    assert node.sandbox.crowding_folders([kept_job.id], MB) == {}
+    assert node.sandbox.crowding_folders([kept_job.id], 4 * MB)[kept_job.id] >= 7 * MB
+    with pytest.raises(DiskFull, match="no room for the script's folder"):
+        await node.job(files={"data": bytes(4 * MB)})
+    assert (node.folder / "caches" / HOME.hex()).exists()
+    node.sandbox.discard(kept_job.id.__eq__)
+    assert (await node.job(files={"data": bytes(4 * MB)})).folder.joinpath("files", "data").exists()
+
+
+async def test_an_idle_cache_gives_way_to_an_upload(tmp_path) -> None:
+    node = ScriptNode(tmp_path, disk_bytes=10 * MB)
+    await node.output(writing(7, "/cache/model"))
+    await node.job(files={"data": bytes(4 * MB)})
+    assert not (node.folder / "caches" / HOME.hex()).exists()
+
+
+@pytest.mark.parametrize(("is_fetched", "cause"), [(False, "disk"), (True, "exited")])
+async def test_results_beyond_the_stores_quota_take_the_scripts_room_until_fetched(tmp_path, is_fetched, cause) -> None:
+    node = ScriptNode(tmp_path, store_bytes=10 * MB, disk_bytes=10 * MB)
+    job = await node.job(f"{writing(6)}; raise SystemExit(1)")  # A failed script is measured once more.
+    cid = await node.blobs.put_result([os.urandom(17 * MB)], until_ms=FOREVER_MS)
+    if is_fetched:
+        node.blobs.spare(cid, FOREVER_MS)
+        node.blobs.expire(cid, 0)
+    assert (await job.run()).cause == cause
+    assert (node.blobs.size(cid) is None) == is_fetched
+
+
+async def test_a_result_does_not_count_twice_while_its_folder_is_there(tmp_path) -> None:
+    node = ScriptNode(tmp_path, store_bytes=MB, disk_bytes=10 * MB)
+    ended_job = await node.job(writing(6))
+    job = await node.job(f"{writing(2)}; raise SystemExit(1)")
+    await ended_job.output()
+    await ended_job.collect(is_final=True)
+    assert (await job.run()).cause == "exited"
+
+
+async def test_a_trainings_unfetched_result_outlasts_an_idle_cache_and_an_upload(tmp_path, monkeypatch) -> None:
+    node = ScriptNode(tmp_path)
+    await node.output(writing(5, "/cache/model"))
+    cache = node.folder / "caches" / HOME.hex()
+    result = await node.blobs.put(os.urandom(5 * MB), until_ms=0)  # Its week is over.
+    node.blobs.spare(result, INDEFINITELY_MS)
+
+    def free_bytes(_: Storage) -> int:
+        return 11 * MB - (node.blobs.size(result) or 0) - 5 * MB * cache.exists()
+
+    monkeypatch.setattr(Storage, "free_bytes", free_bytes)
+    await node.job(files={"data": bytes(4 * MB)})
+    assert (node.blobs.size(result), cache.exists()) == (5 * MB, False)
+    with pytest.raises(DiskFull):
+        await node.job(files={"data": bytes(20 * MB)})
+    assert node.blobs.size(result) == 5 * MB
+
+
+async def test_a_lack_of_inodes_costs_no_cached_blob(tmp_path, monkeypatch) -> None:
+    node = ScriptNode(tmp_path)
+    cached = await node.blobs.put(os.urandom(MB), until_ms=0)
+    node.blobs.spare(cached, FOREVER_MS)
+    disk = os.statvfs_result((4096, 4096, 10**9, 10**9, 10**9, 10**9, 0, limits.INODES_RESERVE - 1, 0, 255))
+    monkeypatch.setattr(os, "statvfs", lambda _: disk)
+    with pytest.raises(DiskFull, match="no room for the script's folder"):
+        await node.job(files={"data": bytes(MB)})
+    assert node.blobs.size(cached) == MB
+
+
+@pytest.mark.parametrize("stage", ["upload", "running"])
+async def test_on_a_full_disk_only_a_fetched_result_gives_way_to_a_script(tmp_path, monkeypatch, stage) -> None:
+    node = ScriptNode(tmp_path)
+    unfetched, fetched = [await node.blobs.put_result([os.urandom(5 * MB)], until_ms=FOREVER_MS) for _ in range(2)]
+    node.blobs.spare(fetched, FOREVER_MS)
+    node.blobs.expire(fetched, 0)
+
+    def free_bytes(_: Storage) -> int:
+        used_bytes = sum(path.stat().st_size for path in node.folder.glob("jobs/*/files/model"))
+        return 7 * MB - (node.blobs.size(fetched) or 0) - used_bytes
+
+    monkeypatch.setattr(Storage, "free_bytes", free_bytes)
+    if stage == "upload":
+        await node.job(files={"model": bytes(4 * MB)})
+    else:
+        assert (await (await node.job(f"{writing(4)}; raise SystemExit(1)")).run()).cause == "exited"
+    assert (node.blobs.size(fetched), node.blobs.size(unfetched)) == (None, 5 * MB)
+
+
+async def test_what_a_script_writes_into_its_cache_during_a_measurement_counts_as_its_own(
+    tmp_path, monkeypatch
+) -> None:
+    job = await ScriptNode(tmp_path, disk_bytes=5 * MB).job(f"""
+        import os, time
+        while not os.path.exists("measured"):
+            time.sleep(0.01)
+        {writing(6, "/cache/model")}
+        print("written")
+        time.sleep(3_600)
+    """)
+    measure = Storage.measure
+    measurements = []
+    is_judged = trio.Event()
+
+    async def slow_measure(storage: Storage) -> dict:
+        measurements.append(sizes := await measure(storage))
+        (job.folder / "files" / "measured").touch()
+        await job.wait_for("written")
+        if len(measurements) == 3:
+            is_judged.set()
+        return sizes
+
+    monkeypatch.setattr(Storage, "measure", slow_measure)
+    assert (await job.run(is_judged.wait)).cause == "disk"
