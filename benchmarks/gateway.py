@@ -27,9 +27,9 @@ from reporting.store import store_result
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
 from cyxnode.executor.device.cores import default_threads
-from cyxnode.executor.serving.backends.llama import LlamaInference, LlamaModel
-from cyxnode.executor.serving.backends.llama_cpp.options import LoadOptions
-from cyxnode.executor.serving.backends.placement import ModelPlacement
+from cyxnode.extensions.serving.backends.llama import LlamaInference, LlamaModel
+from cyxnode.extensions.serving.backends.llama_cpp.options import LoadOptions
+from cyxnode.extensions.serving.backends.placement import ModelPlacement
 from cyxnode.gateway.limits import MODEL_SEARCH_INTERVAL_S
 from cyxnode.protocol.inference import InferTask, TokensGenerated
 from support.models.small_model import small_gguf, small_model

@@ -43,9 +43,9 @@ from cyxnode.executor.data.tokens import END
 from cyxnode.executor.device.determinism import ENVIRONMENT, pin_torch
 from cyxnode.executor.sandbox.runner import open_runner
 from cyxnode.executor.steps.layout import array_of
-from cyxnode.executor.text import generation
-from cyxnode.executor.text.decoder import LOGITS
-from cyxnode.executor.text.draw import Draw
+from cyxnode.extensions.serving.text import generation
+from cyxnode.extensions.serving.text.decoder import LOGITS
+from cyxnode.extensions.serving.text.draw import Draw
 from cyxnode.prepare.capture.use import capture_model
 from cyxnode.protocol.inference import Generated, InferTask, TokensGenerated
 from cyxnode.protocol.language_model import ModelFiles

@@ -22,7 +22,7 @@ from .limits.shared import MICRO
 ModelName = Annotated[str, Meta(max_length=limits.MODEL_NAME_MAX_CHARS, pattern=r"^[A-Za-z0-9][A-Za-z0-9._:/-]*\Z")]
 """A model's name as users and model servers write it, such as 'smollm2:135m'."""
 ModelKind = Literal["torch", "gguf", "ollama", "server"]  # our own program, llama.cpp, Ollama, or another server
-EngineName = Annotated[str, Meta(max_length=48)]  # see `executor/text/engine_names.py`
+EngineName = Annotated[str, Meta(max_length=48)]  # see `extensions/serving/text/engine_names.py`
 LOCAL_KINDS = ("torch", "gguf")  # models that a node runs from files, so that jurors can verify them
 StopReason = Literal["end", "length", "context"]  # end token, `num_predict` reached, or context full
 Penalty = Annotated[int, Meta(ge=-limits.PENALTY_MICRO_MAX, le=limits.PENALTY_MICRO_MAX)]

@@ -31,7 +31,7 @@ TESTS = (
     "tests/unit/cli/test_help.py",
     "tests/unit/client/training/test_reporters.py",
     "tests/unit/client/training/test_run.py",
-    "tests/unit/executor/serving/backends/test_ollama.py",
+    "tests/unit/extensions/serving/backends/test_ollama.py",
     "tests/unit/gateway/test_app.py",
     "tests/unit/gateway/test_batches.py",
     "tests/unit/gateway/test_server.py",

@@ -26,7 +26,7 @@ from support.serving.model_memory import KINDS, LAYERS, allocations, announced_c
 
 CONTEXT = 512  # short, so that the KV cache does not hide the weights
 MEMORY_BYTES = 4 * 10**9  # so much that no model is evicted
-MODEL_PROCESS = "cyxnode.executor.serving.backends.llama_cpp.process"
+MODEL_PROCESS = "cyxnode.extensions.serving.backends.llama_cpp.process"
 
 
 def measure(_: bool) -> dict[str, Any]:

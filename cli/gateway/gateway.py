@@ -96,9 +96,9 @@ gateway.add_command(keys)
 
 def _local_models(options: GatewayOptions) -> list[LocalModel]:
     """Return the models that --local serves, downloading and converting them if necessary."""
-    from ...client.local.models import name_of
-    from ...executor.gguf.location import FILES, is_server
-    from ...prepare.exporting.export import servable_model
+    from ...extensions.serving.export.export import servable_model
+    from ...extensions.serving.gguf.location import FILES, is_server
+    from ...extensions.serving.models.home_registry import name_of
     from .local import LocalModel
 
     models_folder = options.profile.home / FILES
@@ -106,7 +106,7 @@ def _local_models(options: GatewayOptions) -> list[LocalModel]:
     models = list[LocalModel]()
     for source in options.places or [MODEL]:
         if is_server(source):
-            from ...executor.serving.backends.server import models_at
+            from ...extensions.serving.backends.server import models_at
 
             context_lengths = trio.run(models_at, source)
             models += [LocalModel(name, source, min(context, CONTEXT_MAX)) for name, context in context_lengths.items()]
@@ -169,7 +169,7 @@ async def _join_network(options: GatewayOptions, models: list[LocalModel]) -> As
 
 def _greeting(url: str, key: str, models: list[str]) -> str:
     """Return the startup message, with shell commands that are ready to paste."""
-    from ...client.asking import OWN_MODEL_HINT
+    from ...extensions.serving.buyer.asking import OWN_MODEL_HINT
 
     model = models[0] if models else "MODEL"
     body = f'{{"model": "{model}", "messages": [{{"role": "user", "content": "Hello!"}}]}}'

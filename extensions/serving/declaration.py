@@ -6,33 +6,37 @@ EXTENSION = Extension(
     kinds=("infer", "converse"),
     commands={
         "export": TopCommand(
-            "cyxnode.cli.models.export:export",
+            "cyxnode.extensions.serving.cli.export:export",
             "Merge an adapter into its model, for transformers or GGUF.",
             before="data",
         ),
-        "chat": TopCommand("cyxnode.cli.chat.chat:chat", "Chat with a model on the network.", before="market"),
+        "chat": TopCommand(
+            "cyxnode.extensions.serving.cli.chat.chat:chat", "Chat with a model on the network.", before="market"
+        ),
         "eval": TopCommand(
-            "cyxnode.cli.chat.evaluate:evaluate", "Score an adapter and its base model on a file.", before="market"
+            "cyxnode.extensions.serving.cli.chat.evaluate:evaluate",
+            "Score an adapter and its base model on a file.",
+            before="market",
         ),
         "models": TopCommand(
-            "cyxnode.cli.models.models:models",
+            "cyxnode.extensions.serving.cli.models.models:models",
             "Manage the language models that your nodes serve, and their prices.",
             before="status",
         ),
     },
     parts={
         # The buyer
-        "InteractiveBuying": "cyxnode.scheduler.buyer.conversation_job:ConversationBuying",
-        "AdapterChecks": "cyxnode.prepare.finetuning.limitations:ServingLimits",
+        "InteractiveBuying": "cyxnode.extensions.serving.conversations.job:ConversationBuying",
+        "AdapterChecks": "cyxnode.extensions.serving.export.limitations:ServingLimits",
         # The provider
-        "ModelServing": "cyxnode.node.models:RegistryServing",
-        "InteractiveSelling": "cyxnode.scheduler.worker.conversations.conversation:ConversationSelling",
-        "TextGeneration": "cyxnode.executor.text.generation:TorchGeneration",
-        "NodeFacts": "cyxnode.node.model_facts:ModelFacts",
-        "DoctorChecks": "cyxnode.node.checks.models:ModelChecks",
-        "GpuChecks": "cyxnode.node.hardware.completion:CompletionChecks",
+        "ModelServing": "cyxnode.extensions.serving.provider.serving:RegistryServing",
+        "InteractiveSelling": "cyxnode.extensions.serving.conversations.worker:ConversationSelling",
+        "TextGeneration": "cyxnode.extensions.serving.text.generation:TorchGeneration",
+        "NodeFacts": "cyxnode.extensions.serving.provider.facts:ModelFacts",
+        "DoctorChecks": "cyxnode.extensions.serving.provider.checks:ModelChecks",
+        "GpuChecks": "cyxnode.extensions.serving.provider.gpu_checks:CompletionChecks",
         # The commands
-        "CommandExtension": "cyxnode.cli.models.commands:ServingCommands",
-        "InferenceDemo": "cyxnode.cli.demo.infer:TinyModelDemo",
+        "CommandExtension": "cyxnode.extensions.serving.cli.commands:ServingCommands",
+        "InferenceDemo": "cyxnode.extensions.serving.cli.demo:TinyModelDemo",
     },
 )

@@ -12,7 +12,7 @@ from typing import Any, Literal
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ...client.chat.images import image_type
+from ...extensions.serving.buyer.chat.images import image_type
 from ...protocol.errors import LocalError
 from ...protocol.inference import Image, Turn
 

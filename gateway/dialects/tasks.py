@@ -10,8 +10,8 @@ import trio
 from msgspec import UNSET, Meta, UnsetType
 from starlette.types import Scope
 
-from ...client.chat.output_limit import NO_LIMIT
-from ...executor.text.grammar import check_schema
+from ...extensions.serving.buyer.chat.output_limit import NO_LIMIT
+from ...extensions.serving.text.grammar import check_schema
 from ...protocol.errors import LocalError
 from ...protocol.inference import Effort, InferTask, Turn
 from ...protocol.language_model import check_task

@@ -11,7 +11,7 @@ import trio
 from msgspec import UNSET
 from starlette.types import Receive, Scope, Send
 
-from ...client.asking import ModelProviders
+from ...extensions.serving.buyer.asking import ModelProviders
 from ...protocol.errors import LocalError, PromptError, TransientError
 from ...protocol.inference import InferTask
 from ...protocol.language_model import check_task

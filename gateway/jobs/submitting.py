@@ -10,8 +10,8 @@ import msgspec
 import trio
 from starlette.requests import Request
 
-from ...client.asking import ModelProviders, absence_after_wait, inference_request, restrict_to
 from ...client.requester.packed import read_packed
+from ...extensions.serving.buyer.asking import ModelProviders, absence_after_wait, inference_request, restrict_to
 from ...prepare.spec.graph_request import graph_request_schema, graph_spec
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask

@@ -7,7 +7,7 @@ from heapq import nsmallest
 
 from msgspec import Struct
 
-from ...client.asking import ModelProviders
+from ...extensions.serving.buyer.asking import ModelProviders
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.presence import Capability, ModelOffer
 from ...protocol.units import MicroCyx, NodeId, base58, format_cyx

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import trio
 
-from ...client.asking import ModelProviders, tokens_per_s
+from ...extensions.serving.buyer.asking import ModelProviders, tokens_per_s
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.units import NodeId
 from ..limits import LATENCY_ENTRIES_MAX, LATENCY_SAMPLES, LATENCY_TTL_S, THROUGHPUT_TOKENS_MIN

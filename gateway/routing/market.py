@@ -13,7 +13,8 @@ from typing import Protocol
 
 import trio
 
-from ...client.asking import (
+from ...client.cache import Cache
+from ...extensions.serving.buyer.asking import (
     OWN_MODEL_HINT,
     HostedModel,
     ModelProviders,
@@ -25,9 +26,8 @@ from ...client.asking import (
     outdated_servers,
     restrict_to,
 )
-from ...client.cache import Cache
-from ...client.chat.hosts import Hosts, Preparations
-from ...client.chat.naming import hub_model
+from ...extensions.serving.buyer.chat.hosts import Hosts, Preparations
+from ...extensions.serving.buyer.chat.naming import hub_model
 from ...protocol.errors import LocalError
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.units import NodeId, parse_id

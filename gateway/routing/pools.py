@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from ...client.asking import ModelProviders
+from ...extensions.serving.buyer.asking import ModelProviders
 from ...protocol.inference import InferTask
 from ...protocol.units import NodeId
 from ...scheduler.buyer.auction.sellers import Sellers

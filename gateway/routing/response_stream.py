@@ -15,7 +15,7 @@ from typing import Any, Literal
 import msgspec
 import trio
 
-from ...client.chat.hosts import OnProgress
+from ...extensions.serving.buyer.chat.hosts import OnProgress
 from ...protocol.inference import CallDelta, InferTask, TokenLogprobs, merge_calls
 from ...protocol.tool_text import call_text
 from ...protocol.units import JobId, MicroCyx, NodeId

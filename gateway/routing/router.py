@@ -17,8 +17,11 @@ import structlog
 import trio
 from msgspec import UNSET, structs
 
-from ...client.asking import ModelProviders, conversation_request, tokens_per_s, with_date
-from ...client.chat.output_limit import NO_LIMIT, OutputLimiter
+from ...extensions.serving.buyer.asking import ModelProviders, conversation_request, tokens_per_s, with_date
+from ...extensions.serving.buyer.chat.output_limit import NO_LIMIT, OutputLimiter
+from ...extensions.serving.conversations.buyer import ConversationEnded
+from ...extensions.serving.conversations.converse import converse
+from ...extensions.serving.conversations.usage import MeteredResponse
 from ...protocol.contract.money import earned
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError, PromptError, RemoteError, TransientError
 from ...protocol.inference import InferTask, max_billable_tokens
@@ -26,11 +29,8 @@ from ...protocol.limits.trade import IGNORED_S
 from ...protocol.units import JobId, MicroCyx, NodeId, base58
 from ...scheduler.buyer.auction.busy import NodesBusy
 from ...scheduler.buyer.auction.sellers import Sellers
-from ...scheduler.buyer.conversation import ConversationEnded
-from ...scheduler.buyer.converse import converse
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.service import BuyerService
-from ...scheduler.contract.usage import MeteredResponse
 from ...scheduler.wire.supervision import plain_nursery, supervised
 from ..limits import (
     BUY_RETRY_INTERVAL_S,

@@ -13,8 +13,6 @@ import structlog
 import trio
 from msgspec.structs import replace
 
-from ...client.chat.adapter_folder import has_hub_base
-from ...client.local.models import is_model_registered, register_model
 from ...client.profile import load_key
 from ...client.record.reader import DEAD_STEP_SETTING, with_dead_step_rule
 from ...client.record.store import CASES_DOCUMENT, RunRecord
@@ -25,6 +23,8 @@ from ...client.runs.driver import Driver, RunOutcome
 from ...client.runs.events import RunEvent, Submitted
 from ...client.runs.hosts import SessionHost
 from ...client.runs.plan import RunPlan
+from ...extensions.serving.buyer.chat.adapter_folder import has_hub_base
+from ...extensions.serving.models.home_registry import is_model_registered, register_model
 from ...prepare.datasets.eval_cases import TRAINED_DOCUMENT
 from ...prepare.spec import SPECS, FinetuneSpec, JobSpec
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError

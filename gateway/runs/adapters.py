@@ -6,7 +6,7 @@ import tempfile
 import zipfile
 from pathlib import Path
 
-from ...client.local.models import name_of
+from ...extensions.serving.models.home_registry import name_of
 from ...prepare.finetuning.adapter_files import adapter_files, is_adapter_file, write_files
 from ...prepare.spec import FinetuneSpec
 from ...prepare.spec.files import to_toml

@@ -6,13 +6,13 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
-from ...client.asking import HostedModel
 from ...client.cache import Cache
-from ...client.chat.adapter_folder import read_adapter
-from ...client.chat.hosts import Hosts
-from ...client.chat.job_adapter import AdapterName, find_job, job_adapter, with_origin
 from ...client.limits import ADAPTER_STORED_S, HOSTED_MODELS_MAX, JOB_PREFIX_MIN_CHARS
 from ...client.requester.session import JobSession
+from ...extensions.serving.buyer.asking import HostedModel
+from ...extensions.serving.buyer.chat.adapter_folder import read_adapter
+from ...extensions.serving.buyer.chat.hosts import Hosts
+from ...extensions.serving.buyer.chat.job_adapter import AdapterName, find_job, job_adapter, with_origin
 from ...prepare.spec import FinetuneSpec
 from ...protocol.errors import LocalError, TransientError
 from ..files.files import File

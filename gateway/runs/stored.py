@@ -11,7 +11,7 @@ from typing import Any, Literal
 import msgspec
 from msgspec.structs import replace
 
-from ...client.local.models import name_of
+from ...extensions.serving.models.home_registry import name_of
 from ...protocol.errors import LocalError
 from ...protocol.evidence.verification import Verification
 from ...scheduler.buyer.log.phases import Outcome

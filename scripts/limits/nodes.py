@@ -1,7 +1,7 @@
 """The limits of providers, networks, the gateway and the studio."""
 
 from cyxnode.executor import limits as executor
-from cyxnode.executor.serving.backends.llama_cpp.options import SEQUENCES_MAX
+from cyxnode.extensions.serving.backends.llama_cpp.options import SEQUENCES_MAX
 from cyxnode.gateway import limits as gateway
 from cyxnode.gateway.studio.chat import chats
 from cyxnode.ledger.private.quotas import DAY_LAMPORTS_MAX

@@ -13,10 +13,10 @@ import httpx
 import pytest
 
 import cyxnode
-from cyxnode.executor.serving.models.kinds.ollama import OllamaSource, draft_ollama
-from cyxnode.executor.serving.models.kinds.server import ServerSource, draft_server
-from cyxnode.executor.serving.models.record import write_record
-from cyxnode.executor.serving.models.registry import ModelRegistry, open_registry
+from cyxnode.extensions.serving.models.kinds.ollama import OllamaSource, draft_ollama
+from cyxnode.extensions.serving.models.kinds.server import ServerSource, draft_server
+from cyxnode.extensions.serving.models.record import write_record
+from cyxnode.extensions.serving.models.registry import ModelRegistry, open_registry
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Generated, InferTask, Penalties, Turn
 from support.harness.patience import HANG_S

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from cyxnode.extensions.serving.conversations.prompt_parts import PromptAssembler
+from cyxnode.extensions.serving.conversations.usage import MeteredResponse
 from cyxnode.protocol.chat_messages import chat_fields
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.errors import LocalError, RemoteError
@@ -13,8 +15,6 @@ from cyxnode.protocol.limits.conversation import PART_BYTES
 from cyxnode.protocol.limits.shared import FRAME_MAX_BYTES
 from cyxnode.protocol.messages.conversation import Piece, Prompt, PromptPart
 from cyxnode.protocol.tool_text import ToolTextParser, task_with_text_tools
-from cyxnode.scheduler.contract.prompt_parts import PromptAssembler
-from cyxnode.scheduler.contract.usage import MeteredResponse
 from support.network.sample_messages import JOB
 from support.serving.tool_tasks import AFTER_CALL, CALL_TEXT, QUESTION, image_task
 

@@ -5,9 +5,9 @@ import pytest
 import mock_cuda
 from cyxnode.executor.local_slots import SlotPlan
 from cyxnode.executor.sandbox.runner import open_runner
-from cyxnode.executor.serving.models.kinds.ollama import draft_ollama
-from cyxnode.executor.serving.models.record import write_record
-from cyxnode.node.models import model_slot, open_models
+from cyxnode.extensions.serving.models.kinds.ollama import draft_ollama
+from cyxnode.extensions.serving.models.record import write_record
+from cyxnode.extensions.serving.provider.serving import model_slot, open_models
 from cyxnode.protocol.contract.pools import ProgramPool
 from cyxnode.protocol.ports.compute import ClaimStatus
 from support.processes.worker_processes import ignore

@@ -10,7 +10,7 @@ from threading import Thread
 
 import pytest
 
-from cyxnode.executor.gguf.location import gguf_file
+from cyxnode.extensions.serving.gguf.location import gguf_file
 from cyxnode.protocol.errors import CyxError, LocalError, TransientError
 
 pytest.importorskip("gguf", reason="needs the extra llama")

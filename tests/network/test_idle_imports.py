@@ -17,7 +17,7 @@ import json, sys, trio
 import cyxnode.cli.main
 cyxnode.cli.main.enable_postponing()
 import cyxnode.cli.node.run, cyxnode.client.compose, cyxnode.scheduler.node, cyxnode.executor.sandbox.runner
-import cyxnode.bootstrap.discovery, cyxnode.cli.models.text
+import cyxnode.bootstrap.discovery, cyxnode.extensions.serving.provider.model_text
 from cyxnode.p2p.patches.quiet import MODULES
 from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.envelope.identity import KeyPair

@@ -14,11 +14,11 @@ import msgspec
 import pytest
 import trio
 
-from cyxnode.executor.serving.backends.server import open_server
-from cyxnode.executor.serving.models.adding import try_draft
-from cyxnode.executor.serving.models.kinds.llama import LlamaSource, draft_gguf
-from cyxnode.executor.serving.models.kinds.server import ServerSource, draft_server
-from cyxnode.executor.serving.models.record import write_record
+from cyxnode.extensions.serving.backends.server import open_server
+from cyxnode.extensions.serving.models.adding import try_draft
+from cyxnode.extensions.serving.models.kinds.llama import LlamaSource, draft_gguf
+from cyxnode.extensions.serving.models.kinds.server import ServerSource, draft_server
+from cyxnode.extensions.serving.models.record import write_record
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.language_model import ModelFiles

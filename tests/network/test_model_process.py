@@ -17,8 +17,8 @@ import trio
 import trio.testing
 from msgspec import structs
 
-from cyxnode.executor.serving.backends.llama import LlamaInference
-from cyxnode.executor.serving.backends.llama_cpp.options import LoadOptions
+from cyxnode.extensions.serving.backends.llama import LlamaInference
+from cyxnode.extensions.serving.backends.llama_cpp.options import LoadOptions
 from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.protocol.inference import Generated, InferTask, TokensGenerated
 from support.harness.patience import HANG_S, until
@@ -95,7 +95,7 @@ def test_a_file_that_aborts_llama_cpp_does_not_crash_the_node(tmp_path: Path) ->
 NODE = """
 import sys, trio
 sys.path.insert(0, sys.argv[1])
-from cyxnode.executor.serving.backends.llama import LlamaInference
+from cyxnode.extensions.serving.backends.llama import LlamaInference
 from cyxnode.protocol.inference import InferTask
 from support.models.small_model import small_model
 

@@ -14,13 +14,13 @@ import trio
 from cyxnode.executor.data.gguf_header import read_gguf_header
 from cyxnode.executor.limits import MODEL_CONTEXT_DEFAULT, MODEL_IDLE_MAX_S
 from cyxnode.executor.sandbox.runner import open_runner
-from cyxnode.executor.serving.models.adding import ModelDraft, try_draft
-from cyxnode.executor.serving.models.kinds.captured import TorchSource, draft_torch
-from cyxnode.executor.serving.models.kinds.llama import LlamaSource, draft_gguf
-from cyxnode.executor.serving.models.kinds.ollama import OllamaSource, draft_ollama
-from cyxnode.executor.serving.models.record import RegisteredModel, write_record
-from cyxnode.executor.serving.models.registry import ModelRegistry, open_registry
-from cyxnode.executor.serving.models.sources import ModelSource
+from cyxnode.extensions.serving.models.adding import ModelDraft, try_draft
+from cyxnode.extensions.serving.models.kinds.captured import TorchSource, draft_torch
+from cyxnode.extensions.serving.models.kinds.llama import LlamaSource, draft_gguf
+from cyxnode.extensions.serving.models.kinds.ollama import OllamaSource, draft_ollama
+from cyxnode.extensions.serving.models.record import RegisteredModel, write_record
+from cyxnode.extensions.serving.models.registry import ModelRegistry, open_registry
+from cyxnode.extensions.serving.models.sources import ModelSource
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, TransientError
 from cyxnode.protocol.inference import Generated, InferTask, ModelKind, TokensGenerated
 from support.harness.patience import HANG_S

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from cyxnode.executor.serving.models.kinds.server import ServerSource, draft_server
-from cyxnode.executor.serving.models.record import write_record
-from cyxnode.executor.serving.models.registry import open_registry
+from cyxnode.extensions.serving.models.kinds.server import ServerSource, draft_server
+from cyxnode.extensions.serving.models.record import write_record
+from cyxnode.extensions.serving.models.registry import open_registry
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import ToolCall, Turn, merge_calls
 from support.models.inference_models import Heard

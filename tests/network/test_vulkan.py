@@ -11,8 +11,8 @@ pytest.importorskip("xllamacpp")
 
 from cyxnode.executor.local_slots import SlotPlan
 from cyxnode.executor.sandbox.sandbox import choose_sandbox
-from cyxnode.node.hardware import completion
-from cyxnode.node.hardware.model_device import find_model_device
+from cyxnode.extensions.serving.provider import gpu_checks as completion
+from cyxnode.extensions.serving.provider.model_device import find_model_device
 from support.models.byte_gguf import byte_model, respond, serving
 from support.programs.vulkan import BACKEND, vulkan_environment
 

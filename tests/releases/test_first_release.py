@@ -14,7 +14,9 @@ import trio
 from cyxnode.client.profile import load_key
 from cyxnode.client.requester.job_index import open_job_index
 from cyxnode.client.requester.summary import summarise
-from cyxnode.executor.serving.models.record import NOT_CONVERTED, read_registry, remove_record
+from cyxnode.extensions.serving.models.record import NOT_CONVERTED, read_registry, remove_record
+from cyxnode.extensions.serving.provider.legacy import read_migrated
+from cyxnode.extensions.serving.provider.serving import open_models
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.deployment.founding import program_elf
@@ -29,8 +31,6 @@ from cyxnode.ledger.leveldb_files import read_records
 from cyxnode.ledger.runtime.addresses import LOCAL_MINT, TOKEN_PROGRAM, local_keypair
 from cyxnode.ledger.runtime.token import read_token_account
 from cyxnode.ledger.server.direct import DirectRpc
-from cyxnode.node.legacy.models import read_migrated
-from cyxnode.node.models import open_models
 from cyxnode.protocol import stored
 from cyxnode.protocol.contract.instructions import Deposit, Stake, Withdraw
 from cyxnode.protocol.errors import LocalError

@@ -7,7 +7,7 @@ import pytest
 
 from cyxnode.client.requester.job_index import open_job_index
 from cyxnode.client.requester.locations import resolve_location, stored_location
-from cyxnode.executor.serving.models.record import ModelRecord, read_registry, write_record
+from cyxnode.extensions.serving.models.record import ModelRecord, read_registry, write_record
 from cyxnode.protocol.language_model import ModelManifest
 from releases.stored_home import unpack
 

@@ -192,7 +192,7 @@ def test_a_cuda_build_of_llama_cpp_loads_with_the_libraries_of_pytorch(tmp_path,
     assert library in install.llama_import_error()
     os.renames(wheel.with_name(library), tmp_path / "nvidia/cu99/lib" / library)
     assert install.llama_import_error() == ""
-    script = "from cyxnode.executor.serving.backends.llama_cpp.startup import import_library; import_library()"
+    script = "from cyxnode.extensions.serving.backends.llama_cpp.startup import import_library; import_library()"
     subprocess.run([sys.executable, "-c", script], check=True, timeout=HANG_S)
 
 

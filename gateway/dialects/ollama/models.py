@@ -8,8 +8,8 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ....client.asking import ModelProviders
 from ....executor.limits import MODEL_IDLE_MAX_S
+from ....extensions.serving.buyer.asking import ModelProviders
 from ....protocol.errors import LocalError
 from ...routes.body import Body
 from ...routes.declaration import JSON, route

@@ -10,9 +10,9 @@ from functools import partial
 import structlog
 import trio
 
-from ....client.chat.hosts import LoadProgress
 from ....client.requester.session import JobSession
 from ....client.world import SystemClock
+from ....extensions.serving.buyer.chat.hosts import LoadProgress
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.limits.shared import MICRO
 from ....protocol.units import JobId, MicroCyx, base58

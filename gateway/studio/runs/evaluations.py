@@ -10,12 +10,12 @@ from functools import partial
 
 import trio
 
-from ....client.evaluation.evaluator import CONCURRENCY_MAX, EvalSettings, Evaluation, Evaluator
-from ....client.evaluation.scoring import is_free_text, metric_for
-from ....client.evaluation.trained import trained_prompts
 from ....client.limits import JOBS_LISTED_MAX
 from ....client.record.store import CASES_DOCUMENT, RunRecord
 from ....client.requester.offline import Offline
+from ....extensions.serving.buyer.evaluation.evaluator import CONCURRENCY_MAX, EvalSettings, Evaluation, Evaluator
+from ....extensions.serving.buyer.evaluation.scoring import is_free_text, metric_for
+from ....extensions.serving.buyer.evaluation.trained import trained_prompts
 from ....prepare.datasets.eval_cases import CaseDraw, EvalCase
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.errors import CyxError, LocalError

@@ -19,7 +19,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from ....common.command_failure import logged_failure
-from ....prepare.exporting.export import DTYPES, GGUF_TYPES
+from ....extensions.serving.export.export import DTYPES, GGUF_TYPES
 from ....prepare.finetuning.adapter_files import write_files
 from ....protocol.causes import cause_of, cause_of_exit
 from ....protocol.errors import LocalError

@@ -6,9 +6,9 @@ from typing import Any, Literal
 
 from msgspec import UNSET, Struct, UnsetType
 
-from ....client.evaluation.evaluator import Evaluation
 from ....client.record.activity import JobActivity
 from ....client.record.states import JobState
+from ....extensions.serving.buyer.evaluation.evaluator import Evaluation
 from ....node.status.status import JobRow
 from ....protocol.evidence.verification import Basis, Verification
 from ....scheduler.buyer.log.account import Money

@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping
 
-from ....client.evaluation.evaluator import Evaluation
-from ....client.evaluation.scoring import score_of
 from ....client.record.curve_reader import CurveReader
 from ....common.records import report_damage
+from ....extensions.serving.buyer.evaluation.evaluator import Evaluation
+from ....extensions.serving.buyer.evaluation.scoring import score_of
 from ....protocol.errors import LocalError
 from ....protocol.loss_curve import LOSS_MAX, metric_text
 from ....scheduler.buyer.log.phases import Outcome

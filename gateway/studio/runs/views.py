@@ -11,12 +11,12 @@ from typing import Any
 from msgspec import UNSET
 from msgspec.structs import asdict, replace
 
-from ....client.local.models import name_of
 from ....client.network.display import Display
 from ....client.record.entries import RunEvent
 from ....client.requester.progress import MONEY_STAGES, stage_text
 from ....client.requester.status_words import studio_state
 from ....client.requester.summary import JobSummary
+from ....extensions.serving.models.home_registry import name_of
 from ....node.status.bought import bought_row, with_history
 from ....prepare.readers.sources import split_sheet
 from ....prepare.spec import FinetuneSpec

@@ -13,6 +13,7 @@ import msgspec
 import trio
 
 from contract_model.chain import CYX, ModelChain, ModelLedger
+from cyxnode.extensions.serving.conversations.worker import ConversationWorker, open_worker
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.p2p.memory.network import MemoryNetwork
 from cyxnode.p2p.memory.transport import MemoryTransport
@@ -30,7 +31,6 @@ from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 from cyxnode.scheduler.contract.watcher import ContractWatcher, open_watcher
 from cyxnode.scheduler.wire.party import Party
 from cyxnode.scheduler.wire.wire import Wire
-from cyxnode.scheduler.worker.conversations.conversation import ConversationWorker, open_worker
 from cyxnode.simulation.world.clock import SeededRandomness, VirtualClock
 from support.serving.simulated_models import VECTORS, SimulatedModels
 

@@ -12,8 +12,8 @@ from typing import Any
 import numpy as np
 from gguf import GGUFWriter, TokenType
 
-from cyxnode.executor.serving.backends.llama import LlamaInference, LlamaModel
-from cyxnode.executor.serving.backends.llama_cpp.options import BASE_VARIANT, LoadOptions, Variant, files_digest
+from cyxnode.extensions.serving.backends.llama import LlamaInference, LlamaModel
+from cyxnode.extensions.serving.backends.llama_cpp.options import BASE_VARIANT, LoadOptions, Variant, files_digest
 from cyxnode.protocol.inference import Generated, InferTask, TokensGenerated
 from cyxnode.protocol.language_model import ModelFiles, ModelManifest
 

@@ -16,7 +16,7 @@ torch = pytest.importorskip("torch")
 transformers = pytest.importorskip("transformers", reason="needs the extra finetune")
 pytest.importorskip("gguf", reason="needs the extra llama")
 pytest.importorskip("xllamacpp", reason="needs the extra llama")
-PRE_TOKENIZERS = pytest.importorskip("cyxnode.executor.gguf.vocabulary").PRE_TOKENIZERS
+PRE_TOKENIZERS = pytest.importorskip("cyxnode.extensions.serving.gguf.vocabulary").PRE_TOKENIZERS
 MULTIMODAL = pytest.importorskip("support.models.tiny_families", reason="needs the extra finetune").MULTIMODAL
 
 CHATML = (

@@ -15,10 +15,10 @@ from torch import Tensor, nn
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.executor.data.tokens import END, VOCABULARY
 from cyxnode.executor.steps.layout import array_of
-from cyxnode.executor.text.decoder import LOGITS, check_text_program
 from cyxnode.executor.training.work import TrainingWork
+from cyxnode.extensions.serving.export.text_model import captured_text_model
+from cyxnode.extensions.serving.text.decoder import LOGITS, check_text_program
 from cyxnode.prepare.capture.use import capture_model
-from cyxnode.prepare.jobs.text_model import captured_text_model
 from cyxnode.prepare.request import prepare_request
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from cyxnode.executor.gguf.location import gguf_file
+from cyxnode.extensions.serving.gguf.location import gguf_file
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.language_model import ModelFiles, ModelManifest
 from support.serving.llama_logits import LoadedFile

@@ -68,8 +68,8 @@ def _patch_node(gates):
     import trio
 
     from cyxnode.executor.inprocess.simulated import SimulatedCompute
+    from cyxnode.extensions.serving.conversations.response import PendingResponse
     from cyxnode.scheduler.worker.bidding.bidding import Bidder
-    from cyxnode.scheduler.worker.conversations.response import PendingResponse
     from cyxnode.scheduler.worker.training.backlog import Backlog
     from cyxnode.scheduler.worker.training.computation import LOADING, Computation
     from cyxnode.scheduler.worker.training.runner import InstalmentRunner

@@ -22,7 +22,7 @@ import trio
 from msgspec import UNSET
 from transformers.utils.chat_template_utils import render_jinja_template
 
-from cyxnode.executor.serving.backends.llama import LlamaModel
+from cyxnode.extensions.serving.backends.llama import LlamaModel
 from cyxnode.protocol.inference import InferTask, Tool, ToolCall, Turn
 from support.models.byte_gguf import BOS, EOS, byte_model, respond, serving
 

@@ -9,10 +9,11 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cyxnode.client.asking import ModelProviders, conversation_request
-from cyxnode.executor.serving.models.kinds.llama import LlamaSource
-from cyxnode.executor.serving.models.registry import open_registry
-from cyxnode.node.hosting.service import serve_on_demand
+from cyxnode.extensions.serving.buyer.asking import ModelProviders, conversation_request
+from cyxnode.extensions.serving.conversations.converse import converse
+from cyxnode.extensions.serving.models.kinds.llama import LlamaSource
+from cyxnode.extensions.serving.models.registry import open_registry
+from cyxnode.extensions.serving.provider.hosting.service import serve_on_demand
 from cyxnode.node.hub import HttpHub
 from cyxnode.node.hub_token import HubToken
 from cyxnode.p2p.store.store import file_store
@@ -27,7 +28,6 @@ from cyxnode.protocol.messages.hosting import (
     adapter_job,
 )
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
-from cyxnode.scheduler.buyer.converse import converse
 from cyxnode.scheduler.data.hub import HubFetcher
 from cyxnode.scheduler.node import open_node
 from cyxnode.scheduler.wire.protocols import HOSTING

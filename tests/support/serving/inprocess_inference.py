@@ -15,7 +15,7 @@ import trio
 from cyxnode.executor.device.class_digest import class_digest
 from cyxnode.executor.device.description import describe
 from cyxnode.executor.device.determinism import DeviceChoice, choose_device, pin_torch
-from cyxnode.executor.text import generation
+from cyxnode.extensions.serving.text import generation
 from cyxnode.protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from cyxnode.protocol.language_model import ModelFiles
 

@@ -18,9 +18,9 @@ import psutil
 import pytest
 import trio
 
-from cyxnode.executor.serving.backends.llama import LlamaInference, LlamaModel
-from cyxnode.executor.serving.backends.llama_cpp.options import ANY_GPU, LoadOptions
-from cyxnode.executor.serving.backends.placement import ModelPlacement
+from cyxnode.extensions.serving.backends.llama import LlamaInference, LlamaModel
+from cyxnode.extensions.serving.backends.llama_cpp.options import ANY_GPU, LoadOptions
+from cyxnode.extensions.serving.backends.placement import ModelPlacement
 from cyxnode.protocol.inference import InferenceCheck, InferTask, Penalties
 from support.models.small_model import small_model
 from support.programs.vulkan import vulkan_environment

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from cyxnode.executor.serving.backends.llama_cpp.vocabulary import Vocabulary
+from cyxnode.extensions.serving.backends.llama_cpp.vocabulary import Vocabulary
 
 _FIELDS_BYTES = 512  # more than either structure has; the library reads and writes only its own
 _Int = ctypes.c_int32

@@ -9,8 +9,8 @@ from unittest.mock import patch
 
 import trio
 
-from cyxnode.executor.serving.models.kinds.llama import LlamaSource, draft_gguf
-from cyxnode.executor.serving.models.record import RegisteredModel
+from cyxnode.extensions.serving.models.kinds.llama import LlamaSource, draft_gguf
+from cyxnode.extensions.serving.models.record import RegisteredModel
 from support.harness.patience import HANG_S
 from support.models.gguf_families import saved_family
 from support.programs.vulkan import vulkan_environment
@@ -31,7 +31,7 @@ KINDS = {
 
 def announced_case(kind, folder):
     """Write a model, and return a case for `allocations` whose VRAM limit is what a node reserves for it."""
-    from cyxnode.executor.gguf.writing import write_gguf
+    from cyxnode.extensions.serving.gguf.writing import write_gguf
 
     family, changes = KINDS[kind]
     saved_family(family, folder / family, **_SHAPE | changes)

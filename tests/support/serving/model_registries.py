@@ -9,10 +9,10 @@ from typing import Any
 
 import trio
 
-from cyxnode.executor.serving.backends.placement import DEFAULT_PLACEMENT, ModelPlacement
-from cyxnode.executor.serving.models.record import ModelRecord, RegisteredModel, write_record
-from cyxnode.executor.serving.models.registry import ModelRegistry
-from cyxnode.executor.serving.models.sources import AvailableModel
+from cyxnode.extensions.serving.backends.placement import DEFAULT_PLACEMENT, ModelPlacement
+from cyxnode.extensions.serving.models.record import ModelRecord, RegisteredModel, write_record
+from cyxnode.extensions.serving.models.registry import ModelRegistry
+from cyxnode.extensions.serving.models.sources import AvailableModel
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.language_model import ModelFiles, ModelManifest

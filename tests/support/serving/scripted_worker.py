@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 from starlette.requests import Request
 
-from cyxnode.executor.text.grammar import check_schema
+from cyxnode.extensions.serving.text.grammar import check_schema
 from cyxnode.gateway.dialects import ollama
 from cyxnode.gateway.dialects.reply import ReplyApp
 from cyxnode.gateway.routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream

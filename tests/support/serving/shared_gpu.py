@@ -11,9 +11,9 @@ from cyxnode.executor.device.memory import GpuMemory, Memory
 from cyxnode.executor.sandbox import capacity
 from cyxnode.executor.sandbox.budget import HostBudget
 from cyxnode.executor.sandbox.wire import MemoryLease, Ready
-from cyxnode.executor.serving.backends.placement import ModelPlacement
-from cyxnode.executor.serving.models.registry import open_registry
-from cyxnode.executor.serving.models.slot import ModelSlot
+from cyxnode.extensions.serving.backends.placement import ModelPlacement
+from cyxnode.extensions.serving.models.registry import open_registry
+from cyxnode.extensions.serving.models.slot import ModelSlot
 from cyxnode.protocol.slots import JobDemand
 from support.serving.model_registries import CountingSource, register_models
 

@@ -11,17 +11,17 @@ import sys
 from dataclasses import replace
 from tempfile import TemporaryFile
 
-from cyxnode.executor.serving.backends.llama_cpp import measuring
-from cyxnode.executor.serving.backends.llama_cpp.fitting import fit_to_vram
-from cyxnode.executor.serving.backends.llama_cpp.messages import StartServer
-from cyxnode.executor.serving.backends.llama_cpp.options import ANY_GPU, LoadOptions
-from cyxnode.executor.serving.backends.llama_cpp.startup import (
+from cyxnode.extensions.serving.backends.llama_cpp import measuring
+from cyxnode.extensions.serving.backends.llama_cpp.fitting import fit_to_vram
+from cyxnode.extensions.serving.backends.llama_cpp.messages import StartServer
+from cyxnode.extensions.serving.backends.llama_cpp.options import ANY_GPU, LoadOptions
+from cyxnode.extensions.serving.backends.llama_cpp.startup import (
     gpu_devices,
     import_library,
     offloaded,
     server_parameters,
 )
-from cyxnode.executor.serving.backends.placement import ModelPlacement
+from cyxnode.extensions.serving.backends.placement import ModelPlacement
 
 UNITS = {"B": 1, "KiB": 1024, "MiB": 1024**2, "GiB": 1024**3}
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cyxnode.executor.gguf.fetching import list_files
+from cyxnode.extensions.serving.gguf.fetching import list_files
 from cyxnode.prepare.finetuning.base_model import BaseModel
 from cyxnode.prepare.jobs.hub_index import read_index
 from cyxnode.protocol.errors import LocalError, TransientError

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 import pytest
 
 from cyxnode.common.panics import panics_as_errors
-from cyxnode.executor.serving.backends.llama_cpp.batching import BatchTimer
-from cyxnode.executor.serving.backends.llama_cpp.engine import ActiveRequest
-from cyxnode.executor.serving.backends.llama_cpp.messages import ModelRequest
-from cyxnode.executor.serving.backends.llama_cpp.process import ModelProcess
-from cyxnode.executor.serving.backends.llama_cpp.spinning import SpinGovernor, SpinTimer, shorten_spinning
+from cyxnode.extensions.serving.backends.llama_cpp.batching import BatchTimer
+from cyxnode.extensions.serving.backends.llama_cpp.engine import ActiveRequest
+from cyxnode.extensions.serving.backends.llama_cpp.messages import ModelRequest
+from cyxnode.extensions.serving.backends.llama_cpp.process import ModelProcess
+from cyxnode.extensions.serving.backends.llama_cpp.spinning import SpinGovernor, SpinTimer, shorten_spinning
 from cyxnode.ledger.server.http import answer
 from cyxnode.protocol.inference import InferTask
 from support.harness.panics import panic

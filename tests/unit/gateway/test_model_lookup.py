@@ -11,8 +11,8 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
-from cyxnode.executor.serving.models.record import RegisteredModel
-from cyxnode.executor.serving.models.registry import open_registry
+from cyxnode.extensions.serving.models.record import RegisteredModel
+from cyxnode.extensions.serving.models.registry import open_registry
 from cyxnode.protocol.language_model import model_id
 from support.gateway.gateway_lines import open_router, say
 from support.market.conversation_world import MODEL

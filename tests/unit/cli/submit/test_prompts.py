@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from cyxnode.cli.submit.prompts import make_task, parse_temperature, read_prompts
+from cyxnode.extensions.serving.cli.prompts import make_task, parse_temperature, read_prompts
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.compute import PROMPT_MAX_BYTES, PROMPTS_MAX
 from support.harness.command_line import Command, Ended, refused

@@ -8,8 +8,8 @@ import pytest
 
 from cyxnode.executor.device.local_servers import is_local
 from cyxnode.executor.device.usage import ForeignUsage
-from cyxnode.executor.serving.models.served import ServedModel
-from cyxnode.node.models import RegistryOnSlot
+from cyxnode.extensions.serving.models.served import ServedModel
+from cyxnode.extensions.serving.provider.serving import RegistryOnSlot
 
 
 @pytest.mark.parametrize(

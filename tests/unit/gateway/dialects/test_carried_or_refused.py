@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cyxnode.executor.serving.backends.openai_api import prompt_fields, server_error
-from cyxnode.executor.text.writing import encode_prompts
+from cyxnode.extensions.serving.backends.openai_api import prompt_fields, server_error
+from cyxnode.extensions.serving.text.writing import encode_prompts
 from cyxnode.gateway.dialects import anthropic, ollama, openai
 from cyxnode.gateway.errors import error_response
 from cyxnode.protocol.envelope import codec

@@ -8,6 +8,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from cyxnode.extensions.serving.conversations import response as growing
+from cyxnode.extensions.serving.conversations.buyer import Conversation
+from cyxnode.extensions.serving.conversations.usage import LogprobsCallback, MeteredResponse, TextCallback
 from cyxnode.gateway.limits import FAILED_WORKER_COOLDOWN_S
 from cyxnode.gateway.refusals import status_of
 from cyxnode.gateway.routing import router as router_module
@@ -16,9 +19,6 @@ from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S
 from cyxnode.protocol.units import JobId, NodeId
-from cyxnode.scheduler.buyer.conversation import Conversation
-from cyxnode.scheduler.contract.usage import LogprobsCallback, MeteredResponse, TextCallback
-from cyxnode.scheduler.worker.conversations import response as growing
 from support.gateway.gateway_lines import LONG, open_router, say, workers
 from support.market.conversation_world import Pretending
 

@@ -12,6 +12,7 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
+from cyxnode.extensions.serving.conversations.buyer import Conversation
 from cyxnode.gateway.limits import CONNECTION_IDLE_S, CONNECTIONS_MAX, SOLD_OUT_S
 from cyxnode.gateway.refusals import Refused
 from cyxnode.gateway.routing.connections import ConnectionPool
@@ -21,7 +22,6 @@ from cyxnode.protocol.inference import InferTask, Turn
 from cyxnode.protocol.language_model import model_id
 from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.scheduler.buyer.auction.busy import NodesBusy
-from cyxnode.scheduler.buyer.conversation import Conversation
 from cyxnode.simulation.world.world import BALANCE
 from support.gateway.gateway_lines import LONG, open_router, say
 from support.market.conversation_world import MODEL

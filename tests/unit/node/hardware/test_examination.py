@@ -8,7 +8,8 @@ import pytest
 import torch
 
 from cyxnode.executor.device.failures import classify_error
-from cyxnode.node.hardware import checks, completion, cudnn, examination
+from cyxnode.extensions.serving.provider import gpu_checks as completion
+from cyxnode.node.hardware import checks, cudnn, examination
 from cyxnode.node.hardware.examination import GpuExamination
 from cyxnode.protocol.causes import cause_of_exit
 from cyxnode.protocol.errors import DeviceFailed, LocalError

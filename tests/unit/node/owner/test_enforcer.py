@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from cyxnode.executor.inprocess.hash_chain import states
+from cyxnode.extensions.serving.conversations.converse import converse
 from cyxnode.node.owner.enforcer import FREEZE_MAX_S, RuleEnforcer
 from cyxnode.node.owner.rules import Rule, StopReason
 from cyxnode.protocol.contract.money import earned, worker_pay
@@ -17,7 +18,6 @@ from cyxnode.protocol.errors import TransientError
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.order import encode_order
-from cyxnode.scheduler.buyer.converse import converse
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.simulation.world.world import STAKE
 from support.market.laptop_world import MACHINE, PRICE_PER_STEP, open_laptop

@@ -11,12 +11,12 @@ import trio
 
 import cyxnode
 from cyxnode.cli.extension import adapter_hints
-from cyxnode.client.chat.adapter_folder import read_adapter
 from cyxnode.client.requester.adapter import AdapterPlan, export_adapter, write_adapter_config
 from cyxnode.executor.data.tensors import read_tensors
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.validation import evaluate
+from cyxnode.extensions.serving.buyer.chat.adapter_folder import read_adapter
 from cyxnode.prepare.jobs.job import load_named, prepare
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.limits import hosting as limits
@@ -173,5 +173,7 @@ def test_the_quote_names_what_will_not_work_and_the_last_lines_omit_it(
 
 
 def test_the_checks_of_the_quote_need_no_gguf_package():
-    code = "import sys; sys.modules['gguf'] = None; from cyxnode.executor.gguf import configuration, vocabulary"
+    code = (
+        "import sys; sys.modules['gguf'] = None; from cyxnode.extensions.serving.gguf import configuration, vocabulary"
+    )
     subprocess.run([sys.executable, "-c", code], check=True, timeout=HANG_S)

@@ -6,14 +6,14 @@ import shutil
 import pytest
 
 import cyxnode
-from cyxnode.client.chat.adapter_folder import read_adapter
 from cyxnode.client.requester.adapter import AdapterPlan, export_adapter
-from cyxnode.executor.gguf.conversion import Conversion, ConversionJob
-from cyxnode.executor.gguf.location import gguf_file
 from cyxnode.executor.program.quantized_weights import QuantizedWeight
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.validation import evaluate
+from cyxnode.extensions.serving.buyer.chat.adapter_folder import read_adapter
+from cyxnode.extensions.serving.gguf.conversion import Conversion, ConversionJob
+from cyxnode.extensions.serving.gguf.location import gguf_file
 from cyxnode.prepare.jobs.job import load_named, prepare
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError

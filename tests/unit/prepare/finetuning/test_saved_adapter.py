@@ -17,7 +17,7 @@ from cyxnode.client.requester.adapter import AdapterPlan, export_adapter, export
 from cyxnode.client.requester.packed import read_packed
 from cyxnode.client.requester.packed_adapter import write_packed_adapter
 from cyxnode.executor.steps.order import check_order
-from cyxnode.prepare.exporting.adapter import Adapter
+from cyxnode.extensions.serving.export.adapter import Adapter
 from cyxnode.prepare.finetuning.adapter_files import SOURCE_KEY, adapter_files
 from cyxnode.prepare.finetuning.lora import lora_job
 from cyxnode.prepare.spec import FinetuneSpec

@@ -4,11 +4,11 @@ import pytest
 import trio
 from msgspec import structs
 
-from cyxnode.client.asking import find_model
-from cyxnode.client.chat.hosts import Hosts
-from cyxnode.client.chat.naming import hub_model
 from cyxnode.client.network.survey import heard_members
 from cyxnode.client.requester.queue import ask_providers
+from cyxnode.extensions.serving.buyer.asking import find_model
+from cyxnode.extensions.serving.buyer.chat.hosts import Hosts
+from cyxnode.extensions.serving.buyer.chat.naming import hub_model
 from cyxnode.gateway.refusals import Refused
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.messages.conversation import Answered, Prompt

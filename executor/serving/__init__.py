@@ -1,1 +1,0 @@
-"""Serves language models: their registry, their back ends, and the inference jobs that use them."""

@@ -1,0 +1,159 @@
+"""Finds the adapter of one of the buyer's fine-tuning jobs, and downloads it if necessary."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import msgspec
+import trio
+
+from .....client.limits import CHECKPOINT_POLL_S, ID_SHOWN, JOB_PREFIX_MIN_CHARS
+from .....client.record.entries import RunLink
+from .....client.requester.adapter import AdapterPlan, plan_of_job, write_adapter_config, write_adapter_weights
+from .....client.requester.integrity import set_aside_damaged
+from .....client.requester.job_index import JobIndex
+from .....client.requester.script_results import adapter_folders, is_script
+from .....client.requester.session import JobSession
+from .....common.files import read_or_map
+from .....common.text import plain
+from .....protocol.errors import LocalError, file_errors
+from .....protocol.units import NodeId
+from .....scheduler.buyer.log.job_log import JobLog, read_job_log, read_submissions
+from ..asking import HostedModel
+from .adapter_folder import base_of, read_adapter
+
+_SUFFIX = re.compile(r"(.+):(?:base|(?:checkpoint|ckpt-step)-([0-9]{1,9}))")
+
+
+@dataclass(frozen=True, slots=True)
+class AdapterName:
+    """The parts of SOURCE, SOURCE:checkpoint-STEP or SOURCE:base. OpenAI's spelling ckpt-step-STEP works too."""
+
+    text: str
+    source: str
+    step: int | None = None
+    is_base: bool = False
+
+    @staticmethod
+    def parse(text: str) -> AdapterName:
+        if (match := _SUFFIX.fullmatch(text)) is None:
+            return AdapterName(text, text)
+        return AdapterName(text, match[1], None if match[2] is None else int(match[2]), match[2] is None)
+
+    def select(self, adapter: HostedModel) -> HostedModel:
+        """Return the adapter under this name, or its base model if the name asks for that."""
+        return replace(base_of(adapter) if self.is_base else adapter, name=self.text)
+
+
+def find_job(job_index: JobIndex, source: str) -> JobLog | None:
+    """Return the job with this id, id prefix or run name. A very short prefix is more likely a mistyped model."""
+    job_log = job_index.lookup(source, whole_run=True)
+    if job_log is None or job_log.placed is None:
+        return None
+    return job_log if len(source) >= JOB_PREFIX_MIN_CHARS or job_log.placed.name == source else None
+
+
+def job_of_folder(job_index: JobIndex, folder: Path) -> JobLog | None:
+    """Return the latest job that wrote its adapter, or one of its checkpoints, to `folder`."""
+    folder = folder.resolve()
+    if folder.name.startswith("checkpoint-"):
+        folder = folder.parent
+    if job_index.journal is None:
+        return None
+    for number, submission in read_submissions(job_index.journal):
+        if submission.adapter and (job_log := read_job_log(job_index.journal, number)) is not None:
+            plan = msgspec.json.decode(plan_of_job(job_log, job_index.folder), type=AdapterPlan)
+            if plan.folder_for(job_log.name, job_index.results_folder(job_log)).resolve() == folder:
+                return job_log
+    return None
+
+
+def with_origin(adapter: HostedModel, job_log: JobLog | None) -> HostedModel:
+    """Add which node has trained an adapter, and to which nodes that job was limited."""
+    if job_log is None or job_log.placed is None:
+        return adapter
+    trainer = None if job_log.bound is None else NodeId(job_log.bound.worker)
+    return replace(adapter, trainer=trainer, only=frozenset(map(NodeId, job_log.placed.nodes)))
+
+
+async def job_adapter(session: JobSession, job_log: JobLog, name: AdapterName) -> HostedModel:
+    """Return a job's adapter or checkpoint, after waiting for it if the job still runs. Raises LocalError."""
+    assert job_log.placed is not None
+    if job_log.placed.run and RunLink.decode(job_log.placed.run).round_index is not None:
+        folder = _combined_adapter(session.job_index, job_log, name)
+        adapter = await trio.to_thread.run_sync(read_adapter, folder, name.text)
+    elif job_log.placed.adapter:
+        job = job_log.name
+        weights = await (_result(session, job) if name.step is None else _checkpoint(session, job, name.step))
+        plan = plan_of_job(job_log, session.folder)
+        adapter = await trio.to_thread.run_sync(_read_result, plan, weights, name.text)
+    elif is_script(job_log.kind):
+        folder = await _script_adapter(session, job_log.name, name.step)
+        adapter = await trio.to_thread.run_sync(read_adapter, folder, name.text)
+    else:
+        fix = "give a job of `cyxnode finetune`, or an adapter's folder"
+        raise LocalError(f"job {job_log.name[:ID_SHOWN]} is not a fine-tuning", field="model", fix=fix)
+    return name.select(with_origin(adapter, session.job_index.find(job_log.name)))
+
+
+def _combined_adapter(job_index: JobIndex, job_log: JobLog, name: AdapterName) -> Path:
+    """Return the adapter's folder of a multi-node run, in which each job has trained only a part."""
+    record = job_index.record(job_log)
+    if record is None or name.step is not None or not (folder := record.files().get("adapter")):
+        fix = "give the folder of the run's adapter, once the run has ended"
+        raise LocalError(f"job {job_log.name[:ID_SHOWN]} is one part of a multi-node run", field="model", fix=fix)
+    return Path(folder)
+
+
+async def _script_adapter(session: JobSession, job: str, step: int | None) -> Path:
+    """Return the one adapter that a script has saved outside of its checkpoints, or in the checkpoint of `step`."""
+    result = await session.result(job, checkpoints=step is not None)
+    folders = adapter_folders(result.files)
+    wanted_name = None if step is None else f"checkpoint-{step}"
+    folders = [path for path in folders if (path.name if path.name.startswith("checkpoint-") else None) == wanted_name]
+    if len(folders) == 1:
+        return folders[0]
+    fix = "let the script save a PEFT adapter in safetensors format, or give JOB:checkpoint-STEP"
+    if folders:
+        fix = f"give the folder of one, such as {plain(str(folders[0]))}"
+    raise LocalError(f"job {job[:ID_SHOWN]} has {len(folders) or 'no'} adapters", field="model", fix=fix)
+
+
+async def _result(session: JobSession, job: str) -> Path:
+    job_log = session.job_index.find(job)
+    files = session.job_index.results(job_log)
+    damage: list[str] = await trio.to_thread.run_sync(set_aside_damaged, files) if job_log.ended else []
+    if not job_log.ended or "weights" not in files or damage:
+        result = await session.result(job)
+        if "weights" not in result.files:
+            problem = f"job {job[:ID_SHOWN]} has no adapter: {result.reason or result.status}"
+            raise LocalError(problem, field="model", fix=f"see cyxnode job explain {job[:ID_SHOWN]}")
+        return Path(result.files["weights"])
+    return Path(files["weights"])
+
+
+async def _checkpoint(session: JobSession, job: str, step: int) -> Path:
+    has_ended = False
+    while step not in (paths := session.checkpoints(job)):
+        if has_ended or step < max(paths, default=0):
+            steps = ", ".join(map(str, sorted(paths)))
+            fix = f"choose one of the steps {steps}" if paths else "train with --save-steps"
+            raise LocalError(f"job {job[:ID_SHOWN]} has no checkpoint of step {step}", field="model", fix=fix)
+        with trio.move_on_after(CHECKPOINT_POLL_S):  # Following a job downloads its checkpoints.
+            await session.ended(job)
+            has_ended = True
+    return paths[step]
+
+
+def _read_result(plan: str, weights: Path, name: str) -> HostedModel:
+    """Export a job's weights anew, since the user may have moved or changed the job's output folder."""
+    with (
+        file_errors(weights.parent, field="model", fix="make it writable, or free some disk space"),
+        TemporaryDirectory(dir=weights.parent, ignore_cleanup_errors=True) as folder,
+    ):
+        write_adapter_config(msgspec.json.decode(plan, type=AdapterPlan).config, Path(folder))
+        write_adapter_weights(read_or_map(weights), Path(folder))
+        return read_adapter(Path(folder), name)

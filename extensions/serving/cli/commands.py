@@ -1,0 +1,39 @@
+"""Adds `submit infer`, the flags of release 0.1.0, and the commands that a finished fine-tuning suggests."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from ....cli.extension import CommandExtension
+from ....common.installer import shell_line
+
+
+class ServingCommands(CommandExtension):
+    def extend(self, name: str, command: click.Command) -> None:
+        if name == "submit" and isinstance(command, click.Group):
+            from .infer import submit_infer
+            from .legacy.infer import extend_infer
+
+            command.add_command(submit_infer)
+            extend_infer(submit_infer)
+        if name == "models":
+            from .legacy.models import extend_models
+
+            extend_models(command)
+
+    def adapter_hints(self, folder: str) -> list[str]:
+        """Return the commands that work with an adapter. The last is the chat, if any node can serve it."""
+        from ..buyer.chat.adapter_folder import has_hub_base, read_limitations
+
+        adapter = shell_line(folder)
+        limitations = read_limitations(Path(folder))
+        if limitations.gguf:
+            return [f"to merge it   cyxnode export {adapter} --output FOLDER"]
+        can_chat = has_hub_base(Path(folder)) and not limitations.chat
+        hints = [
+            f"to serve it   cyxnode models add NAME --from {adapter}",
+            f"for Ollama    cyxnode export {adapter} --format gguf --output NAME.gguf",
+        ]
+        return [*hints, f"to chat       cyxnode chat --model {adapter}"] if can_chat else hints

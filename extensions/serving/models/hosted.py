@@ -1,0 +1,130 @@
+"""The files of the models that buyers request, their size and their first load."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass, replace
+from hashlib import sha256
+from pathlib import Path
+
+import trio
+from msgspec import structs
+
+from ....executor.data.gguf_header import read_gguf_header
+from ....executor.limits import MODEL_FILE_MAX_BYTES, MODEL_TEST_TOKENS
+from ....protocol.errors import ExecutionFailed, LocalError
+from ....protocol.inference import InferTask, TokensGenerated
+from ....protocol.limits.hosting import HOSTED_CONTEXT_USUAL
+from ....protocol.ports.machine import BlobFile
+from ..gguf.conversion import SERVED_QUANTISATIONS, ChatSettings, ConversionReport
+from ..gguf.location import K_QUANTS
+from .adding import known_quantisation
+from .gguf_files import check_projector
+from .kinds.llama import LlamaSource
+from .memory import check_fits_budget
+from .registry import ModelRegistry
+from .served import ServedModel
+from .sizing import ModelSize, choose_size
+
+
+@dataclass(frozen=True, slots=True)
+class HostedFiles:
+    """A converted base model and adapter, which the blob store has verified."""
+
+    base: BlobFile
+    adapter: BlobFile | None
+    size: ModelSize
+    chat: ChatSettings
+    projector: str = ""  # the path of a vision projector
+    text_only: HostedFiles | None = None  # the same model without it, in case llama.cpp cannot load it
+
+
+async def fit_model(
+    registry: ModelRegistry,
+    header_path: Path,
+    plan: ConversionReport,
+    adapter_bytes: int,
+    older_sizes: dict[str, int] | None = None,
+) -> ModelSize:
+    """Return the most accurate quantisation that fits the idle device, or the smallest if RAM can hold the rest.
+
+    `header_path` is a temporary file with the model's GGUF header. `older_sizes` are those of cached conversions,
+    which take the place of the K-quants. Raises LocalError or ExecutionFailed.
+    """
+    file_sizes = dict(zip(SERVED_QUANTISATIONS, plan.sizes, strict=False))
+    if older_sizes:
+        file_sizes = {name: size for name, size in file_sizes.items() if name not in K_QUANTS} | older_sizes
+    digest = sha256(await trio.Path(header_path).read_bytes()).digest()
+    if any(size <= MODEL_FILE_MAX_BYTES for size in plan.sizes):
+        os.truncate(header_path, plan.sizes[0])  # llama.cpp wants the tensors within the file. A hole takes no disk.
+    return await choose_size(
+        llama_source(registry), registry.loaded_models, [header_path], file_sizes, adapter_bytes, digest
+    )
+
+
+async def check_weights_fit(registry: ModelRegistry, weight_bytes: int) -> None:
+    """Raise LocalError if a published model is too large even without a context, so that it is not downloaded."""
+    fix = "choose a smaller quantisation, or a node with more memory"
+    if weight_bytes > MODEL_FILE_MAX_BYTES:
+        raise LocalError(f"it has more than {MODEL_FILE_MAX_BYTES} bytes", fix=fix)
+    uses_gpu = await llama_source(registry).supports_gpu()
+    try:
+        check_fits_budget(weight_bytes, registry.loaded_models.capacity_bytes(uses_gpu=uses_gpu))
+    except ExecutionFailed as error:
+        raise LocalError(error.message, fix=fix) from None
+
+
+async def fit_published(registry: ModelRegistry, paths: list[Path], quantisation: str) -> ModelSize:
+    """Return the contexts with which a published model's shards fit the idle device. Raises LocalError."""
+    header = await trio.to_thread.run_sync(read_gguf_header, paths[0])
+    file_bytes = sum(path.stat().st_size for path in paths)
+    quantisation = known_quantisation(quantisation.removeprefix("UD-") or header.quantisation)
+    return await choose_size(llama_source(registry), registry.loaded_models, paths, {quantisation: file_bytes}, 0)
+
+
+async def with_projector(
+    registry: ModelRegistry, files: HostedFiles, paths: list[Path], projector: Path
+) -> HostedFiles:
+    """Add a vision projector to a published model's shards.
+
+    Raises LocalError if it is none, or if it would push the model off its device or below the usual context.
+    """
+    text_size = files.size
+    await trio.to_thread.run_sync(check_projector, projector, text_size.header)
+    file_sizes = {text_size.quantisation: text_size.file_bytes}
+    size = await choose_size(
+        llama_source(registry), registry.loaded_models, paths, file_sizes, 0, projector=str(projector)
+    )
+    needed_context = min(max(text_size.contexts), HOSTED_CONTEXT_USUAL)
+    if size.limit_bytes != text_size.limit_bytes or max(size.contexts) < needed_context:
+        raise LocalError("does not fit into the memory beside the model", field="mmproj", fix="leave it out")
+    return replace(files, size=size, projector=str(projector), text_only=files)
+
+
+async def warm_up(registry: ModelRegistry, entry: ServedModel) -> None:
+    """Load a hosted model and measure the throughput that sets its price, unless other work leaves it no room."""
+    loaded_models = registry.loaded_models
+    if entry.availability is None or loaded_models.is_paused or not loaded_models.fits(entry.process):
+        return
+    dimensions = entry.availability.dimensions
+    task = InferTask(prompts=("1, 2, 3, 4, 5,",), plain=not dimensions, dimensions=dimensions)
+    is_measured = bool(entry.speed.tokens_per_s_micro)
+    await registry.unload_idle()  # ends a process that the model's own has replaced
+    async with loaded_models.use(entry.process):
+        pass  # A session would wait only for a limited time.
+    for tokens in (2, MODEL_TEST_TOKENS):  # The first response also pages in the weights and compiles kernels.
+        async with registry.session(entry.registered.id, structs.replace(task, num_predict=tokens)) as session:
+            (response,) = await session.generate(_discard)
+        if is_measured:
+            return
+    entry.speed.measure(response)
+
+
+async def _discard(event: TokensGenerated) -> None:
+    await trio.lowlevel.checkpoint()
+
+
+def llama_source(registry: ModelRegistry) -> LlamaSource:
+    source = registry.source_of("gguf")
+    assert isinstance(source, LlamaSource)
+    return source
