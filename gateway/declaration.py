@@ -5,10 +5,10 @@ from ..common.extensions import Extension, TopCommand
 EXTENSION = Extension(
     commands={
         "studio": TopCommand(
-            "cyxnode.cli.studio.studio:studio", "Fine-tune, compare runs and chat in a browser.", before="demo"
+            "cyxnode.gateway.cli.studio.studio:studio", "Fine-tune, compare runs and chat in a browser.", before="demo"
         ),
         "gateway": TopCommand(
-            "cyxnode.cli.gateway.gateway:gateway",
+            "cyxnode.gateway.cli.gateway.gateway:gateway",
             "Serve OpenAI-, Anthropic- and Ollama-compatible APIs.",
             before="market",
         ),

@@ -54,7 +54,7 @@ import json, sys
 from pathlib import Path
 from types import SimpleNamespace
 import cyxnode.cli.main, cyxnode.gateway.app, cyxnode.gateway.server, cyxnode.client.compose
-from cyxnode.cli.gateway.gateway import _local_models
+from cyxnode.gateway.cli.gateway.gateway import _local_models
 
 assert _local_models(SimpleNamespace(places=[sys.executable], profile=SimpleNamespace(home=Path("/none"))))
 print(json.dumps([name for name in ("torch", "numpy", "transformers") if name in sys.modules]))

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from cyxnode.cli.gateway.keys import FOLDER
 from cyxnode.gateway.auth.keys import Keys
+from cyxnode.gateway.cli.gateway.keys import FOLDER
 from support.gateway.browsers import FAINT_TEXTS, FITS_WIDTH
 from support.processes.commands import until
 

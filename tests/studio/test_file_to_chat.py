@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from cyxnode.cli.gateway.keys import keys_of
+from cyxnode.gateway.cli.gateway.keys import keys_of
 from support.gateway.studio_world import Studio, start_quoted_run
 from support.processes.commands import cyxnode, until
 from support.processes.other_platforms import LIKE_WINDOWS, running_as

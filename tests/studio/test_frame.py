@@ -2,8 +2,8 @@
 
 import pytest
 
-from cyxnode.cli.gateway.keys import FOLDER
 from cyxnode.gateway.auth.keys import Keys
+from cyxnode.gateway.cli.gateway.keys import FOLDER
 from cyxnode.gateway.limits import DRAFTS_MAX
 from support.gateway.browsers import FAINT_TEXTS, strict_page
 from support.gateway.studio_world import Studio

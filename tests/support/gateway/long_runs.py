@@ -11,9 +11,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from cyxnode.cli.gateway.keys import FOLDER
 from cyxnode.client.record.store import RunRecord
 from cyxnode.gateway.auth.keys import Keys
+from cyxnode.gateway.cli.gateway.keys import FOLDER
 from cyxnode.gateway.runs.stored import KeyRuns, StoredRun
 from support.gateway.studio_world import Studio
 

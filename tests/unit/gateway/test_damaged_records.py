@@ -6,10 +6,10 @@ import pytest
 import structlog
 from structlog.testing import CapturingLogger
 
-from cyxnode.cli.gateway.keys import keys_of
 from cyxnode.gateway.auth.budgets import Budgets
 from cyxnode.gateway.auth.keys import digest_of
 from cyxnode.gateway.auth.orders import Orders
+from cyxnode.gateway.cli.gateway.keys import keys_of
 from cyxnode.gateway.files.files import Files
 from cyxnode.node.checks.machine import check_gateway_records
 from cyxnode.protocol.errors import DamagedRecord

@@ -13,28 +13,28 @@ from urllib.parse import urlsplit
 import click
 import trio
 
-from ...client.account import Account, find_account
-from ...client.compose import check_network
-from ...client.config import load_config
-from ...client.network.admission import NotAMember
-from ...client.network.membership import joined_invite
-from ...client.requester.offline import OfflineSession, open_offline_session
-from ...client.requester.session import JobSession, open_session
-from ...common.http_server import serve_asgi, url_of
-from ...common.text import plain
-from ...gateway.auth.keys import Keys
-from ...gateway.server import LIMITS
-from ...gateway.studio.setup.home_setup import HomeSetup
-from ...ledger.client.routes import means_removed
-from ...protocol.errors import LocalError, TransientError
-from ...protocol.units import MicroCyx
-from ...scheduler.wire.supervision import plain_nursery
-from ..browser import has_browser, is_remote_shell, open_in_browser
+from ....cli.browser import has_browser, is_remote_shell, open_in_browser
+from ....cli.options.serving import print_ready
+from ....client.account import Account, find_account
+from ....client.compose import check_network
+from ....client.config import load_config
+from ....client.network.admission import NotAMember
+from ....client.network.membership import joined_invite
+from ....client.requester.offline import OfflineSession, open_offline_session
+from ....client.requester.session import JobSession, open_session
+from ....common.http_server import serve_asgi, url_of
+from ....common.text import plain
+from ....ledger.client.routes import means_removed
+from ....protocol.errors import LocalError, TransientError
+from ....protocol.units import MicroCyx
+from ....scheduler.wire.supervision import plain_nursery
+from ...auth.keys import Keys
+from ...server import LIMITS
+from ...studio.setup.home_setup import HomeSetup
 from ..gateway.keys import FOLDER
 from ..gateway.server_record import ServerRecord
 from ..gateway.serving import build_app
 from ..gateway.session_keys import revoke_stale_keys
-from ..options.serving import print_ready
 from .access import HOST, KEY_FILE, listen, owner_key
 from .local import open_local_network
 from .options import StudioOptions

@@ -7,9 +7,9 @@ import pytest
 import trio
 
 from cyxnode.cli.browser import has_browser
-from cyxnode.cli.gateway.keys import keys_of
-from cyxnode.cli.studio import sign_in, studio
-from cyxnode.cli.studio.access import KEY_FILE, KEY_NAME, listen, owner_key
+from cyxnode.gateway.cli.gateway.keys import keys_of
+from cyxnode.gateway.cli.studio import sign_in, studio
+from cyxnode.gateway.cli.studio.access import KEY_FILE, KEY_NAME, listen, owner_key
 from cyxnode.protocol.errors import LocalError
 from support.harness.patience import HANG_S, until
 from support.processes.commands import assert_one_line, in_process

@@ -9,21 +9,21 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ...common.options import Heading, option, stacked
-from ...protocol.errors import LocalError
-from ...protocol.hosts import is_loopback
-from ...protocol.units import MicroCyx
-from ...scheduler.buyer.auction.sellers import Sellers
-from ..submit.options import BuyerOptions, node_option
-from ..submit.prices import parse_budget
+from ....cli.submit.options import BuyerOptions, node_option
+from ....cli.submit.prices import parse_budget
+from ....common.options import Heading, option, stacked
+from ....protocol.errors import LocalError
+from ....protocol.hosts import is_loopback
+from ....protocol.units import MicroCyx
+from ....scheduler.buyer.auction.sellers import Sellers
 from .keys import FOLDER
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
 
-    from ...client.requester.session import JobSession
-    from ...gateway.app import GatewayContext
-    from ...gateway.studio.setup.home_setup import HomeSetup
+    from ....client.requester.session import JobSession
+    from ...app import GatewayContext
+    from ...studio.setup.home_setup import HomeSetup
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,13 +99,13 @@ async def build_app(
     setup: HomeSetup | None = None,
 ) -> tuple[ASGIApp, GatewayContext]:
     """Build the gateway of a session, to be served on `host`. `budget` is the maximum price of one conversation."""
-    from ...client.requester.offline import OfflineSession
-    from ...gateway.app import GatewayContext
-    from ...gateway.app import gateway as gateway_app
-    from ...gateway.auth.budgets import Budgets
-    from ...gateway.auth.keys import Keys
-    from ...gateway.routing.market import Market
-    from ...gateway.routing.router import Router
+    from ....client.requester.offline import OfflineSession
+    from ...app import GatewayContext
+    from ...app import gateway as gateway_app
+    from ...auth.budgets import Budgets
+    from ...auth.keys import Keys
+    from ...routing.market import Market
+    from ...routing.router import Router
 
     service = session.service
     sellers = Sellers() if isinstance(session, OfflineSession) else await service.resolve(options.node)

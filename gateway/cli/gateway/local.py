@@ -11,12 +11,12 @@ from pathlib import Path
 
 import click
 
-from ...client.local.network import open_network
-from ...client.profile import Profile
-from ...client.seeds import SeedSources
-from ...common.installer import shell_line
-from ...extensions.serving.models.home_registry import register_model
-from ..demo.demo import timed_printer
+from ....cli.demo.demo import timed_printer
+from ....client.local.network import open_network
+from ....client.profile import Profile
+from ....client.seeds import SeedSources
+from ....common.installer import shell_line
+from ....extensions.serving.models.home_registry import register_model
 
 NODES = 2  # Both serve every model: one responds, and the other verifies or takes over.
 

@@ -2,8 +2,8 @@
 
 import os
 
-from cyxnode.cli.gateway.session_keys import create_session_key
 from cyxnode.gateway.auth.keys import Keys
+from cyxnode.gateway.cli.gateway.session_keys import create_session_key
 
 
 def test_a_new_gateway_revokes_only_the_keys_of_killed_ones(tmp_path):

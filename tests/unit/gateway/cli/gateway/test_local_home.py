@@ -4,8 +4,8 @@ import shlex
 from contextlib import nullcontext
 from types import SimpleNamespace
 
-from cyxnode.cli.gateway import local
-from cyxnode.cli.gateway.keys import keys_of
+from cyxnode.gateway.cli.gateway import local
+from cyxnode.gateway.cli.gateway.keys import keys_of
 
 
 async def test_the_printed_command_adds_a_key_to_the_temporary_home(command, capsys, monkeypatch):

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from cyxnode.cli.gateway.keys import keys_of
-from cyxnode.cli.gateway.session_keys import create_session_key
-from cyxnode.cli.studio import server
 from cyxnode.client.account import find_account
 from cyxnode.client.network.membership import save_membership
+from cyxnode.gateway.cli.gateway.keys import keys_of
+from cyxnode.gateway.cli.gateway.session_keys import create_session_key
+from cyxnode.gateway.cli.studio import server
 from cyxnode.gateway.studio.setup import home_setup
 from cyxnode.gateway.studio.setup.routes import _stage
 from cyxnode.ledger.client import locators

@@ -13,17 +13,17 @@ from pathlib import Path
 
 import trio
 
-from ...client.account import Account
-from ...client.config import load_config
-from ...client.local.processes import ChildProcess, stop
-from ...client.profile import Profile
-from ...client.seeds import SeedSources
-from ...common.hints import extra_command
-from ...node.network import local
-from ...node.network.state import NetworkFolder
-from ...node.process import NodeProcess
-from ...protocol.errors import LocalError
-from ...scheduler.wire.supervision import plain_nursery
+from ....client.account import Account
+from ....client.config import load_config
+from ....client.local.processes import ChildProcess, stop
+from ....client.profile import Profile
+from ....client.seeds import SeedSources
+from ....common.hints import extra_command
+from ....node.network import local
+from ....node.network.state import NetworkFolder
+from ....node.process import NodeProcess
+from ....protocol.errors import LocalError
+from ....scheduler.wire.supervision import plain_nursery
 
 NODES = {"node": ("--display-name", "Local worker"), "juror": local.JUROR_OPTIONS}
 """The options of each node, by identity. Only one sells, since two would offer the same GPU memory twice."""

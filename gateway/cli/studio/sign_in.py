@@ -16,8 +16,8 @@ import trio
 from starlette.responses import PlainTextResponse, RedirectResponse
 from starlette.types import Receive, Scope, Send
 
-from ...common.http_server import HttpLimits, open_listeners, serve_asgi, url_of
-from ...common.wsl import is_wsl2
+from ....common.http_server import HttpLimits, open_listeners, serve_asgi, url_of
+from ....common.wsl import is_wsl2
 from .access import HOST
 
 SIGN_IN_TIMEOUT_S = 120.0

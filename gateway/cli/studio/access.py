@@ -7,8 +7,8 @@ from pathlib import Path
 
 import trio
 
-from ...common.files import write_atomically
-from ...gateway.auth.keys import Keys
+from ....common.files import write_atomically
+from ...auth.keys import Keys
 from ..gateway.keys import FOLDER
 
 HOST = "127.0.0.1"
@@ -37,7 +37,7 @@ def owner_key(folder: Path) -> str:
 
 async def listen(folder: Path, port: int | None) -> list[trio.SocketListener]:
     """Listen on `port`. Without one, take the identity's last port, or a free one if that is in use."""
-    from ...common.http_server import listen_or_fall_back
+    from ....common.http_server import listen_or_fall_back
 
     listeners = await listen_or_fall_back(HOST, port, _last_port(folder))
     write_atomically(folder / _PORT_FILE, str(listeners[0].socket.getsockname()[1]).encode())

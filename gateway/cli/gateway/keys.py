@@ -7,16 +7,16 @@ from pathlib import Path
 
 import click
 
-from ...client.profile import identity_folder
-from ...common.options import stacked
-from ...common.text import plain
-from ...gateway.auth.budgets import Budgets, Spent
-from ...gateway.auth.keys import Key, Keys
-from ...gateway.limits import KEY_RATE_MAX
-from ...protocol.errors import DamagedRecord, LocalError
-from ...protocol.units import MicroCyx, format_cyx
-from ..options.settings import home_option, name_option
-from ..submit.prices import parse_budget
+from ....cli.options.settings import home_option, name_option
+from ....cli.submit.prices import parse_budget
+from ....client.profile import identity_folder
+from ....common.options import stacked
+from ....common.text import plain
+from ....protocol.errors import DamagedRecord, LocalError
+from ....protocol.units import MicroCyx, format_cyx
+from ...auth.budgets import Budgets, Spent
+from ...auth.keys import Key, Keys
+from ...limits import KEY_RATE_MAX
 
 FOLDER = "gateway-keys"
 _identity_options = stacked(home_option, name_option("requester"))

@@ -8,14 +8,14 @@ from functools import partial
 import click
 from click.core import ParameterSource
 
-from ...common.options import Heading, option
-from ...common.platforms import is_linux, needs_linux
-from ...protocol.errors import LocalError
+from ....cli.options.seeding import IN_HOME, seed_options
+from ....cli.options.serving import ready_options, run_with_graceful_stop
+from ....cli.options.settings import bundled, faucet_option, profile_options
+from ....cli.submit.prices import parse_budget
+from ....common.options import Heading, option
+from ....common.platforms import is_linux, needs_linux
+from ....protocol.errors import LocalError
 from ..gateway.serving import purchase_options
-from ..options.seeding import IN_HOME, seed_options
-from ..options.serving import ready_options, run_with_graceful_stop
-from ..options.settings import bundled, faucet_option, profile_options
-from ..submit.prices import parse_budget
 from .access import HOST, PORT
 from .options import StudioOptions
 
@@ -56,8 +56,8 @@ def studio(options: StudioOptions) -> None:
         _check_local(click.get_current_context(), options)
         home = options.profile.home.absolute() / LOCAL_HOME
         options = replace(options, profile=replace(options.profile, home=home, key=None))
-    from ...gateway.studio.setup.home_setup import graceful_stop_s
-    from ...node.status.page.web import require_page
+    from ....node.status.page.web import require_page
+    from ...studio.setup.home_setup import graceful_stop_s
     from .server import serve
 
     require_page()

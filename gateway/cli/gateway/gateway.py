@@ -13,21 +13,21 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
-from ...protocol.errors import LocalError
-from ...protocol.hosts import is_loopback
-from ...protocol.limits.compute import CONTEXT_MAX
-from ...protocol.units import MicroCyx
-from ..options.seeding import IN_HOME, seed_options
-from ..options.serving import listen_option, print_ready, ready_options, run_with_graceful_stop
-from ..options.settings import bundled, faucet_option, profile_options
-from ..submit.prices import parse_budget
+from ....cli.options.seeding import IN_HOME, seed_options
+from ....cli.options.serving import listen_option, print_ready, ready_options, run_with_graceful_stop
+from ....cli.options.settings import bundled, faucet_option, profile_options
+from ....cli.submit.prices import parse_budget
+from ....protocol.errors import LocalError
+from ....protocol.hosts import is_loopback
+from ....protocol.limits.compute import CONTEXT_MAX
+from ....protocol.units import MicroCyx
 from .keys import keys
 from .server_record import ServerRecord
 from .serving import ServingOptions, build_app, purchase_options
 from .session_keys import SESSION_KEY_NAME, create_session_key
 
 if TYPE_CHECKING:
-    from ...scheduler.buyer.service import BuyerService
+    from ....scheduler.buyer.service import BuyerService
     from .local import LocalModel
 
 PORT = 8321
@@ -96,9 +96,9 @@ gateway.add_command(keys)
 
 def _local_models(options: GatewayOptions) -> list[LocalModel]:
     """Return the models that --local serves, downloading and converting them if necessary."""
-    from ...extensions.serving.export.export import servable_model
-    from ...extensions.serving.gguf.location import FILES, is_server
-    from ...extensions.serving.models.home_registry import name_of
+    from ....extensions.serving.export.export import servable_model
+    from ....extensions.serving.gguf.location import FILES, is_server
+    from ....extensions.serving.models.home_registry import name_of
     from .local import LocalModel
 
     models_folder = options.profile.home / FILES
@@ -106,7 +106,7 @@ def _local_models(options: GatewayOptions) -> list[LocalModel]:
     models = list[LocalModel]()
     for source in options.places or [MODEL]:
         if is_server(source):
-            from ...extensions.serving.backends.server import models_at
+            from ....extensions.serving.backends.server import models_at
 
             context_lengths = trio.run(models_at, source)
             models += [LocalModel(name, source, min(context, CONTEXT_MAX)) for name, context in context_lengths.items()]
@@ -117,9 +117,9 @@ def _local_models(options: GatewayOptions) -> list[LocalModel]:
 
 async def _serve(options: GatewayOptions, models: list[LocalModel], budget: MicroCyx, stop: trio.Event) -> None:
     """Serve the API until `stop` is set, and then end all contracts with workers immediately."""
-    from ...client.requester.session import JobSession
-    from ...gateway.server import serve_app
-    from ...scheduler.wire.supervision import plain_nursery
+    from ....client.requester.session import JobSession
+    from ....scheduler.wire.supervision import plain_nursery
+    from ...server import serve_app
 
     async with _join_network(options, models) as (service, folder), plain_nursery() as nursery:
         session = JobSession(service, nursery, folder)
@@ -169,7 +169,7 @@ async def _join_network(options: GatewayOptions, models: list[LocalModel]) -> As
 
 def _greeting(url: str, key: str, models: list[str]) -> str:
     """Return the startup message, with shell commands that are ready to paste."""
-    from ...extensions.serving.buyer.asking import OWN_MODEL_HINT
+    from ....extensions.serving.buyer.asking import OWN_MODEL_HINT
 
     model = models[0] if models else "MODEL"
     body = f'{{"model": "{model}", "messages": [{{"role": "user", "content": "Hello!"}}]}}'

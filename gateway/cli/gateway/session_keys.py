@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from ...gateway.auth.keys import Keys
+from ...auth.keys import Keys
 
 SESSION_KEY_NAME = "session"
 

@@ -25,7 +25,7 @@ def test_hangups_start_a_graceful_stop_and_never_cut_it_short(command, monkeypat
         os.write(2, b"a log line")
 
     monkeypatch.setattr("cyxnode.node.status.page.web.require_page", lambda: None)
-    monkeypatch.setattr("cyxnode.cli.studio.server.serve", serve)
+    monkeypatch.setattr("cyxnode.gateway.cli.studio.server.serve", serve)
     stderr = os.dup(2)
     try:
         if not under_nohup:

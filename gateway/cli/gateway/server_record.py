@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ...common.files import write_atomically
-from ...ledger.locks import FileLock
+from ....common.files import write_atomically
+from ....ledger.locks import FileLock
 
 
 class ServerRecord:
