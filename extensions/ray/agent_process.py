@@ -1,4 +1,4 @@
-"""`python -m cyxnode.extensions.ray.agent_process CYXNODE TORCH PLAN`: the agent that a Ray actor starts on a cluster machine.
+"""The agent process that a Ray actor starts on a cluster machine, with the arguments CYXNODE TORCH PLAN.
 
 It opens and measures the machine's slots as a node would, writes one byte to its standard input (the actor's socket),
 and serves the node. If the machine cannot be used, the last line of its standard error says why.
@@ -50,9 +50,10 @@ def versions() -> tuple[str, str]:
     The cyxnode version includes a digest of the computing code, because different checkouts share a version number. The
     torch version omits the build, because a CPU node may have GPU machines.
     """
-    root = Path(__file__).resolve().parents[1]
+    root = Path(__file__).resolve().parents[2]
     digest = sha256()
-    for file in sorted(file for package in ("executor", "protocol") for file in (root / package).rglob("*.py")):
+    packages = ("executor", "extensions/ray", "protocol")
+    for file in sorted(file for package in packages for file in (root / package).rglob("*.py")):
         digest.update(file.read_bytes())
     return f"{__version__} (source {digest.hexdigest()[:8]})", importlib.metadata.version("torch").partition("+")[0]
 

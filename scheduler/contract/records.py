@@ -141,7 +141,7 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def confirms_delivery(self) -> bool:
-        """Whether the buyer says when it has `saved`. `worker/scripts/delivery.py` then decides how long it stays."""
+        """Whether the buyer says when it has `saved`. Its `KindService` then decides how long it stays."""
         return self.script is not None and self.script.confirms_delivery
 
     @property

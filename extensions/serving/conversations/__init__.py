@@ -1,1 +1,1 @@
-"""Serves prompts under conversation contracts."""
+"""Both sides of a conversation: a contract whose buyer signs for each response, so that it needs no jury."""

@@ -77,8 +77,8 @@ def main(folder: str, sandbox: str) -> None:
     is_quantized = any(b'"U8"' in header or b'"F8_E4M3"' in header for header, _ in job.shards)
     if job.nf4 is not None or (is_quantized and job.step == "model"):
         tempfile.tempdir = "/tmp"  # torch looks for this folder, which is not writable here
-        import_module("..program.nf4", __package__)  # torch reads /proc while it is imported
-        import_module("..data.quantized_loading", __package__)
+        import_module("cyxnode.executor.program.nf4")  # torch reads /proc while it is imported
+        import_module("cyxnode.executor.data.quantized_loading")
     if job.step == "model" and job.quantisation in K_QUANTS:
         load_encoder()
     _confine(folder, job, sandbox)

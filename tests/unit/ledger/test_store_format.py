@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from cyxnode.gateway.auth.keys import Keys
 from cyxnode.ledger.identity_journal import open_node_journal
 from cyxnode.ledger.journal import open_database
 from cyxnode.ledger.journal_copy import open_copy
@@ -19,7 +18,6 @@ from support.harness.databases import needs_plyvel, plyvel
 STORES = {
     "journal": lambda path: open_node_journal(path).close(),
     "local chain": lambda path: ChainStore(path).close(),
-    "gateway store": lambda path: Keys(path).add("laptop"),
 }
 
 

@@ -1,1 +1,1 @@
-"""The `chat` command."""
+"""The commands `chat` and `eval`."""

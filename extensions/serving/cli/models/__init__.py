@@ -1,1 +1,1 @@
-"""The `models` and `market` commands."""
+"""The `models` command."""

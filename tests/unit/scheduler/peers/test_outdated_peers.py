@@ -1,46 +1,18 @@
 """A provider below the oldest supported release gets no work, and the buyer is told which node needs an update."""
 
+# ruff: noqa: F811 -- `releases` is a fixture
+
 import pytest
 import trio
-from msgspec import structs
 
 from cyxnode.client.network.survey import heard_members
 from cyxnode.client.requester.queue import ask_providers
-from cyxnode.extensions.serving.buyer.asking import find_model
-from cyxnode.extensions.serving.buyer.chat.hosts import Hosts
-from cyxnode.extensions.serving.buyer.chat.naming import hub_model
-from cyxnode.gateway.refusals import Refused
 from cyxnode.protocol.errors import LocalError
-from cyxnode.protocol.messages.conversation import Answered, Prompt
-from cyxnode.protocol.messages.deal import AcceptAnswer
-from cyxnode.scheduler.buyer.auction.sellers import ANYBODY, Sellers
+from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.peers.versions import is_outdated, too_old_text
-from cyxnode.scheduler.worker.bidding import offers
-from cyxnode.scheduler.worker.bidding.offers import OfferSource
-from support.gateway.gateway_lines import open_router, say
-from support.market.conversation_world import conversations, serving
+from support.market.announced_releases import NEEDS_UPDATE, releases  # noqa: F401
 from support.market.group_world import WEAK_MACHINE, open_group, until
 from support.market.node_world import MACHINE, sample_request
-from support.models.inference_models import ask
-from support.network.sample_messages import OFFERED
-
-NEEDS_UPDATE = r"pc\d runs cyxnode 0\.5\.0 and needs an update to 0\.6\.0 or later"
-
-
-@pytest.fixture
-def releases(monkeypatch):
-    """The release that the nodes on each kind of machine announce, by its rate. Others announce this one."""
-
-    def with_release(source, *arguments):
-        offer = capability(source, *arguments)
-        if release := by_rate.get(offer.rate_micro_per_s):
-            return structs.replace(offer, version=release, models=(OFFERED,))
-        return offer
-
-    by_rate = {}
-    capability = OfferSource.capability
-    monkeypatch.setattr(OfferSource, "capability", with_release)
-    return by_rate
 
 
 def test_only_release_numbers_below_the_minimum_are_outdated():
@@ -50,15 +22,11 @@ def test_only_release_numbers_below_the_minimum_are_outdated():
 
 
 @pytest.mark.slow
-async def test_every_command_names_the_only_provider_if_it_is_outdated(autojump_clock, releases):
+async def test_a_price_and_the_queue_name_the_only_provider_if_it_is_outdated(autojump_clock, releases):
     releases[MACHINE.rate] = "0.5.0"
     async with open_group(MACHINE) as (group, _), group.command() as (service, _):
         with pytest.raises(LocalError, match=NEEDS_UPDATE):
             await service.priced(sample_request())
-        with pytest.raises(LocalError, match=NEEDS_UPDATE):
-            await find_model(service, OFFERED.name)
-        with pytest.raises(LocalError, match=NEEDS_UPDATE):
-            await Hosts(service).prepare(hub_model("hf.co/a/b", has_members=True), ANYBODY)
         (provider,) = await ask_providers(service.presence, list(heard_members(service.presence, ())))
         assert provider.state == "unknown" and "ask its owner to update" in provider.detail
 
@@ -94,24 +62,3 @@ async def test_a_claim_waits_for_the_update_of_its_only_juror_and_says_so(autoju
         releases.clear()
         await juror.node.presence.announce_capability()
         await job.assert_ends_by_itself()
-
-
-@pytest.mark.slow
-async def test_a_gateway_names_the_outdated_node_that_serves_a_model(autojump_clock, monkeypatch):
-    monkeypatch.setattr(offers, "__version__", "0.5.0")
-    async with open_router() as (router, _):
-        with pytest.raises(Refused, match=r"runs cyxnode 0\.5\.0"):
-            await say(router, "a")
-
-
-async def test_a_buyer_of_release_0_4_that_opens_a_conversation_is_told_to_update(autojump_clock):
-    async with conversations() as world:
-        await world.add("provider", serving())
-        wire = (await world.add("old buyer")).party.wire
-        job = world.start("old buyer", "provider").job
-        stream = await wire.transport.open_stream(world.id("provider"), "/cyx/1/conversation")
-        await stream.send(wire.seal(AcceptAnswer(job=job, units=0, signature=bytes(64))))
-        await stream.send(wire.seal(Prompt(job=job, number=1, task=ask("Hello"), reply=b"")))
-        answer = (await wire.receive(stream, Answered, within_s=10)).message
-        assert (answer.number, answer.outcome, answer.units) == (1, "refused", 0)
-        assert "runs cyxnode 0.4.0 and needs an update to 0.6.0" in answer.reason

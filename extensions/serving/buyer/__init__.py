@@ -1,0 +1,1 @@
+"""Buys responses: chats, inference jobs and evaluations."""

@@ -1,0 +1,1 @@
+"""The commands that serve, query and export language models."""

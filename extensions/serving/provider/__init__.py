@@ -1,0 +1,1 @@
+"""Connects the models to a running node, and reports on them."""
