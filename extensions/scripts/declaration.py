@@ -11,7 +11,7 @@ EXTENSION = Extension(
         "LogReading": "cyxnode.extensions.scripts.buyer.logs:ScriptLogs",
         # The provider
         "KindHosting": "cyxnode.extensions.scripts.provider.host:ScriptHosting",
-        "NodeFacts": "cyxnode.extensions.scripts.provider.grants:ScriptFacts",
+        "StatusFacts": "cyxnode.extensions.scripts.provider.grants:ScriptFacts",
         "DoctorChecks": "cyxnode.extensions.scripts.provider.checks:ScriptChecks",
         "GpuChecks": "cyxnode.extensions.scripts.provider.gpu_checks:ScriptGpuChecks",
         # The commands

@@ -32,7 +32,7 @@ EXTENSION = Extension(
         "ModelServing": "cyxnode.extensions.serving.provider.serving:RegistryServing",
         "InteractiveSelling": "cyxnode.extensions.serving.conversations.worker:ConversationSelling",
         "TextGeneration": "cyxnode.extensions.serving.text.generation:TorchGeneration",
-        "NodeFacts": "cyxnode.extensions.serving.provider.facts:ModelFacts",
+        "StatusFacts": "cyxnode.extensions.serving.provider.facts:ModelFacts",
         "DoctorChecks": "cyxnode.extensions.serving.provider.checks:ModelChecks",
         "GpuChecks": "cyxnode.extensions.serving.provider.gpu_checks:CompletionChecks",
         # The commands

@@ -12,7 +12,7 @@ Consent = tuple[tuple[str, ...], tuple[DamagedRecord, ...]]
 """The names of the homes whose code a node may run, and the records of consent that cannot be read."""
 
 
-class NodeFacts:
+class StatusFacts:
     """Reads the files in a node's `folder`, so it works whether or not the node runs."""
 
     def consent(self, folder: Path) -> Consent:
@@ -27,16 +27,16 @@ class NodeFacts:
 
 
 def has_jobs_that_a_pause_ends(folder: Path) -> bool:
-    return any(facts.has_jobs_that_a_pause_ends(folder) for facts in parts(NodeFacts))
+    return any(facts.has_jobs_that_a_pause_ends(folder) for facts in parts(StatusFacts))
 
 
 def pause_notes(folder: Path) -> list[str]:
-    return [note for facts in parts(NodeFacts) for note in facts.pause_notes(folder)]
+    return [note for facts in parts(StatusFacts) for note in facts.pause_notes(folder)]
 
 
 def script_consent(folder: Path) -> Consent:
     """Return the consent that the owner of the node in `folder` has given."""
-    return next(filter(any, (facts.consent(folder) for facts in parts(NodeFacts))), ((), ()))
+    return next(filter(any, (facts.consent(folder) for facts in parts(StatusFacts))), ((), ()))
 
 
 def scripts_text(home_names: Sequence[str]) -> str:

@@ -239,7 +239,8 @@ for path in ("/usr/x", "/app/cyxnode/executor/x", sys.prefix + "/x", "/x"):
     except OSError:
         continue
     sys.exit(path)
-assert sorted(os.listdir("/app/cyxnode")) == "__init__.py common constraints.txt executor install.py protocol".split()
+visible_parts = "__init__.py common constraints.txt executor extensions gateway install.py protocol"
+assert sorted(os.listdir("/app/cyxnode")) == visible_parts.split()
 assert os.getuid() == 65534
 assert len([name for name in os.listdir("/proc") if name.isdigit()]) <= 2
 print(sorted(os.environ))

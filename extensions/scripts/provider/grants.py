@@ -24,7 +24,7 @@ from ....client.network.enrolment import HOME_KEY_FILE, home_key
 from ....client.network.membership import joined_invite
 from ....common.files import move_durably, write_atomically
 from ....common.records import read_json, reporting_damage
-from ....node.status.extension import Consent, NodeFacts
+from ....node.status.extension import Consent, StatusFacts
 from ....protocol.errors import DamagedRecord, LocalError, file_errors
 from ....protocol.hosts import is_on_loopback
 from ....protocol.members.fingerprint import home_fingerprint
@@ -172,7 +172,7 @@ def _writing(folder: Path) -> AbstractContextManager[None]:
     return file_errors(folder / CONSENT_FOLDER, field="home", fix="check its owner, mode and free space")
 
 
-class ScriptFacts(NodeFacts):
+class ScriptFacts(StatusFacts):
     def consent(self, folder: Path) -> Consent:
         with suppress(LocalError):  # The home's commands report a damaged invite.
             if (grants := ScriptGrants.of(folder)) is not None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ....node.status.extension import NodeFacts
+from ....node.status.extension import StatusFacts
 
 
-class ModelFacts(NodeFacts):
+class ModelFacts(StatusFacts):
     def pause_notes(self, folder: Path) -> list[str]:
         from ....executor.device.local_servers import is_local
         from ..models.home_registry import registry_folders

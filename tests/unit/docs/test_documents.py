@@ -23,7 +23,7 @@ SCRIPTS = ROOT / "scripts"
 PAGES = sorted((ROOT / "docs").rglob("*.md"))
 DOCUMENTS = [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "CONTRIBUTING.md", *PAGES]
 FOLDERS = (
-    "common|prepare|node|protocol|scheduler|p2p|executor|ledger|bootstrap|client|gateway|cli|simulation|"
+    "common|prepare|node|protocol|scheduler|p2p|executor|ledger|bootstrap|client|extensions|gateway|cli|simulation|"
     "scripts|benchmarks|examples|tests|docs|packaging|web/src"
 )
 

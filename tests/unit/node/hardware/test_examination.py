@@ -58,7 +58,7 @@ async def test_two_ranks_run_or_are_reported_as_skipped(models, runs_ranks, reas
 
 
 async def test_a_missing_precision_and_a_missing_library_are_reported(monkeypatch):
-    monkeypatch.setattr(examination, "check_script", passing_check)
+    monkeypatch.setattr("cyxnode.extensions.scripts.provider.gpu_checks.check_script", passing_check)
     monkeypatch.setattr(examination, "find_spec", lambda name: None)
     monkeypatch.setattr(GpuExamination, "_check_precision", passing_check)
     slot = SimpleNamespace(vram_mb=0, precisions=("float32",))

@@ -151,7 +151,7 @@ def test_a_script_dies_with_its_node_even_while_suspended(tmp_path) -> None:
         trio.run(main)
     """
     with subprocess.Popen(
-        [sys.executable, "-c", program], stdout=subprocess.PIPE, cwd=Path(__file__).parents[3]
+        [sys.executable, "-c", program], stdout=subprocess.PIPE, cwd=Path(__file__).parents[4]
     ) as node:
         node.stdout.readline()
         sandbox = next(each for each in psutil.Process(node.pid).children() if is_bubblewrap(each))  # not its `du`

@@ -28,7 +28,7 @@ from cyxnode.scheduler.peers.service import PresenceService
 from support.harness.command_line import Command, refused
 from support.serving.model_registries import gguf_record
 
-EXAMPLES = Path(__file__).parents[4] / "examples"
+EXAMPLES = Path(__file__).parents[6] / "examples"
 PRICES = ("--price", "0.002")
 
 

@@ -1,4 +1,4 @@
-"""The readers in `protocol/phrases/` understand the sentences that today's source builds."""
+"""The readers in `protocol/phrases/` understand the sentences that the core and its extensions build."""
 
 import ast
 from pathlib import Path
@@ -7,7 +7,7 @@ import pytest
 
 from cyxnode.protocol.errors import LocalError, VersionMismatch
 from cyxnode.protocol.messages.trade import DeclineCause, Reason
-from cyxnode.protocol.phrases.hints import decline_cause, split_wait, with_wait
+from cyxnode.protocol.phrases.hints import PHRASES, decline_cause, split_wait, with_wait
 from cyxnode.protocol.phrases.refusals import decode_refusal, prompt_refusal, refuser_version
 from cyxnode.scheduler.peers.versions import too_old_text
 
@@ -82,9 +82,16 @@ def test_every_cause_and_wait_is_read_from_a_decline_that_workers_send():
     assert [split_wait(with_wait("busy", wait_ms)) for wait_ms in (1, 60_001)] == [("busy", 60), ("busy", 120)]
 
 
-@pytest.mark.parametrize("module", ["text/writing", "text/vectors", "serving/backends/llama_cpp/stream"])
+def test_the_phrases_that_select_a_fix_occur_in_the_workers_source():
+    paths = [*(ROOT / "scheduler" / "worker").rglob("*.py"), *(ROOT / "extensions" / "scripts" / "worker").glob("*.py")]
+    source = "".join(path.read_text() for path in (*paths, ROOT / "extensions/scripts/provider/consent.py"))
+    source += too_old_text("the provider", "0.5.0")  # The buyer puts this in place of an outdated node's bid.
+    assert not [words for _, words in PHRASES.values() if words not in source]
+
+
+@pytest.mark.parametrize("module", ["text/writing", "text/vectors", "backends/llama_cpp/stream"])
 def test_each_engines_refusal_of_a_long_prompt_is_read(module):
-    errors = [prompt_refusal(str(error)) for error in Source(f"executor/{module}").errors()]
+    errors = [prompt_refusal(str(error)) for error in Source(f"extensions/serving/{module}").errors()]
     assert (7, (7, 7), "at most 7") in [
         (error.index, error.token_counts, error.fix) for error in errors if error.is_too_long
     ]
