@@ -78,6 +78,11 @@ class _Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag_field=
         return getattr(self, "first_step", 0) + getattr(self, "first_batch", 0)
 
     @property
+    def needs_secrets(self) -> bool:
+        """Whether its worker gets values from the buyer that travel outside the order."""
+        return bool(getattr(self, "secret_names", ()))
+
+    @property
     def noun(self) -> str:
         """The word before the `title` in a job's description."""
         return self.kind

@@ -19,7 +19,7 @@ from ...protocol.limits.deal import LATENESS_FACTOR
 from ...protocol.limits.trade import CHAIN_REREAD_S
 from ...protocol.messages.queue import QueueEntry
 from ...protocol.messages.trade import Reason
-from ...protocol.order import ScriptOrder, encode_order
+from ...protocol.order import encode_order
 from ...protocol.problems import Problem
 from ...protocol.units import NodeId, format_cyx
 from ..contract.events import Bound, Kept, Named, Reached, Sent, clipped
@@ -216,7 +216,7 @@ class JobSeller:
         if plan.needs_consent:
             detail = f"{len(plan.failed_contracts)} claims failed; the last: {plan.cause}"
             raise ask_buyer(job, Blocker.of(BlockerCause.STOPPED, detail))
-        if isinstance(order := plan.request.order, ScriptOrder) and order.secret_names and not plan.request.secrets:
+        if plan.request.order.needs_secrets and not plan.request.secrets:
             raise CannotResume("no worker had received its secrets, which are never stored", fix="submit it again")
         blobs = dict(plan.request.blobs)
         for cid in plan.request.order.blobs:
