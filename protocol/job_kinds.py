@@ -14,6 +14,8 @@ class KindTraits:
 
     unit: tuple[str, str] = ("unit", "units")
     """The singular and plural of what its contract counts."""
+    result: str = ""
+    """The key of its result among its buyer's files."""
     pool: bytes = b""
     """The pool in which it alone is sold, if it has one. That hides it from the nodes of releases that lack it."""
     is_interactive: bool = False
@@ -53,13 +55,23 @@ class KindTraits:
 
 KINDS: dict[JobKind, KindTraits] = {
     "train": KindTraits(
-        unit=("step", "steps"), has_instalments=True, is_queued=True, has_steady_steps=True, has_weights=True
+        unit=("step", "steps"),
+        result="weights",
+        has_instalments=True,
+        is_queued=True,
+        has_steady_steps=True,
+        has_weights=True,
     ),
-    "predict": KindTraits(unit=("batch", "batches"), has_instalments=True, is_queued=True, has_steady_steps=True),
-    "infer": KindTraits(counts_tokens=True),
-    "converse": KindTraits(is_interactive=True, is_tried_first=False, is_verifiable=False, counts_tokens=True),
+    "predict": KindTraits(
+        unit=("batch", "batches"), result="outputs", has_instalments=True, is_queued=True, has_steady_steps=True
+    ),
+    "infer": KindTraits(result="answers", counts_tokens=True),
+    "converse": KindTraits(
+        result="answers", is_interactive=True, is_tried_first=False, is_verifiable=False, counts_tokens=True
+    ),
     "script": KindTraits(
         unit=("second", "seconds"),
+        result="manifest",
         pool=SCRIPT_POOL,
         is_queued=True,
         needs_queue=True,
@@ -70,6 +82,7 @@ KINDS: dict[JobKind, KindTraits] = {
         counts_seconds=True,
     ),
 }
+INTERACTIVE_KINDS = tuple(name for name, declared in KINDS.items() if declared.is_interactive)
 _UNKNOWN = KindTraits()
 
 

@@ -18,7 +18,7 @@ from ...common.files import move_durably, write_atomically
 from ...common.text import size_text
 from ...protocol.errors import LocalError, file_errors
 from ...protocol.evidence.replies import open_replies
-from ...protocol.units import JobKind
+from ...protocol.job_kinds import traits
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.request import JobResult
 from ...scheduler.contract.start_comparison import comparison_json
@@ -31,14 +31,6 @@ from .saved_checkpoints import checkpoints_json, write_checkpoints
 from .script_results import SCRIPT_FILES
 
 _FOLDER_FIX = "free some disk space, or choose another folder"
-RESULT_KINDS: Mapping[JobKind, str] = {
-    "train": "weights",
-    "predict": "outputs",
-    "infer": "answers",
-    "converse": "answers",
-    "script": "manifest",
-}
-"""The key in RESULTS or SCRIPT_FILES that each kind of job produces."""
 
 
 def ensure_writable(folder: Path) -> Path:
@@ -80,7 +72,7 @@ def save_result(result: JobResult, folder: Path) -> dict[str, str]:
         folder.mkdir(parents=True, exist_ok=True)
         if result.result is not None:
             staging_path = _staging_path(folder, result.result)
-            kind = RESULT_KINDS[result.kind]
+            kind = traits(result.kind).result
             path = folder / f"{result.name}.{(RESULT_FILES | SCRIPT_FILES)[kind]}"
             if kind == "answers":
                 # With the token ids, `receipt verify` can rebuild the bytes that the receipt's hash covers.
@@ -141,7 +133,7 @@ def _staging_path(folder: Path, result: bytes | memoryview) -> Path:
 
 def replies_of(result: JobResult) -> list[dict[str, Any]]:
     """Return an inference job's completions in prompt order, or an empty list for other jobs."""
-    if RESULT_KINDS[result.kind] != "answers" or result.result is None:
+    if traits(result.kind).result != "answers" or result.result is None:
         return []
     return [
         {

@@ -125,7 +125,7 @@ def disk_mb(kind: str, data_mb: int, state_mb: int, units: int, saved_mb: int = 
     A training job also needs the minimum number of checkpoints, and two copies of the states drawn for verification: in
     the checkpoint file and in the blob store. A script's folder exists twice, as blobs and unpacked.
     """
-    data_mb *= 2 if kind == "script" else 1
+    data_mb *= 2 if traits(kind).runs_buyers_code else 1
     checkpoints = min(units + 1, CHECKPOINTS_MIN + 2 * REBUILT_KEPT) if traits(kind).has_weights else 0
     return max(1, data_mb + (RESULT_COPIES + checkpoints) * state_mb + SAVED_COPIES * saved_mb)
 

@@ -228,7 +228,7 @@ class ServedConversation:
         """Start generating the response to a valid prompt."""
         response = PendingResponse(self.usage, self._salted(prompt))
         pool = model_pool(self.usage.order.model)
-        if self.leaser is not None and not self.leaser.take_for_prompt(self.contract.job, pool):
+        if self.leaser is not None and not self.leaser.take_for_prompt(self.contract.job, "converse", pool):
             self.end()  # Another buyer has taken the slot in the meantime.
         else:
             self.response = response

@@ -158,9 +158,9 @@ class SlotLeaser:
                 lease.stake = largest_deposit(terms, self.config)
         return award.job in self.active_leases
 
-    def take_for_prompt(self, job: JobId, pool: bytes) -> bool:
+    def take_for_prompt(self, job: JobId, kind: JobKind, pool: bytes) -> bool:
         """Return whether a conversation may begin a response. Its lease does not suffice once a job wants the slot."""
-        return not self.sharing_obstacle(pool) and self.take(job, "converse", pool)
+        return not self.sharing_obstacle(pool) and self.take(job, kind, pool)
 
     def _lease(self, job: JobId, group: Group, kind: str, pool: bytes) -> Lease | None:
         if job in self.active_leases or not self.is_free_for(kind, pool, group):

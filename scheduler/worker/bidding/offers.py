@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from .... import __version__
 from ....protocol.contract.pools import precision_of
-from ....protocol.job_kinds import kind_of_pool
+from ....protocol.job_kinds import INTERACTIVE_KINDS, kind_of_pool
 from ....protocol.limits.compute import MODELS_OFFERED_MAX
 from ....protocol.limits.presence import SLOT_GROUPS_MAX
 from ....protocol.limits.shared import MICRO
@@ -76,7 +76,7 @@ class OfferSource:
         hubs = self.data.hub.hubs
         offers = self.leaser.compute.offers() if self.serves_models else ()
         model = next((model_offer for model_offer in offers if pool in model_offer.pools), None)
-        kinds = ("train", "predict") if precision else ("infer", *(("converse",) if model else ()))
+        kinds = ("train", "predict") if precision else ("infer", *(INTERACTIVE_KINDS if model else ()))
         return Offer(
             kinds=frozenset((own_kind,) if own_kind else kinds),
             memory_mb=min(member.memory_mb for member in group) if precision else slot.judging_mb,

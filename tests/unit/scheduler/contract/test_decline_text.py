@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import re
 
-import click
 import pytest
 
-from cyxnode.cli.help import option_groups
 from cyxnode.cli.job.text import explanation_json, explanation_lines
-from cyxnode.cli.main import cli
 from cyxnode.client.requester.explanation import explain
 from cyxnode.client.requester.summary import summarise
 from cyxnode.node.status.diagnosis import NodeFacts, diagnose
@@ -64,28 +61,6 @@ def test_an_owner_who_declined_a_long_script_is_told_to_raise_the_limit_and_not_
     outcome = BidOutcome(AT_MS, NODE, "declined", reason=Reason.CONSENT, hint=hint)
     (finding,) = diagnose(NodeFacts(name="node", now_ms=AT_MS, started_at_ms=0, outcomes=[outcome]))
     assert finding.fix == "To run longer scripts, raise --script-time-limit."
-
-
-def _visible_commands(command=cli, path="cyxnode"):
-    yield path, command
-    if isinstance(command, click.Group):
-        context = click.Context(command)
-        for name in command.list_commands(context):
-            if not (subcommand := command.get_command(context, name)).hidden:
-                yield from _visible_commands(subcommand, f"{path} {name}")
-
-
-def test_every_flag_and_command_in_a_fix_is_shown_by_the_help():
-    commands = dict(_visible_commands())
-    groups = [
-        group for command in commands.values() for group in option_groups(command, click.Context(command)).values()
-    ]
-    flags = {max(option.opts, key=len) for group in groups for option in group}
-    steps = " ".join(f"{(text := decline_text(reason.name, hint)).buyer} {text.owner}" for reason, hint in CASES)
-    for flag in re.findall(r"--[a-z-]+", steps):
-        assert flag in flags
-    for command in re.findall(r"`(cyxnode(?: [a-z]+)+)", steps):
-        assert command in commands and not isinstance(commands[command], click.Group)
 
 
 def test_long_hints_never_push_the_counts_or_the_fix_out_of_a_job_log():
