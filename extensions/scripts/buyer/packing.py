@@ -24,6 +24,7 @@ from ....protocol.envelope.cid import CHUNK_BYTES, cid_of, cid_of_leaves, leaf_o
 from ....protocol.errors import LocalError, file_errors
 from ....protocol.limits.scripts import INPUT_BLOBS_MAX, MANIFEST_MAX_BYTES
 from ....protocol.scripts import FileEntry, Manifest
+from ..ports import EMPTY_FOLDER_FILE
 from .selection import READ_FIX, Selection
 
 OWN_BLOB_MIN_BYTES = 512 * 1024
@@ -34,7 +35,6 @@ OWN_BLOBS_MAX = (
 SPLIT_MIN_BYTES = 32 * 1024
 MAPPED_MIN_BYTES = 32 * 1024**2  # A smaller file is copied, so that the user may edit it while the job waits.
 MAPPED_FILES_MAX = 100  # Each holds a file descriptor.
-EMPTY_FOLDER_FILE = ".keep"  # A manifest has no folders, and a script may expect the one for its output.
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,6 +19,7 @@ from ....common.files import move_durably, write_atomically
 from ....protocol.errors import RemoteError
 from ....protocol.ports.machine import BlobFile, Blobs
 from ....protocol.scripts import HOME_FILES, TMP_FILES, FileEntry, Manifest, ScriptResult
+from ..ports import EMPTY_FOLDER_FILE
 from . import limits
 
 INPUTS = "inputs.json"  # the size, the time of last change and the SHA-256 of each uploaded file
@@ -38,6 +39,9 @@ async def unpack_files(job_folder: Path, manifest: Manifest, blobs: Blobs, earli
     for entry in manifest.files:
         path = partial / entry.path
         try:
+            if _marks_empty_folder(entry):
+                os.makedirs(path.parent, exist_ok=True)
+                continue
             digest = await _write_file(path, entry, blobs)
         except OSError as error:
             if error.errno in _NAME_ERRORS:
@@ -56,6 +60,11 @@ async def unpack_files(job_folder: Path, manifest: Manifest, blobs: Blobs, earli
             partial.rename(job_folder / "files")
 
     await trio.to_thread.run_sync(finish)
+
+
+def _marks_empty_folder(entry: FileEntry) -> bool:
+    """Return whether the buyer's packing has added a file. Unlike a user's own file of that name, it has the time 0."""
+    return entry.modified_ns == 0 and not entry.size and entry.path.endswith(f"/{EMPTY_FOLDER_FILE}")
 
 
 async def _restore(job_folder: Path, earlier: ScriptResult, blobs: Blobs) -> None:

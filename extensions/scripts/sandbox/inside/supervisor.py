@@ -56,6 +56,7 @@ def main() -> None:
         folders = [os.open(path, os.O_RDONLY) for path in ("/proc", "/dev/shm")]
         socket.send_fds(channel, [b'{"is_ready": true}'], [listener.fileno(), *folders])
     proxies = dict.fromkeys(("http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"), proxy_url)
+    os.environ.pop("LC_CTYPE", None)  # Python sets it when it starts without a locale. It would override LANG.
     os.environ.update(proxies | request["variables"])
     problem_reader, problem_writer = os.pipe()
     script_pid = os.fork()
