@@ -49,6 +49,19 @@ class DiskRoom:
 
     async def make_room_on_disk(self, size: int) -> bool:
         """Evict until `size` bytes fit above the disk's reserve, and return whether they do."""
+        return await self._may_fit_on_disk(size) and await self._evict_until_fits(size)
+
+    async def _may_fit_on_disk(self, size: int) -> bool:
+        """Return whether `size` bytes could fit the disk once the cached blobs and the idle caches are deleted."""
+        if size <= max(0, self.storage.free_bytes()) or self.storage.lacks_inodes():
+            return True  # A cache may free inodes, whatever its size.
+        await self.storage.wait_for_empty_trash()
+        sizes = await self.storage.measure()
+        cache_sizes = [sizes.get(cache) for cache in self.storage.idle_caches()]
+        blob_bytes = max(0, self.store.room() - self.store.unused_bytes()) if self.store else 0
+        return None in cache_sizes or size <= self.storage.free_bytes() + blob_bytes + sum(filter(None, cache_sizes))
+
+    async def _evict_until_fits(self, size: int) -> bool:
         while size > max(0, self.storage.free_bytes()):
             if not await self.evict(size):
                 return False
@@ -56,6 +69,8 @@ class DiskRoom:
 
     async def make_room_for_folder(self, folder: Path, size: int) -> bool:
         """Evict until a new folder fits the disk and the scripts' share, and return whether it does."""
+        if not await self._may_fit_on_disk(size):
+            return False
         if self.settings().disk_bytes is not None:
             sizes = await self.storage.measure() | {folder: 0}  # An interrupted unpacking starts again.
             idle_caches = self.storage.idle_caches()
@@ -66,4 +81,4 @@ class DiskRoom:
                 if not await self.storage.evict_cache():
                     return False
                 sizes = {path: each for path, each in sizes.items() if path.exists()}
-        return await self.make_room_on_disk(size)
+        return await self._evict_until_fits(size)

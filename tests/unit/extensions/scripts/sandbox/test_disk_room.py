@@ -137,3 +137,22 @@ async def test_what_a_script_writes_into_its_cache_during_a_measurement_counts_a
 
     monkeypatch.setattr(Storage, "measure", slow_measure)
     assert (await job.run(is_judged.wait)).cause == "disk"
+
+
+@pytest.mark.parametrize("disk_bytes", [None, 15 * MB])
+async def test_an_upload_that_cannot_fit_the_disk_costs_no_cache(tmp_path, monkeypatch, disk_bytes) -> None:
+    node = ScriptNode(tmp_path, disk_bytes=disk_bytes)
+    await node.output(writing(5, "/cache/model"))
+    cache = node.folder / "caches" / HOME.hex()
+    cached = await node.blobs.put(os.urandom(5 * MB), until_ms=0)
+    node.blobs.spare(cached, FOREVER_MS)
+
+    def free_bytes(_: Storage) -> int:
+        return 11 * MB - (node.blobs.size(cached) or 0) - 5 * MB * cache.exists()
+
+    monkeypatch.setattr(Storage, "free_bytes", free_bytes)
+    with pytest.raises(DiskFull, match="no room for the script's folder"):
+        await node.job(files={"data": bytes(12 * MB)})
+    assert (node.blobs.size(cached), cache.exists()) == (5 * MB, True)
+    await node.job(files={"data": bytes(10 * MB)})
+    assert (node.blobs.size(cached), cache.exists()) == (None, False)
