@@ -24,6 +24,7 @@ from . import MESSAGE_MAX_BYTES
 FOLDERS = "/data"  # holds the job's `files`, `home` and `tmp`
 _ARCHIVE = "more-files.tar"
 _NAMES_SHOWN = 5  # per reason for leaving files out
+_NAMES_MAX_CHARS = 360  # With its reason, a line must fit the 512 characters of a message's text.
 _ENVIRONMENT_MARKERS = {"pyvenv.cfg", "conda-meta"}
 _TAR_ENTRY_BYTES = 8_192  # at most, for a header with a long name and for padding
 _TOOL_FOLDER = re.compile(
@@ -242,8 +243,15 @@ class Collector:
 
 
 def _first_names(names: list[str]) -> str:
-    more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
-    return ", ".join(f"{name!r:.70}" for name in sorted(names)[:_NAMES_SHOWN]) + more
+    """List as many whole names as fit a line of the result, and count the others."""
+    shown_names = list[str]()
+    for name in map(repr, sorted(names)):
+        if len(shown_names) < _NAMES_SHOWN and len(", ".join([*shown_names, name])) <= _NAMES_MAX_CHARS:
+            shown_names.append(name)
+    if not shown_names:
+        return f"{len(names)} with {'paths' if len(names) > 1 else 'a path'} too long to show"
+    other_count = len(names) - len(shown_names)
+    return ", ".join(shown_names) + (f" and {other_count} more" if other_count else "")
 
 
 def _is_aside(source: str, status: os.stat_result) -> bool:

@@ -6,6 +6,7 @@ import io
 import json
 import os
 import tarfile
+import textwrap
 import time
 
 import pytest
@@ -353,3 +354,19 @@ async def test_a_job_continues_with_the_files_links_and_times_of_an_earlier_one(
         "earlier later earlier earlier 9\n1000.0 1000.0 ['data', 'edited', 'epoch3', 'last', 'main.py']\n"
     )
     assert {"epoch3", "cyxnode-tmp/state", "more-files.tar"} < set(await job.collect(is_final=True))
+
+
+@pytest.mark.parametrize(
+    ("folder_chars", "shown_count", "ending"),
+    [(1, 5, " and 2 more"), (100, 3, " and 4 more"), (400, 0, "7 with paths too long to show")],
+)
+async def test_what_is_left_out_is_named_by_whole_paths_and_counted(
+    tmp_path, folder_chars, shown_count, ending
+) -> None:
+    folder = "/".join(textwrap.wrap("d" * folder_chars, 200))
+    paths = [f"{folder}/link-{number}" for number in range(7)]
+    job = await ScriptNode(tmp_path).job(f"import os; os.makedirs({folder!r}); [os.symlink('x', p) for p in {paths}]")
+    await job.output()
+    await job.collect(is_final=True)
+    names = ", ".join(map(repr, paths[:shown_count]))
+    assert job.collected.left_out == (f"{names}{ending} (a link, or not a regular file)",)
