@@ -136,7 +136,7 @@ class Proxy:
         if target not in self._noted_hosts and len(self._noted_hosts) < limits.PROXY_NOTES_MAX:
             self._noted_hosts.add(target)
             command = f"{cyxnode_command('up')} --add-script-host {shlex.quote(str(target))}"
-            fix = f"The node's owner allows it with `{command}`, which needs no restart."
+            fix = f"If the script needs it, the node's owner allows it with `{command}`, which needs no restart."
             self._note(f"A connection was refused: {target} {problem}. {fix}")
         return _Refused(f"403 {target} {problem}")
 

@@ -33,6 +33,7 @@ _FIXED_VARIABLES = {
     "UV_PYTHON_INSTALL_MIRROR": "https://github.com/astral-sh/python-build-standalone/releases/download",
     "XDG_CACHE_HOME": CACHE,  # Hugging Face, torch.hub, pip and uv
     "HF_TOKEN_PATH": f"{HOME}/.huggingface/token",  # A login must not outlive its job in the cache.
+    "HF_UPDATE_DOWNLOAD_COUNTS": "0",  # The proxy would refuse this counter of `datasets`, and the log name its host.
     "TRITON_CACHE_DIR": f"{CACHE}/triton",
     "TORCHINDUCTOR_CACHE_DIR": f"{CACHE}/inductor",
     "CUDA_CACHE_PATH": f"{CACHE}/cuda",

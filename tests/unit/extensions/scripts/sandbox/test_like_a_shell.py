@@ -72,6 +72,7 @@ DIFFERENCES = {
         "$NO_PROXY",
     ],
     "The tools would ask a host that the proxy refuses.": [
+        "$HF_UPDATE_DOWNLOAD_COUNTS",
         "$UV_PYTHON_INSTALL_MIRROR",
         "$PIP_DISABLE_PIP_VERSION_CHECK",
     ],

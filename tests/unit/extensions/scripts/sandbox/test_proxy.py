@@ -143,3 +143,18 @@ def test_a_host_is_normalized() -> None:
 def test_a_wrong_host_is_refused_with_the_syntax(text) -> None:
     with pytest.raises(LocalError, match=r"--script-host: .* is not a host \(fix: write a name"):
         check_host(text)
+
+
+@needs_bubblewrap
+@pytest.mark.slow
+async def test_the_download_counter_of_datasets_is_not_offered_as_a_fix(tmp_path, server) -> None:
+    port, _ = server
+    script = f"""
+        import datasets.config, datasets.load
+        datasets.config.S3_DATASETS_BUCKET_PREFIX = "http://localhost:{port}"
+        datasets.load.increase_load_count("json")
+        raise SystemExit("an unrelated failure")
+    """
+    job = await ScriptNode(tmp_path).job(script, variables=THROUGH_PROXY)
+    assert (await job.run()).code == 1
+    assert job.log.endswith("an unrelated failure\n") and "--add-script-host" not in job.log
