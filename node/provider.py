@@ -90,6 +90,8 @@ async def open_provider(
     GpuMissing if the node's GPU cannot be used yet.
     """
     check_simulated(config)
+    servings = parts(ModelServing)  # This imports much, which must not hold up a node that already bids.
+    hostings = [] if config.judge_only or config.simulated is not None else parts(KindHosting)
     key_pair, folder = config.profile.identity()
     peers = seeds(config.profile.home, config.bootstrap, folder)
     host, port = config.listen
@@ -133,7 +135,7 @@ async def open_provider(
             as_measured_transport(ports.transport), config.listen, config.upnp, notify, config.public_address
         ) as forwarding,
         _open_compute(config, notify) as (compute, devices),
-        _open_kind_hosts(config, folder, ports) as kind_hosts,
+        _open_kind_hosts(hostings, config, folder, ports) as kind_hosts,
         open_node(
             ports, compute, await final_settings(ports, compute, price_rule), devices.models, is_audit, kind_hosts
         ) as node,
@@ -153,7 +155,7 @@ async def open_provider(
         nursery.start_soon(
             report_reachability, as_measured_transport(ports.transport), notify, node.presence.announce_capability, port
         )
-        for serving in parts(ModelServing):
+        for serving in servings:
             serving.start(config, node, devices.served, hubs)
         nursery.start_soon(serve_evictions, node, folder)
         if follower is not None:
@@ -194,8 +196,9 @@ def cpu_settings_of(config: ProviderConfig) -> CpuSettings:
 
 
 @asynccontextmanager
-async def _open_kind_hosts(config: ProviderConfig, folder: Path, ports: Ports) -> AsyncIterator[list[KindHost]]:
-    hostings = [] if config.judge_only or config.simulated is not None else parts(KindHosting)
+async def _open_kind_hosts(
+    hostings: list[KindHosting], config: ProviderConfig, folder: Path, ports: Ports
+) -> AsyncIterator[list[KindHost]]:
     async with AsyncExitStack() as stack:
         yield [await stack.enter_async_context(hosting.open(config, folder, ports)) for hosting in hostings]
 

@@ -18,7 +18,7 @@ from dataclasses import replace
 from importlib import import_module
 from typing import TYPE_CHECKING, assert_never, cast
 
-from ...common.extensions import parts, required_part
+from ...common.extensions import required_part
 from ...common.frame_stack import reserves_frames
 from ...protocol.causes import shortened
 from ...protocol.errors import CyxError, DeviceFailed, ExecutionFailed
@@ -180,7 +180,6 @@ class WorkerService(Service):
 
             self._training = work
             self._programs = programs
-            parts(TextGeneration)  # A forked worker then need not import it.
             self._startup = startup
             determinism.pin_torch()
             self._device = self._open_gpu(options) if self._gpu else description.CPU

@@ -22,7 +22,7 @@ class LoadedModel(Protocol):
 
 
 class TextGeneration(ABC):
-    """Loads captured language models. The worker imports it before it gives up access to files."""
+    """Loads captured language models."""
 
     @abstractmethod
     def load(self, model: ModelFiles, task: InferTask, device: torch.device) -> LoadedModel:

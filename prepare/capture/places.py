@@ -21,7 +21,7 @@ from torch import nn
 Line = tuple[str, int]  # A file name and a line number.
 _PACKAGE = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 _PACKAGE_FOLDERS = tuple(
-    os.path.join(os.path.dirname(_PACKAGE), name) for name in ("prepare", "executor", "client", "common")
+    os.path.join(os.path.dirname(_PACKAGE), name) for name in ("prepare", "executor", "client", "common", "extensions")
 )
 _STEP = os.path.join(_PACKAGE, "capture", "step.py")
 _PYTHON = sysconfig.get_path("stdlib")

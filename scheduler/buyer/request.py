@@ -169,7 +169,7 @@ class JobRequest:
             return f"training of {steps} step{'s' * (steps != 1)}"
         if isinstance(self.order, PredictOrder):
             return f"predictions for {self.order.units} batch{'es' * (self.order.units != 1)}"
-        if self.order.title:
+        if isinstance(self.order, SlotOrder):
             return f"{self.order.noun} {shortened(self.order.title, COMMAND_SHOWN_CHARS)}"
         task = self.order.task if isinstance(self.order, AnswerOrder) else self.task
         if task is None:

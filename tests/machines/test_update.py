@@ -62,7 +62,7 @@ def test_a_running_job_finishes_after_the_update(machines):
     pc, buyer = machines
     buyer.cyxnode(f"network join {HOME / '.cyxnode/network/friends.invite'}")
     write_job(buyer.folder, epochs=60)
-    with buyer.running("submit train job.py --output result", until=" started ") as job:
+    with buyer.running("submit train job.py --output result", until=" evaluated ") as job:
         output = pc.as_friend(f"cd clone && git pull --quiet && {OFFLINE} python3 install.py --update")
         job.wait_for("safetensors")
         assert job.process.wait() == 0

@@ -41,7 +41,7 @@ def few_checks(monkeypatch):
 
     monkeypatch.setattr(examination, "PRECISIONS", ())
     monkeypatch.setattr(examination, "find_spec", lambda _: None)
-    monkeypatch.setattr(examination, "check_script", passing_check)
+    monkeypatch.setattr("cyxnode.extensions.scripts.provider.gpu_checks.check_script", passing_check)
 
 
 def run_doctor(home, *arguments):

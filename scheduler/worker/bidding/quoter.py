@@ -12,7 +12,7 @@ from ....protocol.contract.accounts import Config, JurorRegistry, Purse, Terms
 from ....protocol.contract.money import largest_deposit
 from ....protocol.envelope.envelope import Signed
 from ....protocol.evidence.ranking import counts, terms_of
-from ....protocol.job_kinds import traits
+from ....protocol.job_kinds import kind_of_pool, traits
 from ....protocol.limits import trade as limits
 from ....protocol.limits.deal import LEAVING_S
 from ....protocol.limits.shared import AMOUNT_MAX, SLOT_MS
@@ -165,8 +165,8 @@ class Quoter:
                 free_in_s = 0
             situation = Situation(purse, own_purse, self.config, jurors, self.judges_least, False, ignored_s, free_in_s)
             situation = replace(situation, cooldown_s=self.cooldown_s(buyer), is_queued=is_queued)
-            if (why_declined := self.kind_obstacles.get(announce.kind)) is not None:
-                situation = replace(situation, kind_obstacle=why_declined(buyer, announce))
+            if (pool_kind := kind_of_pool(announce.pool)) and pool_kind in self.kind_obstacles:
+                situation = replace(situation, kind_obstacle=self.kind_obstacles[pool_kind](buyer, announce))
             reserved_stake = max(reserved_stake, stake_of_earlier_jobs())
             responses = [
                 self._quote_on(job, announce, group, offer, situation, reserved_stake) for group, offer in offers

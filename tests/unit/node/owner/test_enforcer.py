@@ -202,7 +202,7 @@ async def test_a_response_that_is_being_written_is_given_up_for_free_and_earlier
 def test_a_job_on_two_gpus_stays_frozen_while_one_of_them_is_hot():
     owner = Owner()
     scripts = Owner()
-    enforcer = RuleEnforcer(SimpleNamespace(scripts=scripts), owner, [], print)
+    enforcer = RuleEnforcer(SimpleNamespace(kind_services={"script": scripts}), owner, [], print)
     enforcer._freeze({"gpu0", "gpu1"})
     enforcer._freeze({"gpu1"})
     assert owner.braked[-2:] == ["thawed", "frozen"], "both slots signal the same processes"
