@@ -10,6 +10,8 @@ from .config import NodeConfig
 
 
 class RunOptions(ABC):
+    """Applies the options whose effect outlasts the command, such as a consent."""
+
     @abstractmethod
     def apply(self, ctx: click.Context, options: NodeConfig) -> None:
         """Store the owner's answers that the options give, before the node starts. Raises LocalError."""

@@ -11,7 +11,7 @@ from .options import UpConfig
 
 
 class UpSteps(ABC):
-    """In each method, `folder` is that of the node's identity."""
+    """The steps that an extension adds to `up`. Their `folder` is that of the node's identity."""
 
     @abstractmethod
     def reset(self, folder: Path) -> None:

@@ -1,1 +1,1 @@
-"""The `submit train`, `submit predict`, `submit infer` and `finetune` commands."""
+"""The `submit train`, `submit predict` and `finetune` commands."""

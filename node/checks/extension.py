@@ -10,6 +10,8 @@ from .checkup import Check
 
 
 class DoctorChecks(ABC):
+    """Checks what an extension needs from the machine."""
+
     @abstractmethod
     def checks(self, folder: Path) -> Mapping[str, Sequence[Check]]:
         """Return the checks for the node in an identity's folder, by the name of the core's check that they follow."""

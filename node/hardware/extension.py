@@ -13,6 +13,8 @@ NamedCheck = tuple[str, Awaitable[tuple[bool | None, str | Problem]]]
 
 
 class GpuChecks:
+    """Checks that an extension's own use of the GPU works."""
+
     def on_slot(self, slot: DeviceSlot) -> Iterator[NamedCheck]:
         """Yield the checks that run on an open slot, before those of training."""
         yield from ()

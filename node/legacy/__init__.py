@@ -1,1 +1,1 @@
-"""Support for the stakes, saved settings, models and metrics of a node from release 0.1.0."""
+"""Support for the stakes, saved settings and metrics of a node from release 0.1.0."""

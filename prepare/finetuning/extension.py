@@ -11,6 +11,8 @@ from .settings import Limitations
 
 
 class AdapterChecks(ABC):
+    """Finds the later steps, such as a chat or an export, that will not work with an adapter."""
+
     @abstractmethod
     def limitations(self, base: BaseModel, tokenizer: Any, tokenizer_folder: Path, peft_model: Any) -> Limitations:
         """Return the limitations of an adapter that is about to be trained. The tokenizer is saved in that folder."""

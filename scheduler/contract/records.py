@@ -207,7 +207,7 @@ class ContractStore:
     data: DataService
     start_pruning: Callable[[ContractStore], None] = lambda records: None  # see `retention.py`
     expected_jurors: dict[JobId, set[NodeId]] = field(default_factory=dict)
-    """The jurors that may fetch a job's order and frozen weights before its claim (`worker/prefetch.py`)."""
+    """The jurors that may fetch a job's order and frozen weights before its claim (`claims/prefetch.py`)."""
     snapshots: BoundedDict[JobId, frozenset[str]] = field(default_factory=lambda: BoundedDict(SNAPSHOTS_MAX))
     """The blobs of the files that each running script had written when its buyer last asked."""
     _last_used_s: BoundedDict[JobId, float] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))

@@ -1,1 +1,1 @@
-"""The worker: bids, computes and claims instalments, collects approvals, and serves prompts."""
+"""The worker: bids, computes and claims instalments, and collects approvals."""

@@ -26,7 +26,7 @@ COMMIT_LISTED_CHARS = 8
 
 
 class ScriptJobCommands(KindCommands):
-    """`script_view.py` is imported late, because `job list` needs neither it nor the libraries that it loads."""
+    """`view.py` is imported late, because `job list` needs neither it nor the libraries that it loads."""
 
     def details(self, job_log: JobLog) -> JobDetails:
         if (command := script_command(job_log)) is None:
