@@ -6,6 +6,9 @@ compares with a plain loop with fused AdamW, under autocast for bf16. No figure 
 
     make mock-cuda
     .venv/bin/python benchmarks/accelerator.py [--json] [--only mlp cnn resnet18 gpt lora] [--precision float32 bf16]
+
+The published counts are those of the worst of several small models. A CUDA graph counts as one launch, so fewer
+launches do not mean less arithmetic.
 """
 
 from __future__ import annotations

@@ -24,6 +24,15 @@ minutes, which is more than five times a job's mean duration. The jobs have one 
 differ by up to 24 times. The RPC endpoint is ideal. The matchers' time from an award to the start is that of a node
 among eight, about 0.5 s. Liars use the ten strategies of `simulation/cheaters/bidders.py` in turn: nine kinds of false
 bidder are further keys, and a late bidder is one of the providers.
+
+In the stored result, the bursts among 20 providers have the most traffic per job and node. The loaded market has the
+worst price with liars. Its six seeds cannot decide a difference of 3 %, and no larger pool is measured under load. In
+the idle market, liars do not change the price.
+
+The wait misses its target in the three markets without load, by 0.1 to 0.5 s. There, the award takes 1.7 to 2.0 s,
+mostly for the bidding, and a distant worker then needs four round trips to fetch the order and the data. The simulator
+charges one round trip for a new connection, where libp2p needs almost five. With liars, most of the wait is for keys
+that fetch the order and never start.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ Each module of `finetuning_parts/` that is named in PARTS states its method. The
 and `roofline` needs `make mock-cuda`. Together they take about 50 minutes.
 
     .venv/bin/python benchmarks/end_to_end.py [--json] [--only PART ...]
+
+The README's job trains a LoRA of SmolLM2-135M for 45 steps in float32, and its one juror shares the worker's cores.
+Both sides use the CPU's fastest instruction set. CPU times leave out waiting for the network and the chain.
 """
 
 from __future__ import annotations

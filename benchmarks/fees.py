@@ -14,6 +14,10 @@ steps are drawn, so the figures are means over `--seeds` runs.
 A perturbed run of the trial counts as three steps. A check of a bf16 step counts as two, as between different kinds of
 GPUs, and never needs the float32 reference. A seed does not fix the draws, so the mean changes by a few tenths of a
 percentage point when the benchmark is repeated.
+
+A single run can differ from the mean by a percentage point. The fees alone take nearly all of the 8B LoRA's target.
+They are part of the protocol, so they do not fall when a juror computes less. Most of the rest are replays from a
+checkpoint to the four drawn steps, which only more writes to the worker's disk would shorten.
 """
 
 from __future__ import annotations

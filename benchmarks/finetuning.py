@@ -4,6 +4,8 @@ Each module of `finetuning_parts/` states its method. Memory and launches are me
 `make mock-cuda`. `--cards` adds which GPU fits which model.
 
     .venv/bin/python benchmarks/finetuning.py [--json] [--cards] [--only PART ...]
+
+The mock routes tokens to experts at random, and a real router may be more skewed, which adds launches.
 """
 
 from __future__ import annotations

@@ -12,6 +12,8 @@ same job is timed twice: with all four, and right after the last job's worker ha
 no connection is reset. The target is at most 60 s longer.
 
     .venv/bin/python benchmarks/groups.py [commands | move | off]
+
+Each published figure comes from one run.
 """
 
 from __future__ import annotations

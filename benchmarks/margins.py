@@ -13,6 +13,9 @@ The models are SmolLM2-135M and DistilGPT2 with LoRA, a pretrained ResNet-18, Di
 A share is that of the limit after the juror has measured its rounding error.
 
     .venv/bin/python benchmarks/margins.py [--json] [--only MODEL] [--precision float32|bf16] [--seed N]
+
+A cheater that leaves out rows averages over the others. Without that rescaling, it passes where the missing rows add
+little to the gradient.
 """
 
 from __future__ import annotations

@@ -19,6 +19,9 @@ buyer's notice, and both keys of its home bid again. One instalment is the cheat
 The other groups also have partitions, and no job is submitted twice. Each has one further job, which a second process
 cancels while its follower is suspended or killed, and which is not counted. Every delivered result is compared with the
 true weights.
+
+The share of 400 jobs in `redraws` scatters around the promised rate by about 1.6 percentage points. The stored result
+names every incomplete job, with its seed and the message that its buyer got.
 """
 
 from __future__ import annotations

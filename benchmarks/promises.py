@@ -15,6 +15,9 @@ The exit code is 1 if a target is missed.
 A pool of 24 nodes is large enough for counterbids. In `cheats`, six small jobs arrive within 15 s. Pay for work covers
 all keys of a node's owner, after lost deposits and without jurors' fees, which vary by chance. A cheat gains if the 95
 % confidence interval of the difference, from Student's t-distribution, lies above zero.
+
+In the stored result, ten of the eleven dishonest bidders have a higher mean pay that six seeds cannot tell from chance.
+The closest is `declining-bidder`, with 0.019 CYX more than the honest 0.011, and a standard error of 0.009.
 """
 
 from __future__ import annotations

@@ -21,6 +21,8 @@ ten later turns is compared with that of the first two.
 short completions, one of them runs on a software Vulkan device.
 
     .venv/bin/python benchmarks/serving.py [--only speed|fast-model|memory|prompts|jury|first-chat] [--quick] [--json]
+
+VRAM is measured on a software Vulkan device, and nearly all of the reservation's excess is a deliberate allowance.
 """
 
 from __future__ import annotations

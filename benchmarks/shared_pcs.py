@@ -11,7 +11,6 @@ and the chain runs on the PC that is off most nights. The targets then apply to 
 
 Heartbeats and polls are slowed down as `weeks/intervals.py` lists, unless --real-intervals is given. With --keep, each
 week's figures are saved in DIR, and a later run of the same code continues with the missing seeds.
-docs/reference/figures.md lists what is not modelled.
 
 A week has about 20 QLoRA jobs: single jobs of one to six hours, and sweeps of four to eight shorter ones. One PC has
 half the speed of the other. Their owners play on most evenings, and switch them off on 50 % and 90 % of the nights,
@@ -31,6 +30,16 @@ free VRAM and two with a full disk. Slowdowns and shortages last up to an hour.
 The chain skips empty slots. A juror's registration lasts a day, and is withdrawn two minutes after its PC goes off.
 --real-intervals restores all intervals and costs about 30 times as much, so use it on a short run, such as `--weeks 1
 --first-seed 59 --days 0.2 --load 5`.
+
+These are not modelled:
+
+- Real GPUs. Speeds and the loading time of 45 s are estimates, and a verification always has enough VRAM beside a job.
+- The time and disk space of checkpoints.
+- The owner's rules and suspension. A game is a pause, and a night is a shutdown.
+- Outages of the hub or a line; relays; cheaters; other releases.
+- The minimum speeds of transfers, since a placeholder follows each transfer's delay. Simultaneous uploads to one PC do
+  not slow each other.
+- Capture, export, and a laptop that closes before its job is queued.
 """
 
 from __future__ import annotations

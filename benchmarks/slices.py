@@ -4,6 +4,9 @@ The training, checkpoints, Merkle openings and jurors are real. The attacked mod
 them. Nothing is timed: replays are counted in steps and downloads in bytes.
 
     .venv/bin/python benchmarks/slices.py [--json] [--only download replay jumps backdoor]
+
+The backdoor is planted in a small image classifier during 128 steps, and each figure counts the random draws in which a
+juror rejects the claim. A juror's download is that for a model large enough to be sampled.
 """
 
 from __future__ import annotations

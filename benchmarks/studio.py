@@ -3,6 +3,8 @@
 Each module of `studio_parts/` states its method. All timings are wall-clock times, so the machine should be idle.
 
     .venv/bin/python benchmarks/studio.py [--json] [--only PART ...]
+
+Chromium shares the cores with a chain and two nodes.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ import cyxnode
 
 # Users receive these and never construct them.
 RESULTS = {"LocalNetwork", "Run", "Predictions", "RecordedRun"}
-# Plain records that users receive: each gets one line, with its fields.
+# Plain records that users receive. `help()` lists their fields.
 RECORDS = (
     "Result",
     "Estimate",
@@ -52,8 +52,8 @@ RECORDS = (
 )
 # AsyncClient's methods are Client's, and those of the others are for internal use.
 WITHOUT_METHODS = {"AsyncClient", "Job", "PredictJob", "Recipe", "ScriptJob"}
-# These get their whole docstring. The details of the others repeat the settings or a guide.
-IN_FULL = {"from_hub", "link_to_hub", "RecordedRun"}
+# These records get their fields listed, because programs read them most, also from `--json`.
+WITH_FIELDS = ("Result", "Estimate", "JobSummary", "JobActivity", "BlockerCause", "NetworkQueue", "Money")
 
 
 def parameters_of(function: Callable[..., Any]) -> list[inspect.Parameter]:
@@ -113,12 +113,14 @@ def job_states() -> str:
 
 
 def _members(cls: type) -> list[str]:
+    """Return a list item for each member. Only attributes are described, because `help()` cannot do that."""
     lines = [f"- `{name}`: {text}" for name, text in _attribute_docstrings(cls).items()]
-    for name, member in inspect.getmembers(cls):
-        if not name.startswith("_") and (inspect.isfunction(member) or isinstance(member, property)):
-            call = "" if isinstance(member, property) else _signature(member)
-            lines.append(f"- `{name}{call}`: {_summary(member)}")
-    return lines
+    calls = [
+        f"`{name}{'' if isinstance(member, property) else _signature(member)}`"
+        for name, member in inspect.getmembers(cls)
+        if not name.startswith("_") and (inspect.isfunction(member) or isinstance(member, property))
+    ]
+    return lines + [f"- {call}" for call in calls]
 
 
 def _record(name: str) -> str:
@@ -131,7 +133,7 @@ def _record(name: str) -> str:
 
 
 def api_reference() -> str:
-    """Return the reference as Markdown: each public name with its arguments, its summary and its methods."""
+    """Return the reference as Markdown: each public name with its arguments, its summary and its members."""
     parts = []
     errors = []
     for name in sorted(set(cyxnode.__all__) - set(RECORDS), key=str.lower):
@@ -142,9 +144,11 @@ def api_reference() -> str:
         parts += [
             f"### {name}",
             "" if name in (*RESULTS, "AsyncClient") else f"`{name}{_signature(definition)}`",
-            inspect.cleandoc(definition.__doc__) if name in IN_FULL else _summary(definition),
+            _summary(definition),
         ]
         if inspect.isclass(definition) and name not in WITHOUT_METHODS:
             parts.append("\n".join(_members(definition)))
-    parts += ["### Returned types", "\n".join(map(_record, RECORDS)), "### Errors and warnings", "\n".join(errors)]
+    other_records = ", ".join(f"`{name}`" for name in RECORDS if name not in WITH_FIELDS)
+    records = [*map(_record, WITH_FIELDS), f"- `help()` lists the fields of the others: {other_records}"]
+    parts += ["### Returned types", "\n".join(records), "### Errors and warnings", "\n".join(errors)]
     return "\n\n".join(filter(None, parts))

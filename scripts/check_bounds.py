@@ -2,6 +2,9 @@
 
 The lowest end has the oldest allowed version of each direct dependency, and the highest end the newest of all packages.
 Both have the extras for users. uv installs PyPI's build of PyTorch, unless UV_TORCH_BACKEND=cpu chooses a smaller one.
+
+Each runs the demo, a tiny fine-tuning and some tests, but neither Ray nor llama.cpp. That needs about 13 GB. `make
+test-bounds ARGS="--only lowest --keep FOLDER"` keeps one environment to examine.
 """
 
 from __future__ import annotations

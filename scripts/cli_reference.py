@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 
 import click
 
 from cyxnode.cli.doctor.doctor import DOCTOR_FOUND_FAILURES
 from cyxnode.cli.job.rerun_audit import RUNS_DIFFER
-from cyxnode.cli.main import JOB_WITHOUT_RESULT, cli
+from cyxnode.cli.main import COMMANDS, JOB_WITHOUT_RESULT, cli
 from cyxnode.node.metric_table import CURRENT_METRICS, RENAMED
 from cyxnode.protocol import errors
 
@@ -27,6 +26,11 @@ EXIT_CODES = (
     (RUNS_DIFFER, "`job audit --rerun` found that the two runs differ"),
     (130, "Interrupted"),
 )
+METRIC_SCOPES = {
+    "node": "A node",
+    "machine": "A node whose machine has the sensor",
+    "all": "A node or a bootstrap node",
+}
 
 
 def commands(command: click.Command = cli, path: str = "cyxnode") -> Iterator[tuple[str, click.Command]]:
@@ -43,13 +47,13 @@ def commands(command: click.Command = cli, path: str = "cyxnode") -> Iterator[tu
 
 
 def command_index() -> str:
-    """Return a Markdown table of all commands, each with the first sentence of its help."""
-    rows = [f"| `{path.removeprefix('cyxnode ')}` | {_first_sentence(command)} |" for path, command in commands()]
-    return "\n".join(["| Command | Purpose |", "|---|---|", *rows])
-
-
-def _first_sentence(command: click.Command) -> str:
-    return re.split(r"(?<=\.) ", " ".join((command.help or "").split()), maxsplit=1)[0]
+    """Return a Markdown table of the top-level commands, each with its subcommands and its line of `cyxnode --help`."""
+    subcommands: dict[str, list[str]] = {}
+    for path, _ in commands():
+        name, _, subcommand = path.removeprefix("cyxnode ").partition(" ")
+        subcommands.setdefault(name, []).extend([f"`{subcommand}`"] if subcommand else [])
+    rows = [f"| `{name}` | {COMMANDS[name][1]} | {', '.join(names)} |" for name, names in subcommands.items()]
+    return "\n".join(["| Command | Purpose | Subcommands |", "|---|---|---|", *rows])
 
 
 def exit_codes() -> str:
@@ -58,10 +62,11 @@ def exit_codes() -> str:
 
 
 def metrics_table() -> str:
-    """Return a list of the current metrics, with their labels and their names in earlier releases."""
+    """Return the names of the current metrics with their labels, in one list item for each scope."""
     former = {current: name for name, current in RENAMED.items()}
-    lines = []
+    names_by_scope: dict[str, list[str]] = {}
     for name, metric in CURRENT_METRICS.items():
         labels = f"{{{','.join(metric.labels)}}}" if metric.labels else ""
-        lines.append(f"- `{name}{labels}`: {metric.help}" + (f" Also `{former[name]}`." if name in former else ""))
-    return "\n".join(lines)
+        alias = f" (also `{former[name].removeprefix('cyxnode_')}`)" if name in former else ""
+        names_by_scope.setdefault(metric.scope, []).append(f"`{name.removeprefix('cyxnode_')}{labels}`{alias}")
+    return "\n".join(f"- **{METRIC_SCOPES[scope]}:** {', '.join(names)}" for scope, names in names_by_scope.items())

@@ -6,15 +6,14 @@ from cyxnode.executor.families import FAMILIES
 
 
 def family_table() -> str:
-    """Return one Markdown row for each family."""
-    lines = [
-        "| Family | `model_type` | Chat and GGUF | Packing | Fast capture | NF4 covers |",
-        "|---|---|---|---|---|---|",
-    ]
+    """Return one Markdown row for each combination of features, with the families that have it."""
+    names_by_features: dict[str, list[str]] = {}
     for family in FAMILIES:
         model_types = ", ".join(f"`{name}`" for name in (family.model_type, family.multimodal_type) if name)
-        features = ("yes" if feature else "no" for feature in (family.gguf, family.packs, family.repeats_layers))
+        features = ["yes" if feature else "no" for feature in (family.gguf, family.packs, family.repeats_layers)]
         layers = "linear layers, experts" if family.router else "linear layers"
-        layers = layers if family.supports_nf4 else "nothing"
-        lines.append(f"| {family.title} | {model_types} | {' | '.join(features)} | {layers} |")
-    return "\n".join(lines)
+        features.append(layers if family.supports_nf4 else "nothing")
+        names_by_features.setdefault(" | ".join(features), []).append(f"{family.title} ({model_types})")
+    header = "| Families, with their `model_type` | Chat and GGUF | Packing | Fast capture | NF4 covers |"
+    rows = [f"| {', '.join(names)} | {cells} |" for cells, names in sorted(names_by_features.items(), reverse=True)]
+    return "\n".join([header, "|---|---|---|---|---|", *rows])

@@ -9,11 +9,12 @@ from cyxnode.prepare.graphs.catalogue import GraphArgument, describe_operations
 
 def operation_table() -> str:
     """Return the Markdown table of all operations, with their arguments and defaults."""
-    rows = ["| Operation | Arguments | Meaning |", "|---|---|---|"]
+    names_by_arguments: dict[str, list[str]] = {}
     for operation in describe_operations():
-        arguments = ", ".join(map(_argument, operation["arguments"]))
-        rows.append(f"| `{operation['name']}` | {arguments} | {operation['description']} |")
-    return "\n".join(rows)
+        arguments = ", ".join(map(_argument, operation["arguments"])) or "None"
+        names_by_arguments.setdefault(arguments, []).append(f"`{operation['name']}`")
+    rows = [f"| {', '.join(names)} | {arguments} |" for arguments, names in names_by_arguments.items()]
+    return "\n".join(["| Operation | Arguments |", "|---|---|", *rows])
 
 
 def _argument(argument: GraphArgument) -> str:

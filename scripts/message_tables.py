@@ -1,4 +1,4 @@
-"""Writes the wire protocol's reference from the message types, with their fields in encoded order.
+"""Writes the wire protocol's list of messages, grouped by where they are sent.
 
 ROUTES says where each message is sent. A message without an entry raises an error, so that it cannot stay undocumented.
 """
@@ -7,13 +7,12 @@ from __future__ import annotations
 
 import msgspec
 
-from cyxnode.protocol import inference, order, scripts
+from cyxnode.protocol import order, scripts
 from cyxnode.protocol.envelope.envelope import KINDS, Envelope, wire_name
 from cyxnode.protocol.evidence import replies
 from cyxnode.protocol.evidence.frozen import receipt3
-from cyxnode.protocol.messages import deal, hosting, metrics, presence, queue
+from cyxnode.protocol.messages import deal, metrics
 from cyxnode.protocol.messages.members import Voucher
-from cyxnode.protocol.messages.scripts import ListedFile
 from cyxnode.scheduler.wire import protocols, wire
 from cyxnode.scheduler.wire.protocols import CONVERSATION, ORDER, STARTED
 
@@ -76,6 +75,7 @@ ROUTES: dict[str, str] = {
     "Piece": f"{CONVERSATION_STREAM}, worker to buyer",
     "Answered": f"{CONVERSATION_STREAM}, worker to buyer",
 }
+# The types that are encoded on their own. The declaration of a message names those that are only its fields.
 NESTED_TYPES: dict[str, tuple[type[msgspec.Struct], str]] = {
     "Envelope": (Envelope, "around every message that is not said to travel without one"),
     "TrainOrder": (order.TrainOrder, "encoded, inside OrderAnswer; its sha256 is the spec hash"),
@@ -85,27 +85,10 @@ NESTED_TYPES: dict[str, tuple[type[msgspec.Struct], str]] = {
     "ScriptOrder": (order.ScriptOrder, "encoded, inside OrderAnswer"),
     "Manifest": (scripts.Manifest, "encoded: the blob that a ScriptOrder or a Snapshot names"),
     "UploadDetails": (scripts.UploadDetails, "encoded: the blob of a ScriptOrder that its Manifest does not name"),
-    "Continuation": (scripts.Continuation, "inside UploadDetails"),
-    "ListedFile": (ListedFile, "inside Listing"),
     "ScriptResult": (scripts.ScriptResult, "encoded: the blob that the ClaimFile of a script names"),
-    "FileEntry": (scripts.FileEntry, "inside Manifest and ScriptResult"),
-    "ScriptExit": (scripts.ScriptExit, "inside ScriptResult"),
     "Voucher": (Voucher, "inside ScriptCredentials, and the greeting between members"),
-    "InferTask": (inference.InferTask, "inside AnswerOrder and Prompt"),
-    "Turn": (inference.Turn, "inside InferTask"),
-    "Tool": (inference.Tool, "inside InferTask"),
-    "ToolCall": (inference.ToolCall, "inside Turn and Reply"),
-    "Image": (inference.Image, "inside Turn"),
-    "CallDelta": (inference.CallDelta, "inside Piece"),
-    "Penalties": (inference.Penalties, "inside InferTask"),
     "ClaimFile": (deal.ClaimFile, "encoded, inside ApprovedClaim and Summons; its sha256 is on the chain"),
     "ApprovedClaim": (deal.ApprovedClaim, "inside Claimed; a list of them is the blob that `history` names"),
-    "Approval": (deal.Approval, "inside ApprovedClaim"),
-    "UnpaidInstalment": (deal.UnpaidInstalment, "inside Unpaid"),
-    "Acceptance": (deal.Acceptance, "inside AcceptRequest"),
-    "QueueEntry": (queue.QueueEntry, "inside QueueList"),
-    "HubModel": (hosting.HubModel, "inside HostRequest"),
-    "LoraAdapter": (hosting.LoraAdapter, "inside HubModel"),
     "WorkReport": (receipt3.WorkReport, "encoded, inside ClaimFile"),
     "Replies": (replies.Replies, "encoded: the blob that the ClaimFile of a job of prompts names"),
     "Reply": (replies.Reply, "inside Replies; encoded, inside Prompt, and the part 'w' of an answer's leaf"),
@@ -115,20 +98,14 @@ NESTED_TYPES: dict[str, tuple[type[msgspec.Struct], str]] = {
     "MetricsRequest": (metrics.MetricsRequest, f"`{protocols.METRICS}`, buyer to worker, without an envelope"),
     "MetricsAnswer": (metrics.MetricsAnswer, "answer to MetricsRequest, without an envelope"),
     "MetricsPage": (metrics.MetricsPage, "encoded, inside MetricsAnswer"),
-    "ModelOffer": (presence.ModelOffer, "inside Capability"),
-    "SlotGroup": (presence.SlotGroup, "inside Capability"),
-    "Moment": (deal.Moment, "inside Progress and MetricsPage"),
 }
 
 
-def _row(kind: type[msgspec.Struct], route: str) -> str:
-    fields = ", ".join(field.encode_name for field in msgspec.structs.fields(kind))
-    if wire_name(kind) != kind.__name__:
-        route += f"; `{kind.__name__}` in the code"
-    return f"- **{wire_name(kind)}** ({route}): `{fields}`"
-
-
 def message_list() -> str:
-    """Return a list of all messages with their routes and fields, followed by the types that are nested in them."""
-    rows = [_row(kind, ROUTES[name]) for name, kind in KINDS.items()]
-    return "\n".join(rows + [_row(kind, route) for kind, route in NESTED_TYPES.values()])
+    """Return one Markdown list item for each route, with the messages and the encoded types that take it."""
+    routes = [(kind, ROUTES[name]) for name, kind in KINDS.items()] + list(NESTED_TYPES.values())
+    names_by_route: dict[str, list[str]] = {}
+    for kind, route in routes:
+        alias = "" if wire_name(kind) == kind.__name__ else f" (`{kind.__name__}` in the code)"
+        names_by_route.setdefault(route, []).append(f"**{wire_name(kind)}**{alias}")
+    return "\n".join(f"- {', '.join(names)}: {route}" for route, names in names_by_route.items())

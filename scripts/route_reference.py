@@ -30,17 +30,17 @@ def _entry(declaration: Declaration) -> str:
         title += " (owner)"
     elif declaration.access == "public":
         title += " (no key)"
-    notes = declaration.details
+    notes: list[str] = []
     for body in declaration.bodies:
         if isinstance(body, InferenceBody):
             notes += _field_lists(body, "fields")
             for options in body.parts:
                 notes += _field_lists(options, "options")
-    return "\n  - ".join([f"- {title}: {declaration.summary}", *notes])
+    return "\n  - ".join([f"- {title}", *notes])
 
 
 def _field_lists(body: Body[Any], noun: str) -> Iterator[str]:
     supported = [field.encode_name for field in msgspec.structs.fields(body.kind)]
-    for treatment, names in (("Supported", supported), ("Refused", body.neutral), ("Ignored", body.ignored)):
+    for treatment, names in (("Supported", supported), ("Refused", body.neutral)):
         if names:
             yield f"{treatment} {noun}: " + ", ".join(f"`{name}`" for name in sorted(names))

@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
+import re
+
 from cyxnode.common.options import Heading
 from cyxnode.prepare.spec import SPECS
 from cyxnode.prepare.spec.schema import default_text
 from cyxnode.prepare.spec.setting import Setting
+
+# A setting's meaning implies these kinds of values, and the served schemas have their ranges.
+_PLAIN_VALUES = re.compile(
+    r"an? (whole )?number(?!.*(epoch|height))|two numbers|true or false"
+    r"|a (text|folder|fraction|column|model graph|Jinja|tokenizer)"
+    r"|a list of (column|words)|an amount|a duration|the (path|folder|name)|COLUMN=|one or a list of names"
+)
 
 
 def settings_reference() -> str:
@@ -18,7 +27,7 @@ def settings_reference() -> str:
     for group in Heading:
         rows = [_row(name, kinds) for name, kinds in by_name.items() if next(iter(kinds.values())).group is group]
         if rows:
-            header = "| Setting | Meaning | Values | Default | Aliases |\n|---|---|---|---|---|"
+            header = "| Setting | Meaning | Default | Aliases |\n|---|---|---|---|"
             parts += [f"### {group.value}", "\n".join([header, *rows])]
     return "\n\n".join(parts)
 
@@ -32,7 +41,9 @@ def _row(name: str, kinds: dict[str, Setting]) -> str:
 
 def _cells(setting: Setting) -> tuple[str, ...]:
     default = "required" if setting.is_required else default_text(setting)
-    return setting.help, setting.type.description, default, ", ".join(f"`{alias}`" for alias in setting.aliases)
+    values = setting.type.description
+    meaning = setting.help if _PLAIN_VALUES.match(values) else f"{setting.help} Takes {values}."
+    return meaning, default, ", ".join(f"`{alias}`" for alias in setting.aliases)
 
 
 def _merged(texts: dict[str, str]) -> str:

@@ -7,6 +7,10 @@ Three such networks run side by side. Each figure is their median, and `_min` an
 This needs `unshare`, `nsenter` and `ip`, and a temporary folder on a real disk.
 
 Run nothing that takes much memory meanwhile: each change of the PC's free memory adds a registration of 13 kB per pool.
+
+A packet trace divides the idle traffic. Heartbeats and capability records take 15 MB a day, the renewal of the juror
+registration 11, and the peer exchange with the founder 8. Pings, dial-backs, checks of the chain and the earnings
+record take 3 to 4 MB each. Most of these detect a failure, which longer intervals would reveal later.
 """
 
 from __future__ import annotations

@@ -2,6 +2,13 @@
 
 Each transport lies in one of the simulator's regions and dials six random others. The messages have the sizes and
 times of an auction with 16 bids. In the hostile case, 30 % of the transports stay in the mesh but pass nothing on.
+
+`benchmarks/network.py --only spreading` gave these kB per node, median delays and 99th percentiles:
+
+- 300 nodes: 40 kB, 0.19 s and 0.35 s.
+- 300 nodes, of which 30 % forward nothing: 30 kB, 0.24 s and 0.87 s.
+- 10,000 nodes: 38 kB, 0.39 s and 0.56 s.
+- 300 nodes with GOSSIP_GRAFTS = 6 and no minimum age of offers: 99 kB, 0.11 s and 0.19 s.
 """
 
 from __future__ import annotations

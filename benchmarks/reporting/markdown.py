@@ -102,11 +102,18 @@ def comparison_table(comparisons: Iterable[Comparison], folder: Path = RESULTS) 
 
 
 def count_table(header: Sequence[str], result: str, part: str, key: str, folder: Path = RESULTS) -> str:
-    """Return a table of the labelled counts that one part of a benchmark has stored under `key`."""
+    """Return a table of the counts of jobs that one part of a benchmark has stored under `key`, by their cause."""
     figures = read_result(folder / f"{result}.json").get(part)
     if figures is None:
         return _table(header, [("", NOT_MEASURED)])
-    return _table(header, [(label.capitalize(), f"{count:,}") for label, count in figures[key].items()])
+    return _table(header, [(_cause_label(cause), f"{count:,}") for cause, count in figures[key].items()])
+
+
+def _cause_label(cause: str) -> str:
+    """Return a stored cause as a row that names the job, since "it" has nothing to refer to in a table."""
+    first_word, _, rest = cause.partition(" ")
+    subject = {"it": "the job", "its": "the job's"}.get(first_word, first_word)
+    return f"{subject} {rest}".rstrip().capitalize()
 
 
 def audit_table(folder: Path = RESULTS) -> str:

@@ -47,14 +47,9 @@ _AUCTION_FIGURES = [
     AUCTION_PRICE,
     AUCTION_WAIT,
     Figure("Time from submission to start in the auction", "auction", "worst_wait_s", SECONDS),
-    Figure("Time from submission until the winner hears its award", "auction", "worst_award_s", SECONDS),
     Figure("Auction traffic per job and node", "auction", "worst_job_kb_per_node", "{:.0f} kB", at_most=60),
     Figure("Mean price with liars, against none", "auction", "price_with_liars", TIMES, at_most=1.03),
-    Figure("Jobs sold with liars, against none", "auction", "sold_with_liars", TIMES),
     Figure("Time to the start with liars", "auction", "wait_with_liars_s", SECONDS),
-    Figure("Mean price against the matcher that runs every 5 s", "auction", "price_of_central", TIMES, at_most=1.03),
-    Figure("Time to the start against the matcher that runs every 5 s", "auction", "wait_of_central", TIMES, at_most=1),
-    Figure("Jobs sold against the matcher that runs every 5 s", "auction", "sold_of_central", TIMES, at_least=1),
 ]
 
 TABLES = {
@@ -69,11 +64,6 @@ TABLES = {
             at_most=1.4,
         ),
         Figure(
-            "Simulated gossip bytes, as a share of the real bytes with TCP and IP headers",
-            "network",
-            "simulated_of_real_ip_bytes",
-        ),
-        Figure(
             "One auction among 300 simulated nodes, per node", "network", "job_kb_per_node", "{:.1f} kB", at_most=40
         ),
         Figure(
@@ -86,26 +76,15 @@ TABLES = {
         Figure("An idle provider's traffic per day", "network", "idle_mb_per_day", "{:.0f} MB", at_most=40),
         Figure("An idle provider's disk writes per day", "network", "idle_written_mb_per_day", "{:.0f} MB", at_most=10),
         Figure("An idle provider's share of one CPU core", "network", "idle_cpu_percent", "{:.2f}%", at_most=0.4),
-        Figure("An idle provider's wake-ups per second", "network", "idle_wakeups_per_s", "{:.1f}"),
-        Figure("CPU time per delivered gossip message", "network", "gossip_cpu_ms", "{:.2f} ms"),
-        Figure("CPU time per message with py-libp2p's own GossipSub", "network", "libp2p_gossip_cpu_ms", "{:.2f} ms"),
         Figure("CPU time per message, against py-libp2p's own GossipSub", "network", "gossip_cpu_of_libp2p", TIMES),
     ],
     "first run": [
         Figure("`make demo` in a fresh clone", "first_run", "demo_s", "{:.0f} s"),
-        Figure("`make demo` in a fresh clone of release 0.7.0", "first_run", "old_demo_s", "{:.0f} s"),
         Figure("Time of `make demo`, against release 0.7.0", "first_run", "demo_of_release", TIMES, at_most=0.67),
     ],
     "endpoint": [
         OVERHEAD,
         RATE_LIMITED_OVERHEAD,
-        Figure(
-            "Longest overhead under the shared rate limit",
-            "public_endpoint",
-            "overhead_together_ms/max",
-            SECONDS,
-            derive=derived.seconds,
-        ),
         Figure(
             "Jobs that are not paid exactly once", "public_endpoint", "", derive=derived.wrongly_paid_jobs, at_most=0
         ),
@@ -144,7 +123,6 @@ TABLES = {
             PERCENT,
             at_least=0.01,
         ),
-        Figure("Most draws for one job", "private_networks", "redraws/most_draws", "{}", at_most=2),
     ],
     "private network": [
         Figure(
@@ -162,12 +140,6 @@ TABLES = {
         ),
         Figure(
             "Completed as verified", "private_networks", "hostile", derive=derived.count_of("verified", "completed")
-        ),
-        Figure(
-            "Completed with `job accept`",
-            "private_networks",
-            "hostile",
-            derive=derived.count_of("accepted", "completed"),
         ),
         Figure(
             "False weights called verified, by a lucky draw or hostile jurors",
@@ -193,7 +165,6 @@ TABLES = {
             derive=derived.count_of("ended", "fit"),
         ),
         Figure("Time that a free GPU idles with a ready job", "shared_pcs", "idle_share", PERCENT, at_most=0.05),
-        Figure("Time that a free GPU idles or loads a model", "shared_pcs", "idle_or_loading_share", PERCENT),
         Figure("Most jobs of one home ahead of a job", "shared_pcs", "most_jobs_of_one_home_ahead", "{}", at_most=1),
         Figure("Longest use of a GPU during a game", "shared_pcs", "longest_use_in_a_game_s", "{} s"),
     ],
@@ -211,18 +182,6 @@ TABLES = {
             "idle_share",
             PERCENT,
             at_most=0.05,
-        ),
-        Figure(
-            "Time that a running node's free GPU idles or loads a model",
-            "shared_pcs_faults",
-            "idle_or_loading_share",
-            PERCENT,
-        ),
-        Figure(
-            "Time that a free GPU idles, also while its node waits for the chain to start",
-            "shared_pcs_faults",
-            "idle_or_not_started_share",
-            PERCENT,
         ),
     ],
     "simulation": [

@@ -78,24 +78,14 @@ TABLES = {
         Figure("Time per token, against llama.cpp alone", "serving", "decode_of_server", TIMES, at_most=1.1),
         Figure("Time per token of the fast model, against llama.cpp alone", "serving", "fast_decode_of_server", TIMES),
         Figure(
-            "Throughput of the fast model on llama.cpp alone", "serving", "fast_server_tokens_per_s", "{:.0f} tokens/s"
-        ),
-        Figure(
             "CPU time added to each token of the fast model",
             "serving",
             "added_cpu_ms_per_token",
             "{:.2f} ms",
             at_most=1,
         ),
-        Figure("Time added to the first token of the fast model", "serving", "first_token_added_ms", "{:.1f} ms"),
         Figure(
             "Time per token with 8 requests at once, against one", "serving", "batched_of_single", TIMES, at_most=0.65
-        ),
-        Figure(
-            "Time per token of llama.cpp alone with 8 requests at once, against one",
-            "serving",
-            "server_batched_of_single",
-            TIMES,
         ),
         Figure(
             "A turn of two alternating chats, against reading the whole prompt",
@@ -134,12 +124,6 @@ TABLES = {
             "adapter_and_base_of_one",
             TIMES,
             at_most=1.2,
-        ),
-        Figure(
-            "Memory of an adapter and its base in separate processes, against the base",
-            "serving",
-            "separate_of_one",
-            TIMES,
         ),
     ],
     "gateway": [

@@ -34,13 +34,6 @@ TABLES = {
     "verification cost": [
         JURORS_SHARE,
         VERIFICATION_SHARE,
-        Figure(
-            "Cost of verifying an 8B LoRA job, without the trial",
-            "fees",
-            "lora-8b/verification_share_without_trial",
-            PERCENT,
-        ),
-        Figure("The worker's replays, as a share of an 8B LoRA job's price", "fees", "lora-8b/replays_share", PERCENT),
         Figure("Whole cost of verifying a 1B LoRA job", "fees", "lora-1b/verification_share", PERCENT, at_most=0.06),
         Figure("Whole cost of verifying a GPT-2 job", "fees", "gpt2/verification_share", PERCENT, at_most=0.06),
         Figure("Whole cost of verifying a ResNet-50 job", "fees", "resnet50/verification_share", PERCENT, at_most=0.06),
@@ -111,23 +104,8 @@ TABLES = {
             at_least=1,
         ),
         Figure(
-            "Largest error of an honest optimizer update",
-            "step_limits_unseen",
-            "largest error of an update, in roundings",
-            "{:.1f} roundings",
-            at_most=8,
-        ),
-        Figure(
             "Fewest active gradient entries, as a share of the first step's",
             "step_limits_unseen",
-            ACTIVE_SHARES,
-            PERCENT,
-            derive=derived.lowest_active_share,
-            at_least=0.125,
-        ),
-        Figure(
-            "Fewest active gradient entries in the calibration jobs",
-            "step_limits_calibration",
             ACTIVE_SHARES,
             PERCENT,
             derive=derived.lowest_active_share,

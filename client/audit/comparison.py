@@ -3,6 +3,15 @@
 Two honest runs on different hardware end close together, compared with how far training has moved the weights. Each
 distance is therefore a share of the rerun's update. It is measured over all weights and for each tensor, since a small
 tensor hardly counts in the total. A value that is not finite in only one of the runs is infinitely far away.
+
+These L2 distances count as rounding:
+
+- All trained weights: 0.1 % in float32 and 10 % in bf16, of the update, which is how far the rerun has moved them.
+- Each tensor: 1 % and 30 % of its update, or of the model's mean update if that is larger; for a buffer, of its norm.
+- Each loss: 0.1 % and 5 % of the rerun's loss, or of its median if that is larger.
+
+A NaN, or a step that fails only in the rerun, makes the runs different. They are identical if all weights are equal,
+and the losses to six decimals.
 """
 
 from __future__ import annotations

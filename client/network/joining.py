@@ -1,4 +1,9 @@
-"""Joins a network by its invite file or by a peer's address: verifies it, enrols, and records both in the home."""
+"""Joins a network by its invite file or by a peer's address: verifies it, enrols, and records both in the home.
+
+A command with `--bootstrap` joins the network of that peer. With `--rpc` or `--program`, it does so only for an address
+with a fingerprint. If an address without one does not answer, a command in a home that has no network warns, and uses
+the local chain.
+"""
 
 from __future__ import annotations
 

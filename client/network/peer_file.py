@@ -2,6 +2,9 @@
 
 An identity stores its own peers in its journal. This file serves new identities, and commands with a temporary key. It
 is a cache: addresses are only dialled, and a file that cannot be read is written again.
+
+Each home stores the peer through which it joined, up to three of that peer's bootstrap nodes, and up to 32 providers.
+Its commands use whichever answers.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The file is a cache: one that cannot be read is written again. Peers choose its content, so each field and the number
 of members are bounded, and keys without stake, which cost nothing, never displace a member that has staked.
+
+The home remembers members for 30 days. "Last seen" is the last time that this home heard from the
+member, or that the member registered as a juror.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Finds out how the result of a job, or of a run on several nodes, compares with step 0."""
+"""Finds out how the result of a job, or of a run on several nodes, compares with step 0.
+
+A run on several nodes is compared with its start only if the buyer evaluates its rounds. Without a validation set, a
+run is worse than its start only if the training loss has clearly risen.
+"""
 
 from __future__ import annotations
 

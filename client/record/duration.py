@@ -1,4 +1,8 @@
-"""Estimates how long a whole job takes: transfers, the worker's trial, its steps, its claims and their verification."""
+"""Estimates how long a whole job takes: transfers, the worker's trial, its steps, its claims and their verification.
+
+The estimated duration follows from the node's measured throughput.
+Once the job runs, the time left comes from its recent steps.
+"""
 
 from __future__ import annotations
 

@@ -6,6 +6,11 @@ can differ by the whole gradient.
 
 A tiny gradient or a large rounding error is no sign of such a batch, since a worker can cause either by one false step.
 The sign is that this error, in the rows that the model is sure of, makes up a noticeable share of the loss.
+
+For each per cent by which the error changes the loss, the tolerance may exceed its usual cap by 25 % of the gradient. A
+worker cannot raise the cap by a false step that shrinks the gradient, inflates its rounding error, or pushes the loss
+below about 10⁻⁸, where p is exactly 1 on every device. After any of these, it must still compute the later steps,
+except for the gradients of up to half of the tensors, if it has made them all rounding.
 """
 
 from __future__ import annotations

@@ -11,6 +11,11 @@ The limits of bf16 also depend on how far the gradient of half a batch lies from
 limits of float32 passes at once only within a quarter of that distance. The measured limit is cut to half that
 distance, but never below 1.3 times the rounding error. A tensor's limit is at least four times its own error, so a
 tensor whose gradient is both tiny and mostly rounding is not checked.
+
+A juror measures the rounding error by repeating the step up to eight times, with all operands and each softmax's sum
+slightly perturbed. It confirms every refusal on a second code path. A float32 tensor whose gradient is all rounding,
+such as a bias before a normalization, is not checked. If most tensors pass only for that reason, the step is not
+approved.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ to the busiest one would multiply the arithmetic and the memory. Instead, expert
 neighbours in that ranking share a product. With 100, 90, 20, 15 and 0 rows, two products of 2 x 100 and 2 x 20 result.
 
 The layout depends only on the routing and on shapes, so every run of a step rounds alike.
+
+Padding adds at most half to the rows.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The options that not every supported bubblewrap has. The oldest is 0.6.1, which Ubuntu 22.04 ships."""
+"""The options that not every supported bubblewrap has. The oldest is 0.6.1, which Ubuntu 22.04 ships.
+
+bubblewrap before 0.7.0, such as Ubuntu 22.04's, cannot size a `tmpfs`. A script's `/dev/shm` then still counts towards
+its RAM limit, and a captured job's scratch folders may grow to half of the machine's RAM.
+"""
 
 from __future__ import annotations
 

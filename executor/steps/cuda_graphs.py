@@ -5,6 +5,13 @@ Adding gradients up, clipping, the optimizer and hashing take a few launches eac
 
 The graphs share one memory pool. A new shape has its eager run in that pool too, so the graphs stay. They are released
 before an evaluation and before the largest batch so far, and captured again when they are next needed.
+
+A worker launches the kernels individually, and logs why, if:
+
+- the first replay's result differs from that of an ordinary run;
+- an operator such as `cumprod` waits for the host;
+- memory is short, or the job evaluates every few batches;
+- a batch takes over a second, because the owner's pause cannot interrupt a replay.
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""The slots of a node whose machines are those of a Ray cluster."""
+"""The slots of a node whose machines are those of a Ray cluster.
+
+If a machine is lost, its job can only move to an equal slot, which computes the same bits and is shared if need be.
+There it continues from a checkpoint that the node has copied, or after the claim replays the states that jurors ask
+for. If every equal slot is lost, the node waits up to two minutes. Then its own CPU takes over if it is equal;
+otherwise the job starts over or is given up, which after a claim risks its deposit.
+
+If the Ray head is lost, the node stops bidding and leaves its juror pools, finishes open verifications on its own CPU,
+and reconnects.
+"""
 
 from __future__ import annotations
 

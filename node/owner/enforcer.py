@@ -3,6 +3,12 @@
 A slot that a rule stops takes no new job. After a brief stop its job is frozen where it is, and continues if the stop
 is over within FREEZE_MAX_S. Otherwise the job is paused: the step in progress is dropped, a checkpoint is saved, and
 the job's process ends. It continues when no rule stops its slot any more.
+
+A high temperature, a power peak or an unplugged cable often passes quickly, so these are the brief stops. The other
+rules pause the job immediately.
+
+A pause waits for the running operation, and for kernels already queued on a GPU. After a pause for `--max-memory`, work
+resumes 10 % below the limit.
 """
 
 from __future__ import annotations

@@ -1,4 +1,12 @@
-"""Splits examples so that the training set has no duplicate of a validation example."""
+"""Splits examples so that the training set has no duplicate of a validation example.
+
+Two settings keep duplicates together:
+
+- `auto_preprocess` compares the input columns, and its `validation` fraction counts distinct inputs. Data with fewer
+  than 50 of them is split as usual, since the model has to see each. A separate `validation` file is not compared.
+- `hold_out` takes a tenth of the distinct prompts, and at most 200. Records that share an answer move together, in
+  groups of up to 32 prompts.
+"""
 
 from __future__ import annotations
 

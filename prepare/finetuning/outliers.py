@@ -1,4 +1,8 @@
-"""Finds the examples that are far longer than the others, and tells the user what they cost."""
+"""Finds the examples that are far longer than the others, and tells the user what they cost.
+
+An outlier is over four times as long as nine in ten conversations, and longer than a usual row. It gets a batch of its
+own and changes no other.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Reduces the shapes of a job's batches by padding, if that leaves the loss and the gradient unchanged."""
+"""Reduces the shapes of a job's batches by padding, if that leaves the loss and the gradient unchanged.
+
+Batches with more than six shapes are padded on the right to at most six. If that padding changes the loss or the
+gradient by more than 0.1 % (10 % with bf16 weights), the batches keep their shapes, of which a job can have 256.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,9 @@ mistake. For each kind of value, it changes one and converts the record again. I
 value is text, and the audit looks for it in the decoded tokens of every record. If the record is refused or changes
 otherwise, the value is a setting, like a role or a weight. If nothing changes, the value is unused. This experiment is
 needed because a short value, such as an id, often occurs in the tokens by chance.
+
+The audit does not report empty values, copies of a text that is learnt, JSON escapes, and the ids of tool calls whose
+results come in order.
 """
 
 from __future__ import annotations

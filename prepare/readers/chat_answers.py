@@ -1,4 +1,18 @@
-"""Encodes one answer as a model must write it: after the exact tokens of its inference prompt, up to a stop token."""
+"""Encodes one answer as a model must write it: after the exact tokens of its inference prompt, up to a stop token.
+
+Where a template breaks that rule, the example is corrected:
+
+- If its default for thinking does not fit the answers (Qwen 3.5, Gemma 4), the prompt gets the fitting
+  `enable_thinking`, unless the record's `chat_template_kwargs` sets it.
+- If it always opens a reasoning block, an answer without reasoning gets an empty one.
+- If it omits an answer's reasoning (DeepSeek-R1-Distill, Gemma 4), that is written in the model's own format.
+- If it writes no stop token (GLM, or an end marker that is not a token), the answer ends with the next turn's token or
+  the end-of-text token.
+- If it writes earlier answers differently from the last (Qwen 3.5, gpt-oss), each answer becomes an example that
+  repeats the history. Ten turns of equal length then cost 5.5 times as many tokens.
+
+In a conversation, an answer's first characters are kept from merging with the prompt's last token.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,16 @@
 
 A list of messages may be stored as text, and a text may happen to be a list of messages in JSON. The other side of the
 dialogue usually shows which is meant. Where it does not, the choice is noted.
+
+Tables change some values, which is undone where possible:
+
+- A `ClassLabel` becomes its name. JSON and CSV keep only the number, which is reported if it is the answer.
+- Nulls for the arguments of other tools are removed. This is reported unless the tool's schema shows that they belong
+  to another tool.
+- An argument `2.0` becomes `2` if the schema says `integer`, and otherwise stays, with a report.
+- Arguments that have taken the order of the whole column keep it, with a report.
+- An answer that is JSON text of a dialogue stays text, with a report, unless the prompt is stored as messages in the
+  same way. In CSV, a list that begins with the assistant is read as messages.
 """
 
 from __future__ import annotations

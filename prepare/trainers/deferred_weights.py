@@ -2,6 +2,9 @@
 
 A script may generate text, resize embeddings or merge an adapter, before or after training. One that does none of that
 never downloads its frozen weights.
+
+A quantized script downloads a weight's file only when it trains or uses that weight. A custom loss or hook, images, or
+an adapter other than LoRA needs all of them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Tells the provider that will probably get a fine-tuning which model it needs, before the job has been captured."""
+"""Tells the provider that will probably get a fine-tuning which model it needs, before the job has been captured.
+
+The buyer sends no hint for `--estimate`, a dry run, `--upload-base`, or an adapter without `--revision`.
+"""
 
 from __future__ import annotations
 

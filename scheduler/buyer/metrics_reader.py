@@ -1,4 +1,8 @@
-"""Reads a worker's metrics log, which has the steps that progress reports skip or that the buyer has missed."""
+"""Reads a worker's metrics log, which has the steps that progress reports skip or that the buyer has missed.
+
+The worker keeps a job's metrics as long as the result, and `job result` fetches those of a detached job. If the worker
+does not answer by then, the gaps are filled from its claims.
+"""
 
 from __future__ import annotations
 

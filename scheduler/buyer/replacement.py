@@ -3,6 +3,8 @@
 A worker gets notice if it is silent and another could take over, or if it is late although jurors are available. Only
 time during which the buyer itself was running and online counts against it. A member gets notice only if another can
 start now and no computed instalment waits, or if a queued job would end much sooner elsewhere.
+
+A late member gets notice only if it has also reported no new step for `replace_after`.
 """
 
 from __future__ import annotations

@@ -7,6 +7,9 @@ looks for what is left. A delivery changes nothing in the job's log, which only 
     the job has no award      nothing is sent, since its follower reads the cancellation before it awards
     it has an award           the contract's number is used up on the chain, so that no winner can start
     it has a contract         the worker is told, or gets notice on the chain, as in `Purchase.cancel`
+
+If only the chain could be told, the worker reads the cancellation there within 30 s. If the chain goes off before that,
+the worker goes on until it is back.
 """
 
 from __future__ import annotations

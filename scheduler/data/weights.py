@@ -3,6 +3,11 @@
 A job reserves the space for all of its files at once, so two models that do not fit together never hold half of it
 each. Jobs on the same model share the space and the download, so a queue that alternates between two such models
 downloads each of them once.
+
+If two models do not fit together, the jobs on the first one run first. Jobs that arrive more than two hours after a
+waiting one no longer pass it.
+
+If a verification has waited an hour for space, the node deletes the models of jobs that only wait for their own jurors.
 """
 
 from __future__ import annotations

@@ -65,7 +65,7 @@ TABLES: dict[str, dict[str, str]] = {
     },
     "Waiting jobs": {
         "A provider's queue": f"{trade.QUEUED_JOBS_MAX} jobs",
-        "One home's part of that queue": (
+        "One home's part of a provider's queue": (
             f"{trade.QUEUED_JOBS_PER_HOME_MAX} jobs and {size(trade.QUEUED_MB_PER_HOME_MAX * 10**6)} of data"
         ),
         "A queued job whose node runs without the hardware for it": duration(trade.HARDWARE_GONE_S),
@@ -77,7 +77,7 @@ TABLES: dict[str, dict[str, str]] = {
         "Dataset, model and starting state, on the worker": (
             f"{duration(data.FETCHED_KEPT_S)} after the contract closes, since the job may continue in another"
         ),
-        "The same on jurors, and on winners that did not start": (
+        "Dataset, model and starting state, on jurors and on winners that did not start": (
             f"{duration(data.FETCHED_KEPT_S)} after they last loaded it"
         ),
         "Frozen weights, on worker and jurors": (

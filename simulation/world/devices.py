@@ -1,4 +1,12 @@
-"""Gives simulated devices their lasting flaws, and injects their temporary faults."""
+"""Gives simulated devices their lasting flaws, and injects their temporary faults.
+
+- Lasting flaws are steps that take 0.8 to 1.6 times as long as expected, shared devices, and a third of the devices
+  failing with CUDA graphs.
+- Temporary faults are a fivefold slowdown, a killed process, a device error that corrupts the last checkpoint, no free
+  memory, and a full disk.
+
+Jurors have no lasting flaws, and the chain's and the buyers' disks never fill up.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The person behind a buyer on a private network, who decides what happens to a job that waits."""
+"""The person behind a buyer on a private network, who decides what happens to a job that waits.
+
+When jurors are missing or refuse, a simulated user runs `job accept` for the share of jobs in `--accepts`. Otherwise
+that user retries a refused job, and cancels one that keeps waiting while all members are online.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,8 @@ a copy of this package, so run that target again after a change here. Any other 
 no GPU.
 
     MOCK_CUDA='{"card": "4090", "numbers": false}' .venv/cuda/bin/python script.py
+
+If the tests run as root, workers start as `nobody`, which must be able to read the checkout and `.venv`.
 """
 
 from __future__ import annotations

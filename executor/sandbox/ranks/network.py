@@ -2,6 +2,9 @@
 
 The gloo and NCCL backends listen on unauthenticated TCP ports, so they run only in a network namespace with nothing but
 a loopback device.
+
+The ranks run in one sandbox, and communicate over its private loopback network. A node needs bubblewrap for that, or
+user namespaces for CPU slots, and does not bid without them.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A file that has only grown is extended in place, because TensorBoard and `tail -f` keep it open. Any other is replaced
 whole. No local file is deleted.
+
+`job sync` follows the 500 matching files that were modified last, and sees those of `more-files.tar` only while the
+script runs.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 Two things limit them: the disk's free space, and their share of `--max-disk`. Results that their buyers have yet to
 fetch may exceed the blob store's share, and then take that excess from the scripts' share. So the two together stay
 within `--max-disk`, however many scripts run at a time.
+
+A folder that is too large for `--max-disk` fails at once. One that only lacks room now waits for up to 12 hours.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The environment variables of a script. They are built from nothing, so that none of the owner's can leak."""
+"""The environment variables of a script. They are built from nothing, so that none of the owner's can leak.
+
+`CUDA_VISIBLE_DEVICES` has indices from 0, because vLLM fails on UUIDs. Under WSL2, a job that has only some of the GPUs
+gets UUIDs. If the driver's NCCL needs the device files of all GPUs, it works only in a job that has them all.
+"""
 
 from __future__ import annotations
 

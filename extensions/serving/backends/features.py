@@ -1,4 +1,9 @@
-"""What a model of an external server can do besides plain chat."""
+"""What a model of an external server can do besides plain chat.
+
+The node describes the tools in the system prompt instead of the server's own field if the template or the server does
+not support them, as vLLM without `--enable-auto-tool-choice`. It also does so for a request with a JSON schema, and on
+Ollama for one that requires a call or has a prefill.
+"""
 
 from __future__ import annotations
 

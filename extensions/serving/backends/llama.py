@@ -3,6 +3,11 @@
 The process has the same sandbox as a training worker. It can read its model's files but not the node's, so neither a
 bug in native code nor a crafted file exposes the node's key. Sessions of a loaded model run concurrently. If the
 process dies, the likeliest culprit fails, and the other responses continue in a new process.
+
+That culprit is the newest request. The others continue after their last token, for up to two crashes.
+
+An adapter gets a separate process if it differs in NF4, chat template, quantisation or context, has a merged layer, or
+does not fit beside the others.
 """
 
 from __future__ import annotations

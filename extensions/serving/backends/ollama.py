@@ -4,6 +4,8 @@ Its OpenAI-compatible API is not used even where the operator names it: that dro
 template around plain texts, and truncates dialogues and embedding inputs, all without an error.
 
 Ollama returns text, but no token ids and no logits, so a claim is checked by running the prompt again.
+
+Ollama puts a message's images before its text, and applies its penalties to the prompt's tokens too.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 A base model's weights are exactly representable in their stored type. If an update is smaller than half the distance
 to the next representable value, rounding to nearest puts the weight back. Stochastic rounding is right on average, but
 adds more noise, so it is used only where rounding to nearest distorts the update.
+
+After six DPO steps on SmolLM2-135M, the adapter's reward margin was 0.300. Merged into bf16, it was 0.085 with rounding
+to nearest, and 0.302 with `export` (`pytest -m soak -s tests/unit/extensions/serving/export/test_real_model.py`).
 """
 
 from __future__ import annotations

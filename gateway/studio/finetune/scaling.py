@@ -1,6 +1,9 @@
 """Derives the size of a run from the capture of one that differs only in its learning rate or its epochs.
 
 The result is good for an estimate. It must never be ordered, because its schedule and its batches are the old ones.
+
+Another learning rate or number of epochs is quoted from the last capture, so the real job may have slightly more or
+fewer steps.
 """
 
 from __future__ import annotations

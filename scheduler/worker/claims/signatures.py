@@ -1,4 +1,8 @@
-"""Asks the jurors of an open claim to verify it, and collects a majority's approvals."""
+"""Asks the jurors of an open claim to verify it, and collects a majority's approvals.
+
+A worker waits beyond the judging time for jurors that are still at work, instead of repeating its claim. With a member
+list, it gives each juror up to a day. Without one, it waits as long as the download would take at 2 Mbit/s.
+"""
 
 from __future__ import annotations
 

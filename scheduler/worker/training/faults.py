@@ -5,6 +5,14 @@ FAILURES_MAX failures in the plainest mode end the job. Failures count only unti
 
 Resetting the count at each new checkpoint would not do: a device error discards the checkpoints, so an error at one
 fixed step would repeat for ever.
+
+A killed process continues from the last checkpoint. In a group, the worker itself kills a process that makes no step
+for two minutes and for 20 times its longest step, or that is silent and uses no CPU for three minutes, and allows it
+ten times as long next time. A process that spins outside its steps is not noticed. During a shortage, the node does not
+bid.
+
+Unclaimed work that cannot be replayed, as after a driver update, is computed again. An open claim that cannot be
+replayed is lost after its judging time. In a group it counts as refused, so that the buyer can still accept the work.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Decides how much a worker computes to protect itself against a claim that jurors would refuse.
 
 A refused claim costs its deposit and its pay. The checks cost steps too, so their number grows with that loss.
+
+Repeating the first step with perturbed rounding finds a job that is too unstable for any juror to reproduce. One that
+was built to be unstable passes a single run half of the time, and eight runs once in 128.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""Clocks with which a test's outcome does not depend on how busy the machine is."""
+"""Clocks with which a test's outcome does not depend on how busy the machine is.
+
+- Virtual time (`autojump_clock`) jumps to the next deadline whenever all tasks wait, and stands still while a thread
+  works. trio runs ready tasks in a random order, which is seeded, so that a failure repeats. To look for races, try
+  other orders with `make test-quick ARGS="--task-seed 7"`.
+- Idle time is used in `tests/network`, where peers on real sockets share one thread. It passes while the event loop
+  waits and hardly at all while it works, so one peer's computation does not use up another's timeouts.
+"""
 
 import math
 import sys

@@ -7,6 +7,11 @@ from `tests/durations.tsv`. To renew that table from recorded runs:
 
 On a busy machine the clock says little about a test's cost, so its CPU time is recorded too. That includes the
 processes that the test has waited for, and goes to the test during which they end.
+
+In tests of real processes, about half of the CPU time goes to imports. A command costs one to two seconds, and three
+more if it loads PyTorch. So share a network or a runner among the tests that do not damage it, start no node that the
+test does not look at, and run short commands with `commands.in_process`. Tests of real workers can share the fixture
+`fork_server`.
 """
 
 import os

@@ -9,6 +9,8 @@ One time limit covers a test's set-up, call and teardown. When it has passed:
    the watchdog cannot run, faulthandler's timer does. xdist then fails the test and starts a new worker.
 
 pytest-timeout is not used: it either takes SIGALRM or ends the process at once, and hypothesis replays its failure.
+
+The stacks of a sandboxed child need permission to use ptrace.
 """
 
 import faulthandler

@@ -3,6 +3,9 @@
 The product imports many modules only when it needs them. If a test has replaced `process.RunProcesses`, and a command
 then imports a module with `from .process import RunProcesses`, that module keeps the replacement after the patch is
 undone, and later tests fail. So after each test, such copies are taken from their source again.
+
+Values that a module derives from such a copy, such as a default argument, are not restored. Import that module before
+you patch.
 """
 
 import ast

@@ -3,6 +3,9 @@
 Only sizes, depths and token ids are reduced, and fields that transformers ignores may be missing. `config.json` is
 written in its published form, which is often older than the one that transformers saves. The vocabulary is learnt from
 a text with the model's pre-tokenizer.
+
+Parts of Ministral 3's configuration, some other tower and RoPE fields, and most pre-tokenizers have not been compared
+with the published files.
 """
 
 import json

@@ -195,9 +195,11 @@ def test_the_reference_names_every_exit_code(writer: ModuleType) -> None:
 
 def test_every_command_has_a_row_in_the_reference(writer: ModuleType) -> None:
     reference = (ROOT / "docs/reference/cli.md").read_text()
-    purposes = dict(re.findall(r"^\| `([a-z ]+)` \| (.+\.) \|$", reference, re.MULTILINE))
-    for path, command in importlib.import_module("cli_reference").commands():
-        assert _words(command.help).startswith(_words(purposes[path.removeprefix("cyxnode ")]))
+    subcommands = dict(re.findall(r"^\| `([a-z]+)` \| .+\. \| (.*) \|$", reference, re.MULTILINE))
+    for path, _ in importlib.import_module("cli_reference").commands():
+        name, _, subcommand = path.removeprefix("cyxnode ").partition(" ")
+        assert name in subcommands, path
+        assert not subcommand or f"`{subcommand}`" in subcommands[name], path
 
 
 def test_the_help_of_every_command_has_its_options_and_details(writer: ModuleType) -> None:

@@ -3,6 +3,9 @@
 A `uv.lock` is followed file by file, except for PyTorch. That stays the node's if the project and the locked packages
 accept its version, because another one is a download of several GB, and the lock's build was chosen for the author's
 GPU. If the lock's files cannot be installed, its versions are tried, and then the project's own ranges.
+
+A default dependency group is installed without its entries from a missing path, and without those from Git whose names
+no file imports. `UV_NO_DEV`, `UV_NO_GROUP` and `UV_NO_DEFAULT_GROUPS` leave out whole groups.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@
 
 Later jobs of the buyer's home reuse layers 2 to 4, each until its own inputs change. pip sees all layers, and so
 installs only what is missing. uv must be shown the lower ones (`uv.py`).
+
+A layer is not reused if a requirement names a local file, a variable or a Git branch, or if the index has failed while
+it was installed.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 Only an import at the top level of a file counts, in the script and in the project's modules that it imports so. One in
 a function, an `if` or a `try` may be optional. A module's name does not tell its package, and a guess could install a
 stranger's code, so only those in a fixed list are installed.
+
+The package is first looked for in the nearest `requirements.txt`.
 """
 
 from __future__ import annotations

@@ -9,6 +9,9 @@ The aim is the author's environment, moved forward only as far as this Python ne
 - NumPy is version 1 if a pinned package was compiled before NumPy 2 existed. Old releases do not declare that.
 
 The last two are preferences, and give way if they have no solution.
+
+If a `requirements.txt` still cannot be built, the script gets what it imports, without the pins. The pins of `--with`
+never move. NumPy 1 needs a Python older than 3.13, and does not apply to a lock.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 The node's packages are built for its own Python, so such a job has no layers. uv fills its environment as in the
 author's shell, from the cache of the buyer's home. If any of that fails, the job goes on with the node's Python.
+
+The range is `requires-python` in `pyproject.toml` or inline metadata; Poetry's and `setup.py`'s are not read. uv takes
+a Python from /usr, or downloads one from GitHub. `.python-version` alone changes nothing, because another Python costs
+a download of PyTorch.
 """
 
 from __future__ import annotations

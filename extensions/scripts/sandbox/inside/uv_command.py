@@ -3,6 +3,8 @@
 `uv sync` and `uv run` get their project installed as a script does (`plan.py`), with the extras and groups that their
 options choose. `uv pip` sees the lower layers through stand-ins (`uv.py`). Everything else is left to the real uv, as
 is a command with an option that is not known here, and a project that gets another Python (`other_python.py`).
+
+For a Poetry project, `poetry run` and `poetry install` work without Poetry.
 """
 
 from __future__ import annotations

@@ -3,6 +3,11 @@
 The mask is applied in the draw, because neither of the server's own ways is exact. Its `response_format` ignores
 keywords such as `multipleOf`. Its llguidance allows endless white space, overlooks the spaces of SentencePiece tokens,
 and continues unconstrained after an error.
+
+Properties come in the schema's order, and others only if `additionalProperties` asks for them or the schema intersects
+objects with `allOf`. The schema applies to the text after the reasoning, for `<think>` tags and the formats of Gemma 4,
+Mistral and gpt-oss. Other models write the JSON at once. If llguidance reaches one of its limits, the response ends
+there.
 """
 
 from __future__ import annotations

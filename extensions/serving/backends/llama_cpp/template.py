@@ -3,6 +3,10 @@
 Unlike Transformers, the server always defines `enable_thinking` and `date_string`, which hides a template's own
 defaults. Its `strftime_now` reads the clock, so a juror could get another prompt than the worker. A preamble undoes
 both. It does nothing while the server analyses the template to derive its parsers.
+
+A template sees the date, but the time is always 00:00, so that jurors render the same prompt. If a template rejects the
+order of the roles, consecutive messages of one role are joined. Tools are described in the system prompt if the
+template has no format for them, or if the request also has a JSON schema.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Chooses the node for an adapter or a hub model, and has it prepare the model. Preparing is free."""
+"""Chooses the node for an adapter or a hub model, and has it prepare the model. Preparing is free.
+
+While a node prepares the model, `chat` gives up on it after ten minutes without progress, or after twelve hours.
+"""
 
 from __future__ import annotations
 

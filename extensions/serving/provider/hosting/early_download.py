@@ -5,6 +5,8 @@ It ends after EARLY_DOWNLOAD_MAX_S, at the daily limit, at a pause, and when a j
 job on the same model shares the download instead. What has arrived stays cached like the weights of any job.
 
 The weights are then read into RAM (`scheduler/data/preload.py`), also if they were on the disk before.
+
+A node downloads nothing early for a gated model, or with `--on-demand adapters` or `none`.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Everything that can be checked without the base model's weights is checked before they are downloaded. All files are
 blobs of the node's store, so they share its quota and its eviction with the weights of trainings.
+
+An adapter on Gemma 4's `per_layer_model_projection` gets a private conversion with that layer merged, because llama.cpp
+would ignore it.
 """
 
 from __future__ import annotations
