@@ -1,4 +1,9 @@
-"""Starts worker processes, and decides with the first one whether a node computes on its GPU or its CPU."""
+"""Starts worker processes, and decides with the first one whether a node computes on its GPU or its CPU.
+
+A GPU that cannot train a small test model loses its slot. If PyTorch cannot use any GPU at the first start, `--device
+cuda` ends with an error, while `--device auto` warns and uses the CPU. A node that once had a GPU waits for it at a
+later start, and stays offline meanwhile.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
 """Validates a training order against its graph and data, and estimates its work and memory.
 
 The buyer runs these checks before sending or paying anything, and every node repeats them.
+
+A verified job also needs memory for the worker's own checks. An unverified job announces only what its steps need, but
+at least two thirds of the verified figure. A packed job always announces the verified figure.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""What a script that was written for a GPU finds in place of CUDA, FlashAttention and bitsandbytes' layers."""
+"""What a script that was written for a GPU finds in place of CUDA, FlashAttention and bitsandbytes' layers.
+
+On a machine without a GPU, `.to("cuda")` keeps tensors on the CPU, except inside a custom loss or collator. A script
+that stops because `torch.cuda.is_available()` is false runs again, and then finds a GPU named `cyxnode` with 24 GiB.
+`flash_attention_2` and `device_map` are ignored.
+"""
 
 from __future__ import annotations
 

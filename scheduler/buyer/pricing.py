@@ -1,4 +1,9 @@
-"""Prices a job from the offers of the live nodes, and says why none of them can run it."""
+"""Prices a job from the offers of the live nodes, and says why none of them can run it.
+
+For the default budget, a group counts every node that asks up to 100 times the reference rate. If a GPU fits the job,
+the budget leaves out CPUs that would take hours. If the budget followed from one cheap node, and that node does not do
+the job, it is raised once.
+"""
 
 from __future__ import annotations
 

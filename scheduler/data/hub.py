@@ -2,6 +2,9 @@
 
 A file is accepted only if its SHA-256 matches the order. Each source continues where the previous attempt ended. A
 peer's chunk hashes cannot be verified until the file is complete, so peers are tried one at a time.
+
+Only damaged chunks are fetched again, and the whole file must match the order's SHA-256. A queued job keeps retrying a
+failing hub.
 """
 
 from __future__ import annotations

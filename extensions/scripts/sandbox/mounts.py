@@ -2,6 +2,20 @@
 
 The list names what is visible. Of a Python prefix that is only the interpreter, libraries and headers, because the rest
 can hold `pip.conf`, other environments, or an `activate` script with the owner's tokens.
+
+A script sees these paths:
+
+- `/job`, also as `/content`: The uploaded folder, in which or in whose subfolder it starts.
+- `/home/job`, `/tmp`: Its own, on disk. They stay for a restart.
+- `/cache`: Shared by the jobs of the buyer's home: Hugging Face, pip, uv, Triton and environments. It expires 14 days
+  after the last job.
+- `/dev/shm`: A `tmpfs` of the size of its RAM limit, towards which it counts.
+- `/usr`, a few files of `/etc`, the CPUs in `/sys`: Read-only, without `src`, `etc`, `pip.conf` and a home that lies
+  below `/usr`.
+- The node's Python: Read-only: the interpreter, `lib`, `include` and the packages' binaries. Sources of editable
+  installations are missing.
+- Its GPUs' device files, and the devices in `/sys`: Under WSL2, or if the node names its GPUs by index, those of all
+  GPUs.
 """
 
 from __future__ import annotations

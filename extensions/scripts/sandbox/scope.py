@@ -2,6 +2,10 @@
 
 At a shutdown, systemd stops the node before the scope, so that the node stops the script as at a pause. If the scope is
 stopped all the same, its processes get a signal on which only the supervisor acts, and not SIGTERM all at once.
+
+The node polls RAM, processes and disk, so a script can exceed these limits briefly. A systemd scope, where there is
+one, also limits RAM and processes. A node without it has only the poll against a fork bomb, if it runs as root or on
+Linux before 5.14.
 """
 
 from __future__ import annotations

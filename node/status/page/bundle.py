@@ -7,6 +7,9 @@ wheel's build hook runs it before cyxnode is installed.
 
 The page records a hash of its sources, and a checkout rebuilds it when that differs. An outdated page is never served
 or packaged, since it may not match the routes.
+
+In a clone, to see a change, reload the page: the server rebuilds it. `make page` prints the errors of a failed build.
+To add a library, run `../.venv/bin/deno add npm:NAME` in `web/`.
 """
 
 from __future__ import annotations

@@ -2,6 +2,11 @@
 
 An untrusted buyer gets only what it could pay for. It receives a bid only if its escrow balance covers the price and
 the fees, and its download time is limited by the duration of the paid work.
+
+A node bids only for a job that it can get paid for. Enough jurors with the memory for the job must be online. The node
+also needs the stake for a deposit, disk space for the data and 36 training states, and an uplink that can serve one
+claim to its jurors within 90 minutes. Even the shortest claim has to cover its jurors, so the free stake must be at
+least seven times one juror's fee.
 """
 
 from __future__ import annotations
