@@ -50,6 +50,9 @@ _AUCTION_FIGURES = [
     Figure("Auction traffic per job and node", "auction", "worst_job_kb_per_node", "{:.0f} kB", at_most=60),
     Figure("Mean price with liars, against none", "auction", "price_with_liars", TIMES, at_most=1.03),
     Figure("Time to the start with liars", "auction", "wait_with_liars_s", SECONDS),
+    Figure("Mean price against the matcher that runs every 5 s", "auction", "price_of_central", TIMES, at_most=1.03),
+    Figure("Time to the start against the matcher that runs every 5 s", "auction", "wait_of_central", TIMES, at_most=1),
+    Figure("Jobs sold against the matcher that runs every 5 s", "auction", "sold_of_central", TIMES, at_least=1),
 ]
 
 TABLES = {
@@ -123,6 +126,7 @@ TABLES = {
             PERCENT,
             at_least=0.01,
         ),
+        Figure("Most draws for one job", "private_networks", "redraws/most_draws", "{}", at_most=2),
     ],
     "private network": [
         Figure(

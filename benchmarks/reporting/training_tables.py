@@ -50,6 +50,13 @@ TABLES = {
     "finetuning time": [
         WALL_TIME,
         UNVERIFIED_WALL_TIME,
+        Figure(
+            "A step of the README's job, against its matrix products with frozen weights alone",
+            "end_to_end",
+            "step_of_floor",
+            TIMES,
+            at_most=2,
+        ),
         Figure("The trial of the README's job", "end_to_end", "trial_in_steps", "{:.1f} steps", at_most=4),
         Figure(
             "The claim of the README's job, from the last step to the adapter",
@@ -77,6 +84,7 @@ TABLES = {
             "CPU time of one step on a node that keeps to AVX2, against TRL", "end_to_end", "avx2_step_of_trl", TIMES
         ),
         Figure("Factor between the quoted and the real duration of the README's job", "quote", "factor", at_most=1.5),
+        Figure("The worker's CPU time for one claim", "end_to_end", "claim_in_steps", "{:.1f} steps", at_most=10),
         Figure(
             "**Estimated** time of an 8B QLoRA pass on an RTX 4090, against PEFT",
             "end_to_end",
@@ -150,9 +158,17 @@ TABLES = {
             GB,
             at_most=22,
         ),
+        Figure(
+            "Peak against announced memory, the worst of six jobs",
+            "finetuning",
+            "peak_of_announced",
+            TIMES,
+            at_most=1.05,
+        ),
     ],
     "data": [
         Figure("Upload, against the size of the file", "end_to_end", "upload_of_file", TIMES, at_most=1.5),
+        Figure("Temporary files, against the size of the file", "end_to_end", "disk_of_file", TIMES, at_most=3),
         Figure("The buyer's peak memory", "end_to_end", "buyer_peak_gb", "{:.2f} GB", at_most=1),
         Figure(
             "Tokens per useful token, with packing", "finetuning", "tokens_per_useful_token", "{:.3f}", at_most=1.05
@@ -160,6 +176,7 @@ TABLES = {
     ],
     "table": [
         Figure("CPU time for a million rows", "tables", "plain_cpu_s", "{:.1f} s"),
+        Figure("CPU time for a million rows, against release 0.7.0", "tables", "slowdown", TIMES, at_most=1.2),
     ],
     "training": [
         Figure("Training time of a CNN, against plain PyTorch", "training", "cnn float32/ratio", TIMES, at_most=1.05),
@@ -186,6 +203,14 @@ TABLES = {
             "{:.2f}",
             derive=derived.largest("syncs_per_step"),
             at_most=0.1,
+        ),
+        Figure(
+            "Bytes copied to the host per step",
+            "accelerator",
+            "",
+            "{:,.0f} B",
+            derive=derived.largest("bytes_to_host_per_step"),
+            at_most=1_000,
         ),
         Figure(
             "Kernel launches, against a plain loop",

@@ -104,8 +104,23 @@ TABLES = {
             at_least=1,
         ),
         Figure(
+            "Largest error of an honest optimizer update",
+            "step_limits_unseen",
+            "largest error of an update, in roundings",
+            "{:.1f} roundings",
+            at_most=8,
+        ),
+        Figure(
             "Fewest active gradient entries, as a share of the first step's",
             "step_limits_unseen",
+            ACTIVE_SHARES,
+            PERCENT,
+            derive=derived.lowest_active_share,
+            at_least=0.125,
+        ),
+        Figure(
+            "Fewest active gradient entries in the calibration jobs",
+            "step_limits_calibration",
             ACTIVE_SHARES,
             PERCENT,
             derive=derived.lowest_active_share,

@@ -14,7 +14,6 @@ from ...common.hints import cyxnode_program
 CARRIED_OPTIONS = ("home", "name", "key", "rpc", "program")
 OPTIONS_BY_COMMAND = {
     "chain deploy": ("home", "rpc"),
-    "chain run": ("home",),
     "doctor": CARRIED_OPTIONS,
     "keygen": ("home", "name", "key"),
     "run": CARRIED_OPTIONS,
