@@ -50,6 +50,11 @@ _TERMINAL_SIZE_OF_INPUT = (
     "import os; os.get_terminal_size = lambda fd=1, /, *, os=os, measure=os.get_terminal_size: "
     f"measure(fd) if fd or os.isatty(0) else os.terminal_size({TERMINAL_SIZE[::-1]})\n"
 )
+# Libraries search these folders for compiled extensions and for CUDA. Python's own calls have an argument.
+_LAYERS_AS_SITE_PACKAGES = (
+    "import site; site.getsitepackages = lambda *args, own=site.getsitepackages, **options: "
+    "own(*args, **options) if args or options else list(dict.fromkeys(own() + {layers!a}))\n"
+)
 
 
 class SetupFailed(Exception):
@@ -72,8 +77,9 @@ def site_packages(environment: Path) -> Path:
 def create_environment(environment: Path, layers: Sequence[str]) -> Path:
     """Create or update a virtual environment on top of these folders of packages, and return its interpreter."""
     venv.EnvBuilder(symlinks=True).create(environment)
+    lines = [_LAYERS_AS_SITE_PACKAGES.format(layers=list(layers))]
     # The call reads a layer's own .pth files. By the plain path, pip knows to remove the layer from an isolated build.
-    lines = [f"{folder}\nimport site; site.addsitedir({folder!a})\n" for folder in layers]
+    lines += [f"{folder}\nimport site; site.addsitedir({folder!a})\n" for folder in layers]
     lines.append("import os; os.getlogin = lambda: 'job'\n")  # It fails without a login session.
     lines.append(_TERMINAL_SIZE_OF_INPUT)
     lines.append(f"import {_NUMPY_ALIASES}; {_NUMPY_ALIASES}.install()\n")

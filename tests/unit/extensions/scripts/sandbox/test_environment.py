@@ -88,6 +88,20 @@ async def test_a_package_beside_hidden_ones_still_lies_in_site_packages(node, ti
     assert "are hidden" in log and log.endswith("/site-packages/tables.py\n")
 
 
+@pytest.mark.parametrize("packages", [(), ("extra",), ("picky",)], ids=["node", "added", "hidden"])
+async def test_every_installed_package_lies_in_a_folder_that_site_names(node, tiny_packages, packages) -> None:
+    """Libraries look there for compiled extensions and for CUDA, and tell installed code from the user's by it."""
+    script = """
+        import importlib.metadata, site, sysconfig
+        folders = site.getsitepackages()
+        print({str(each.locate_file("")) for each in importlib.metadata.distributions()} - set(folders))
+        print(folders[0] == sysconfig.get_path("purelib"), len(folders) == len(set(folders)))
+        print(all(folder.startswith("/other/") for folder in site.getsitepackages(prefixes=["/other"])))
+    """
+    log = await node.output(script, packages=packages)
+    assert log.splitlines()[-3:] == ["set()", "True True", "True"]
+
+
 async def test_the_variables_of_a_shell_are_set(node) -> None:
     script = "import os; print(*map(os.environ.get, ('PWD', 'SHELL', 'LOGNAME')), os.getlogin())"
     assert await node.output(script) == "/job /bin/bash job job\n"
