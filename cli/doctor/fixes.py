@@ -21,6 +21,7 @@ OPTIONS_BY_COMMAND = {
     "wallet stake": CARRIED_OPTIONS,
 }
 """What each suggested command accepts. Importing the commands to find out would stall the checks that measure time."""
+_LOCAL_NETWORK_OPTIONS = ("home", "name", "key")  # `up --local` refuses those that name another network.
 
 
 def given_options(context: click.Context | None) -> dict[str, str]:
@@ -47,7 +48,7 @@ def runnable_fixes(options: Mapping[str, str]) -> Iterator[None]:
     program = cyxnode_program()
 
     def write(name: str) -> str:
-        accepted = OPTIONS_BY_COMMAND.get(name, ())
+        accepted = _LOCAL_NETWORK_OPTIONS if name == "up --local" else OPTIONS_BY_COMMAND.get(name, ())
         arguments = [f"--{option} {shlex.quote(value)}" for option, value in options.items() if option in accepted]
         return " ".join([program, name, *arguments])
 

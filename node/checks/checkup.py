@@ -125,7 +125,7 @@ def _error_result(error: BaseException) -> CheckResult:
     if isinstance(error, ChainUnreachable):
         fix = (
             f"join a network with `{cyxnode_command('up')} INVITE`, or ask the founder of yours to start it; "
-            f"otherwise run one on this machine with `{cyxnode_command('up')} --local`, or give --rpc URL"
+            f"otherwise run one on this machine with `{cyxnode_command('up --local')}`, or give --rpc URL"
         )
         return failure(str(error), fix)
     if isinstance(error, CyxError):

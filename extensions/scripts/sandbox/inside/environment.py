@@ -50,10 +50,12 @@ _TERMINAL_SIZE_OF_INPUT = (
     "import os; os.get_terminal_size = lambda fd=1, /, *, os=os, measure=os.get_terminal_size: "
     f"measure(fd) if fd or os.isatty(0) else os.terminal_size({TERMINAL_SIZE[::-1]})\n"
 )
-# Libraries search these folders for compiled extensions and for CUDA. Python's own calls have an argument.
+# Libraries search these folders for compiled extensions and for CUDA, and scripts write to the first or the last one.
+# Python's own calls have an argument. uv asks in isolated mode, and caches the answer for jobs with other layers.
 _LAYERS_AS_SITE_PACKAGES = (
-    "import site; site.getsitepackages = lambda *args, own=site.getsitepackages, **options: "
-    "own(*args, **options) if args or options else list(dict.fromkeys(own() + {layers!a}))\n"
+    "import site, sys; site.getsitepackages = lambda *args, own=site.getsitepackages, flags=sys.flags, **options: "
+    "own(*args, **options) if args or options or flags.isolated "
+    "else [*dict.fromkeys((folders := own()) + {layers!a}), folders[-1]]\n"
 )
 
 

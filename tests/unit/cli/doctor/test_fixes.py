@@ -15,7 +15,8 @@ from cyxnode.cli.main import cli
 from cyxnode.common import hints
 from cyxnode.common.commands import cyxnode_command
 from cyxnode.node.checks import machine
-from cyxnode.node.checks.checkup import Level, in_thread
+from cyxnode.node.checks.checkup import Check, Level, in_thread, run_checks
+from cyxnode.protocol.errors import ChainUnreachable
 from support.harness.patience import HANG_S
 from support.processes.commands import environment, in_process
 
@@ -42,6 +43,15 @@ def test_commands_get_only_the_options_that_they_take(monkeypatch):
     with runnable_fixes({}):
         assert cyxnode_command("doctor") == "/bin/cyxnode doctor"
     assert cyxnode_command("doctor") == "cyxnode doctor"
+
+
+async def test_the_fix_that_starts_a_local_network_names_no_other_network() -> None:
+    async def examine():
+        raise ChainUnreachable("no answer")
+
+    with runnable_fixes({"home": "/data", "rpc": "http://127.0.0.1:1", "program": "P"}):
+        [(_, result)] = await run_checks([Check("chain", examine)])
+    assert " up --local --home /data`" in result.fix
 
 
 def test_the_listed_options_are_those_of_the_commands():

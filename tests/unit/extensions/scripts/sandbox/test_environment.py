@@ -92,14 +92,20 @@ async def test_a_package_beside_hidden_ones_still_lies_in_site_packages(node, ti
 async def test_every_installed_package_lies_in_a_folder_that_site_names(node, tiny_packages, packages) -> None:
     """Libraries look there for compiled extensions and for CUDA, and tell installed code from the user's by it."""
     script = """
-        import importlib.metadata, site, sysconfig
+        import importlib.metadata, site, sys
         folders = site.getsitepackages()
         print({str(each.locate_file("")) for each in importlib.metadata.distributions()} - set(folders))
-        print(folders[0] == sysconfig.get_path("purelib"), len(folders) == len(set(folders)))
+        print(folders[0].startswith(sys.prefix), folders[-1].startswith(sys.prefix))
         print(all(folder.startswith("/other/") for folder in site.getsitepackages(prefixes=["/other"])))
     """
     log = await node.output(script, packages=packages)
     assert log.splitlines()[-3:] == ["set()", "True True", "True"]
+
+
+async def test_an_isolated_python_names_only_the_jobs_own_folders(node) -> None:
+    """uv asks Python in that mode, and caches the answer for later jobs, which have other layers."""
+    code = "import site, sys; print(all(folder.startswith(sys.prefix) for folder in site.getsitepackages()))"
+    assert await node.output("", runs="command", command=("python", "-I", "-c", code)) == "True\n"
 
 
 async def test_the_variables_of_a_shell_are_set(node) -> None:
