@@ -16,8 +16,7 @@ A pool of 24 nodes is large enough for counterbids. In `cheats`, six small jobs 
 all keys of a node's owner, after lost deposits and without jurors' fees, which vary by chance. A cheat gains if the 95
 % confidence interval of the difference, from Student's t-distribution, lies above zero.
 
-In the stored result, ten of the eleven dishonest bidders have a higher mean pay that six seeds cannot tell from chance.
-The closest is `declining-bidder`, with 0.019 CYX more than the honest 0.011, and a standard error of 0.009.
+A cheat that is seldom caught, such as `nibbler`, can seem to gain when few seeds miss its rare, large loss.
 """
 
 from __future__ import annotations

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from ...protocol.bounded_dict import BoundedDict
@@ -23,12 +22,6 @@ class IgnoreList:
 
     def nodes(self, now_ms: int) -> frozenset[NodeId]:
         return frozenset(node for node, until_ms in self._until_ms.items() if until_ms > now_ms)
-
-    def spare(self, nodes: Collection[NodeId], now_ms: int) -> None:
-        """Stop ignoring `nodes` if all of them are ignored, since one shared server may have caused their failures."""
-        if self.nodes(now_ms).issuperset(nodes):
-            for node in nodes:
-                self._until_ms.pop(node, None)
 
     def ignore(self, node: NodeId, now_ms: int, for_s: float = IGNORED_S) -> None:
         """Ignore a peer for `for_s` seconds, because it lied or withheld data."""

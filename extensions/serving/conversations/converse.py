@@ -33,7 +33,6 @@ async def converse(
     with buyer.running(discard_result) as run:
         run.is_in_server = is_in_server
         quote = await buyer.priced(request)
-        buyer.sales.ignored.spare(buyer.offers(request), buyer.party.wire.clock.monotonic_ms())
         outcome = await run.sell(replace(quote, model_nodes=frozenset(buyer.offers(request))))
         if isinstance(outcome, Unsold):
             if outcome.busy_hints:

@@ -19,6 +19,8 @@ from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S
 from cyxnode.protocol.units import JobId, NodeId
+from cyxnode.scheduler.buyer.auction.auction import Auction
+from cyxnode.scheduler.buyer.pricing import Pricing
 from support.gateway.gateway_lines import LONG, open_router, say, workers
 from support.market.conversation_world import Pretending
 
@@ -56,6 +58,48 @@ async def test_avoided_workers_are_used_when_no_other_is_left(autojump_clock: Mo
         for node in world.nodes.values():
             world.service.avoid(node.party.me)
         assert (await say(here, "a")).text
+        assert len(world.service.sales.ignored.nodes(world.service.party.wire.clock.monotonic_ms())) == len(world.nodes)
+
+
+@pytest.mark.parametrize("others_fate", ["die", "die and are avoided", "die after their bids"])
+async def test_an_avoided_worker_is_used_when_the_others_have_died_unnoticed(
+    others_fate: str, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The buyer's records still show the others as alive, and in one case no longer show the avoided worker."""
+    async with open_router() as (here, world):
+        avoided, *others = (node.party.me for node in world.nodes.values())
+        world.service.avoid(avoided)
+        if others_fate == "die and are avoided":
+            offers = Pricing.offers
+            monkeypatch.setattr(
+                Pricing, "offers", lambda *args: {node: each for node, each in offers(*args).items() if node != avoided}
+            )
+            for node in others:
+                world.service.avoid(node)
+        if others_fate == "die after their bids":
+            on_bid = Auction.on_bid
+
+            def kill_bidder(auction: Auction, bid: Any, now_ms: int) -> None:
+                if bid.sender != avoided:
+                    world.kill(bid.sender)
+                on_bid(auction, bid, now_ms)
+
+            monkeypatch.setattr(Auction, "on_bid", kill_bidder)
+        else:
+            for node in others:
+                world.kill(node)
+        with trio.fail_after(20):
+            assert (await say(here, "a")).worker == avoided
+
+
+async def test_an_avoided_worker_is_not_used_while_the_others_are_only_busy(autojump_clock: MockClock) -> None:
+    async with open_router() as (here, world):
+        avoided, *others = world.nodes.values()
+        world.service.avoid(avoided.party.me)
+        for node in others:
+            assert node.leaser.take(JobId(b"of somebody else"), "train", b"")
+        with pytest.raises(CyxError, match="no worker accepted the job"):
+            await say(here, "a")
 
 
 async def test_a_failed_worker_is_avoided_only_for_the_cooldown(
