@@ -77,7 +77,7 @@ COUNTERBIDS_MAX_MS = int(1_000 * limits.COUNTERBIDS_MAX_S)
 REOPENING_DELAY_MS = int(1_000 * limits.REOPENING_DELAY_S)
 REOPENED_MS = int(1_000 * limits.REOPENED_S)
 WAITING_WINDOW_MS = int(1_000 * QUEUE_BIDS_WINDOW_S[1])
-OTHERS_SILENT_MS = 5 * ANNOUNCE_MS  # how long a conversation waits for other nodes before it takes an ignored one
+UNANSWERED_ANNOUNCES = 5  # before a conversation turns to an ignored node
 NUMBER_SPENT_READS = 3
 """After this many consecutive reads show our number used but no contract, our unconfirmed `cancel_awards` has landed.
 """
@@ -109,8 +109,8 @@ class EndCause(Enum):
 class Auction:
     """The state of one auction.
 
-    Bids from `ignored` nodes, which timed out on earlier awards, are set aside, unless a conversation has no other
-    node left. `invited` holds the registered nodes that the first announce invites.
+    Bids from `ignored` nodes, which timed out on earlier awards, are set aside. `invited` holds the registered nodes
+    that the first announce invites.
     """
 
     bidders: BidBook
@@ -142,7 +142,7 @@ class Auction:
     _reopens_at_ms: int | None = None
     _newest_number: int = 0  # The buyer's latest contract number on the chain.
     _spent_reads: int = 0
-    _takes_ignored: bool = False  # Whether the bids of ignored nodes count after all.
+    _answered_announces: int = 0  # The announce count when there was last a viable bid or an open award.
     _declined_at: dict[NodeId, int] = field(default_factory=dict)  # The announce count when each winner declined.
     _effects: list[Effect] = field(default_factory=list)
 
@@ -160,6 +160,20 @@ class Auction:
     def has_candidates(self) -> bool:
         """Whether an open award or a viable bid can still lead to a contract."""
         return self.state in SELLING_STATES and (self.open_awards > 0 or self.bidders.has_candidates)
+
+    @property
+    def last_resort(self) -> frozenset[NodeId]:
+        """The ignored bidders that a conversation needs, because no other node of its model is left.
+
+        One shared server may have made them all fail. A node's record outlives it, so silence counts as well.
+        """
+        if not self.model_nodes or self.has_candidates:
+            return frozenset()
+        waits = QUEUEING_REASONS | TEMPORARY_REASONS
+        may_bid_soon = any(each.reason in waits and node not in self.ignored for node, each in self.declines.items())
+        if not may_bid_soon and self.announced - self._answered_announces >= UNANSWERED_ANNOUNCES:
+            return frozenset(self.ignored_bids)
+        return self.model_nodes if self.model_nodes <= self.ignored else frozenset()
 
     @property
     def _is_overtaken(self) -> bool:
@@ -190,7 +204,7 @@ class Auction:
 
     def on_bid(self, bid: Signed[Bid], now_ms: int) -> None:
         self.reopenings.on_bid(self.bidders.announce, bid)
-        if bid.sender in self.ignored and not self._takes_ignored and self.bidders.sellers.admit(bid.sender):
+        if bid.sender in self.ignored and self.bidders.sellers.admit(bid.sender):
             self._record_reason(bid.sender, "ignored after a timeout on an earlier award")
             self.ignored_bids[bid.sender] = bid
             return
@@ -354,9 +368,10 @@ class Auction:
         """Advance the auction to `now_ms`, and return the effects that are due. There are none after it has ended."""
         if self.state in ENDED_STATES:
             return []
-        self._takes_ignored = self._takes_ignored or self._has_only_ignored_nodes(now_ms)
-        for node in self.ignored_bids.keys() - (frozenset() if self._takes_ignored else self.ignored):
+        for node in self.ignored_bids.keys() - self.ignored:
             self.on_bid(self.ignored_bids.pop(node), now_ms)
+        if self.has_candidates:
+            self._answered_announces = self.announced
         self._pass_over_late_winners(now_ms)
         if self.state in SELLING_STATES:
             self._sell(now_ms)
@@ -365,14 +380,6 @@ class Auction:
         effects = self._effects
         self._effects = []
         return effects
-
-    def _has_only_ignored_nodes(self, now_ms: int) -> bool:
-        """Return whether a conversation's other nodes are gone. A node's record outlives it, so its answers decide."""
-        if not (self.model_nodes and self.ignored_bids) or self.has_candidates:
-            return False
-        others = self.model_nodes - self.ignored
-        responsive_nodes = (self.declines.keys() | self.bidders.bids.keys()) - set(self.timed_out_winners)
-        return not others or (now_ms >= self.opened_ms + OTHERS_SILENT_MS and others.isdisjoint(responsive_nodes))
 
     def _pass_over_late_winners(self, now_ms: int) -> None:
         for entry in self.awarded:

@@ -340,6 +340,7 @@ class Sale:
             if self.is_cancelled():
                 auction.cancel()
             sellers = self.sellers.among(self.party.wire.members, auction.bidders.bids)
+            self.sales.ignored.forgive(auction.last_resort)
             ignored = self.sales.ignored.nodes(self._now_ms())
             if not self.party.policy.shuns_peers:
                 sellers = dataclasses.replace(sellers, last=sellers.last | ignored, proven_first=False)

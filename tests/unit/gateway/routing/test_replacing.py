@@ -58,7 +58,6 @@ async def test_avoided_workers_are_used_when_no_other_is_left(autojump_clock: Mo
         for node in world.nodes.values():
             world.service.avoid(node.party.me)
         assert (await say(here, "a")).text
-        assert len(world.service.sales.ignored.nodes(world.service.party.wire.clock.monotonic_ms())) == len(world.nodes)
 
 
 @pytest.mark.parametrize("others_fate", ["die", "die and are avoided", "die after their bids"])
@@ -90,6 +89,7 @@ async def test_an_avoided_worker_is_used_when_the_others_have_died_unnoticed(
                 world.kill(node)
         with trio.fail_after(20):
             assert (await say(here, "a")).worker == avoided
+        assert avoided not in world.service.sales.ignored.nodes(world.service.party.wire.clock.monotonic_ms())
 
 
 async def test_an_avoided_worker_is_not_used_while_the_others_are_only_busy(autojump_clock: MockClock) -> None:

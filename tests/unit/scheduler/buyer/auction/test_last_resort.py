@@ -1,0 +1,59 @@
+"""When a conversation's auction turns to a bidder that the buyer ignores, which is node 1 in each test."""
+
+from __future__ import annotations
+
+import pytest
+
+from cyxnode.protocol.messages.trade import Reason
+from support.market.auction_driver import AuctionDriver, bid, node
+
+
+def conversation(*model_nodes: int) -> AuctionDriver:
+    auction = AuctionDriver(1)
+    auction.state.model_nodes = frozenset(map(node, model_nodes))
+    auction.bid(bid(1, 10))
+    return auction
+
+
+def test_it_does_so_at_once_if_the_model_has_no_other_node() -> None:
+    assert conversation(1).state.last_resort == {node(1)}
+
+
+@pytest.mark.parametrize("other_node", ["is silent", "has no escrow account", "lacks the model"])
+def test_it_does_so_after_five_announces_if_the_other_node(other_node: str) -> None:
+    auction = conversation(1, 2)
+    if other_node == "has no escrow account":
+        auction.purses[2] = None
+        auction.bid(bid(2, 20))
+    if other_node == "lacks the model":
+        auction.refuse(2, Reason.MODEL)
+    auction.until(3_000)
+    assert not auction.state.last_resort
+    auction.until(6_000)
+    assert auction.state.last_resort == {node(1)}
+
+
+def test_it_waits_for_a_busy_node() -> None:
+    auction = conversation(1, 2)
+    auction.refuse(2, Reason.BUSY)
+    auction.until(30_000)
+    assert not auction.state.last_resort
+
+
+def test_the_time_of_a_stalling_winner_does_not_count_as_silence() -> None:
+    """Otherwise a cheater could stall with a second key until its ignored key wins."""
+    auction = conversation(1, 2, 3)
+    auction.bid(bid(3, 20))
+    auction.until(400)
+    auction.tell(auction.state.on_order_fetched, node(3), 400)
+    timeout_ms = auction.state.awarded[0].due_ms
+    auction.until(timeout_ms + 3_000)
+    assert not auction.state.last_resort
+    auction.until(timeout_ms + 6_000)
+    assert auction.state.last_resort == {node(1)}
+
+
+def test_the_auction_of_another_job_never_does() -> None:
+    auction = conversation()
+    auction.until(30_000)
+    assert not auction.state.last_resort
