@@ -321,12 +321,13 @@ class Router:
         """Buy a contract, and hold it open until its connection is closed."""
         connection = None
         failure = CyxError("no contract could be opened")
+        is_standby = bool(request.terms.sellers.but)
         try:
-            async with converse(self.service, request, is_in_server=True) as conversation:
+            async with converse(self.service, request, is_in_server=True, is_standby=is_standby) as conversation:
                 with pool.add(conversation) as connection, connection.scope:
                     await trio.sleep_forever()
         except CyxError as error:
-            if connection is None and (request.terms.sellers.but or not pool.waiting):  # No request depends on it.
+            if connection is None and (is_standby or not pool.waiting):  # No request depends on it.
                 log.info("no spare worker", model=request.model, cause=str(error))
             else:
                 log.warning("no inference session", model=request.model, cause=str(error))

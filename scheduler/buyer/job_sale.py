@@ -354,6 +354,7 @@ class JobSeller:
         )
         sale.is_cancelled = lambda: self.job.stop is not None
         sale.model_nodes = quote.model_nodes
+        sale.is_standby = quote.is_standby
         if (selling := part_for_kind(KindSelling, request.kind)) is not None:
             selling.prepare(sale, job, request, providers, recorder)
         sale.judge_only_nodes = providers.judge_only_nodes()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from ...protocol.bounded_dict import BoundedDict
@@ -23,10 +22,6 @@ class IgnoreList:
 
     def nodes(self, now_ms: int) -> frozenset[NodeId]:
         return frozenset(node for node, until_ms in self._until_ms.items() if until_ms > now_ms)
-
-    def forgive(self, nodes: Iterable[NodeId]) -> None:
-        for node in nodes:
-            self._until_ms.pop(node, None)
 
     def ignore(self, node: NodeId, now_ms: int, for_s: float = IGNORED_S) -> None:
         """Ignore a peer for `for_s` seconds, because it lied or withheld data."""

@@ -19,10 +19,11 @@ from .buyer import Conversation, open_conversation
 
 @asynccontextmanager
 async def converse(
-    buyer: BuyerService, request: JobRequest, *, is_in_server: bool = False
+    buyer: BuyerService, request: JobRequest, *, is_in_server: bool = False, is_standby: bool = False
 ) -> AsyncIterator[Conversation]:
     """Buy a conversation that lasts while the context is open.
 
+    If no other worker answers, it takes one that the buyer ignores, unless it is only a standby for a failover.
     Raises the errors of `BuyerService.submit`, NodesBusy, and LocalError if no worker accepts it for another reason.
     """
     order = request.order
@@ -33,7 +34,7 @@ async def converse(
     with buyer.running(discard_result) as run:
         run.is_in_server = is_in_server
         quote = await buyer.priced(request)
-        outcome = await run.sell(replace(quote, model_nodes=frozenset(buyer.offers(request))))
+        outcome = await run.sell(replace(quote, model_nodes=frozenset(buyer.offers(request)), is_standby=is_standby))
         if isinstance(outcome, Unsold):
             if outcome.busy_hints:
                 raise busy_error(request.model, outcome.busy_hints, buyer.party.wire.clock.unix_ms())

@@ -121,6 +121,7 @@ class Auction:
     is_patient: bool = False  # Whether to wait longer for nodes that are busy and cannot queue the job.
     model_nodes: frozenset[NodeId] = frozenset()
     """The nodes that serve a conversation's model. A person is waiting, so it ends once they are all busy for long."""
+    is_standby: bool = False  # Whether the conversation is bought in reserve, so that it needs no last resort.
     judge_only_nodes: frozenset[NodeId] = frozenset()  # They never respond, so the bidding does not wait for them.
     counterbids_ms: int = 0  # How long counterbids take to arrive after the first bid, or 0 if none can come.
     queue_bids: dict[bytes, QueueBid] = field(default_factory=dict)  # The latest direct bid of each node.
@@ -143,6 +144,7 @@ class Auction:
     _newest_number: int = 0  # The buyer's latest contract number on the chain.
     _spent_reads: int = 0
     _answered_announces: int = 0  # The announce count when there was last a viable bid or an open award.
+    _readmitted: frozenset[NodeId] = frozenset()  # Ignored nodes that this auction takes as its last resort.
     _declined_at: dict[NodeId, int] = field(default_factory=dict)  # The announce count when each winner declined.
     _effects: list[Effect] = field(default_factory=list)
 
@@ -162,12 +164,12 @@ class Auction:
         return self.state in SELLING_STATES and (self.open_awards > 0 or self.bidders.has_candidates)
 
     @property
-    def last_resort(self) -> frozenset[NodeId]:
+    def _last_resort(self) -> frozenset[NodeId]:
         """The ignored bidders that a conversation needs, because no other node of its model is left.
 
         One shared server may have made them all fail. A node's record outlives it, so silence counts as well.
         """
-        if not self.model_nodes or self.has_candidates:
+        if not self.model_nodes or self.is_standby or self.has_candidates:
             return frozenset()
         waits = QUEUEING_REASONS | TEMPORARY_REASONS
         may_bid_soon = any(each.reason in waits and node not in self.ignored for node, each in self.declines.items())
@@ -368,6 +370,8 @@ class Auction:
         """Advance the auction to `now_ms`, and return the effects that are due. There are none after it has ended."""
         if self.state in ENDED_STATES:
             return []
+        self._readmitted |= self._last_resort
+        self.ignored -= self._readmitted
         for node in self.ignored_bids.keys() - self.ignored:
             self.on_bid(self.ignored_bids.pop(node), now_ms)
         if self.has_candidates:

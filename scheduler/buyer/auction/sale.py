@@ -160,6 +160,7 @@ class Sale:
     backlogs_ms: Mapping[NodeId, int] = field(default_factory=dict)  # see `BidBook`
     on_download: Callable[[QueueEntry], None] = lambda entry: None  # Called with the hub download that is furthest.
     model_nodes: frozenset[NodeId] = frozenset()  # see `Auction`
+    is_standby: bool = False  # see `Auction`
     judge_only_nodes: frozenset[NodeId] = frozenset()  # see `Auction`
     known_sellers: frozenset[NodeId] = frozenset()  # The nodes to wait for in a pool that has no registry.
     credentials: ScriptCredentials | None = field(default=None, repr=False)  # What a script's winners also get.
@@ -222,6 +223,7 @@ class Sale:
             bid_book, slot, self._now_ms(), invited=invited_nodes - {self.party.me}, is_patient=self.is_patient
         )
         auction.model_nodes = self.model_nodes
+        auction.is_standby = self.is_standby
         auction.judge_only_nodes = self.judge_only_nodes
         if takes_counterbids(self.party.policy, self.announce) and not self.sellers.only:
             auction.counterbids_ms = counterbids_window_ms(len(registry.places))
@@ -340,7 +342,6 @@ class Sale:
             if self.is_cancelled():
                 auction.cancel()
             sellers = self.sellers.among(self.party.wire.members, auction.bidders.bids)
-            self.sales.ignored.forgive(auction.last_resort)
             ignored = self.sales.ignored.nodes(self._now_ms())
             if not self.party.policy.shuns_peers:
                 sellers = dataclasses.replace(sellers, last=sellers.last | ignored, proven_first=False)

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 import trio
+from msgspec.structs import replace
 from trio.testing import MockClock
 
 from cyxnode.extensions.serving.conversations import response as growing
@@ -22,7 +23,7 @@ from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.buyer.auction.auction import Auction
 from cyxnode.scheduler.buyer.pricing import Pricing
 from support.gateway.gateway_lines import LONG, open_router, say, workers
-from support.market.conversation_world import Pretending
+from support.market.conversation_world import MODEL, Pretending
 
 pytestmark = pytest.mark.slow
 
@@ -89,7 +90,21 @@ async def test_an_avoided_worker_is_used_when_the_others_have_died_unnoticed(
                 world.kill(node)
         with trio.fail_after(20):
             assert (await say(here, "a")).worker == avoided
-        assert avoided not in world.service.sales.ignored.nodes(world.service.party.wire.clock.monotonic_ms())
+        assert avoided in world.service.sales.ignored.nodes(world.service.party.wire.clock.monotonic_ms())
+
+
+@pytest.mark.parametrize("others_fate", ["die", "are avoided"])
+async def test_an_avoided_worker_is_no_standby_for_a_healthy_one(others_fate: str, autojump_clock: MockClock) -> None:
+    """The healthy worker has free slots, so it does not answer the standby's auction with BUSY."""
+    async with open_router(models=[replace(MODEL, kind="server", name="big")]) as (here, world):
+        healthy, avoided, *others = (node.party.me for node in world.nodes.values())
+        world.service.avoid(avoided)
+        for node in others:
+            (world.kill if others_fate == "die" else world.service.avoid)(node)
+        assert (await say(here, "a", to="big")).worker == healthy
+        await trio.sleep(10)
+        contracts = await world.service.party.ledger.contracts(world.service.party.me)
+        assert {contract.worker for contract in contracts} == {healthy}
 
 
 async def test_an_avoided_worker_is_not_used_while_the_others_are_only_busy(autojump_clock: MockClock) -> None:
