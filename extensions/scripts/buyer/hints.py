@@ -7,8 +7,10 @@ import re
 from ..sandbox.inside.imports import WELL_KNOWN_PACKAGES
 
 _COLOUR = re.compile(r"\x1b\[[\d;]*m")
+_INSTALLED = "cyxnode: The packages follow"  # Errors before this line have been overcome.
 _FIRST_QUOTED_MODULE = re.compile(r"""ModuleNotFoundError: [^'`"\n]*['`"](\w+)['`"]""")
 _IMPORT_ERROR = re.compile(r"\b(?:Import|ModuleNotFound)Error: ")
+_END_OF_BUILD = re.compile(r"\[end of output\]|as\s+a\s+build\s+dependency")  # as pip and uv report a failed build
 _ADVICE = re.compile(r"""(?i)(?=\b(?:install|requires?)\s+(?:(?:the|-U|--upgrade)\s+)?['`"]?(\w[\w-]*))""")
 _PACKAGES_BY_NAME = {
     name.lower().replace("_", "-"): package
@@ -21,20 +23,26 @@ _HINTS = {
         "PyTorch 2.7 has removed the schedulers' `verbose`: delete that argument, or add --with 'torch<2.7'"
     ),
     r"by default with weights_only": "if you trust its checkpoints: add --env TORCH_FORCE_NO_WEIGHTS_ONLY_LOAD=1",
+    r"Descriptors cannot (not )?be created directly": (
+        "a package was written for protobuf 3: add --env PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python"
+    ),
     r"relative import with no known parent": "run it as a module: cyxnode submit script -- python -m PACKAGE.MODULE",
 }
 
 
 def failure_hints(log_end: str) -> list[str]:
     """Return the hints for a log. Only a well-known package is named, since a guess could be a stranger's."""
-    text = _COLOUR.sub("", log_end)
+    text = _COLOUR.sub("", log_end).rpartition(_INSTALLED)[2]
     hints = [hint for pattern, hint in _HINTS.items() if re.search(pattern, text)]
     modules = _FIRST_QUOTED_MODULE.findall(text)
     messages = _IMPORT_ERROR.split(text)[1:]
+    if modules and _END_OF_BUILD.search(messages[-1]):
+        command = "sh -c 'uv pip install --no-build-isolation PACKAGE && ...'"
+        return [f"a package's build imports {modules[-1]}: install both in your command instead, as in {command}"]
     advised_names = [name.lower().replace("_", "-") for name in _ADVICE.findall(messages[-1] if messages else "")]
     advised_package = next(filter(None, map(_PACKAGES_BY_NAME.get, advised_names)), None)
     if package := WELL_KNOWN_PACKAGES.get(modules[-1] if modules else "") or advised_package:
         return [f"a package is missing: add --with '{package}'", *hints]
-    if "ModuleNotFoundError" in text or (messages and "install " in messages[-1].lower()):
-        return ["name the missing package: --with PACKAGE, or --with '.[EXTRA]'", *hints]
+    if not hints and ("ModuleNotFoundError" in text or (messages and "install " in messages[-1].lower())):
+        return ["name the missing package: --with PACKAGE, or --with '.[EXTRA]'"]
     return hints

@@ -30,7 +30,6 @@ _BUILD_INPUT = re.compile(
 _NAMED_FILE_MAX_BYTES = 1_000_000  # A larger file that a build file names is data.
 _VERSION_FROM_GIT = re.compile(r"setuptools.scm|hatch.vcs|versioneer|dynamic.versioning|versioningit|\bscm\b|rev-parse")
 _EXCLUDED_PYTHON = re.compile(r"does\s+not\s+satisfy\s+Python")
-_OLD_SETUPTOOLS = "setuptools<80"  # Later ones lack pkg_resources, which many a setup.py imports.
 
 
 def editable_layer(project: Project, layers: Sequence[str]) -> str | None:
@@ -42,7 +41,7 @@ def editable_layer(project: Project, layers: Sequence[str]) -> str | None:
         python = create_environment(environment, layers)
         times_before = _modification_times(project.folder)
         errors = list[str]()
-        for options, variables in _attempts(project, environment):
+        for options, variables in _attempts(project):
             try:
                 arguments = ("pip", "install", "--no-deps", "--reinstall", *options, "-e", str(project.folder))
                 run_uv(python, *arguments, folder=project.folder, is_quiet=True, **variables)
@@ -93,17 +92,13 @@ def path_layer(projects: Sequence[Project]) -> str:
     return cached_layer(["paths", folders], write)
 
 
-def _attempts(project: Project, environment: Path) -> Iterator[tuple[list[str], dict[str, str]]]:
+def _attempts(project: Project) -> Iterator[tuple[list[str], dict[str, str]]]:
     """Yield uv's options and variables for each way to build a project."""
     without_isolation = ["--no-build-isolation"]  # for a setup.py that imports PyTorch or NumPy
     needs_torch = "torch" in map(name_of, parse_requirements(project.get("build-system", "requires")))
     yield without_isolation if needs_torch else [], {}
     variables = {"SETUPTOOLS_SCM_PRETEND_VERSION": "0.0.0"}  # The folder may have come without git's history.
-    text = _build_text(project)
-    if "pkg_resources" in text:
-        (constraints := environment / "build-constraints.txt").write_text(_OLD_SETUPTOOLS)
-        yield [f"--build-constraints={constraints}"], variables
-    elif needs_torch or _VERSION_FROM_GIT.search(text):
+    if needs_torch or _VERSION_FROM_GIT.search(_build_text(project)):
         yield [], variables
     if not needs_torch:
         yield without_isolation, variables

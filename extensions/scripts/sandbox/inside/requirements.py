@@ -23,6 +23,7 @@ from packaging.utils import canonicalize_name
 from . import JOB_FOLDER
 from .environment import NOTEBOOK_PACKAGES, SetupFailed, create_environment, say, site_packages
 from .layers import cached_layer, installer_inputs
+from .old_builds import OLD_BUILD_NOTICE, needs_old_setuptools, old_build_variables
 from .old_projects import Unlocked, install_unlocked
 from .packages import accepts, applies, installed_packages, parse_requirements
 from .pytorch import TORCH_COMPANIONS, match_torch_build, names_unreachable_index, without_build
@@ -339,13 +340,20 @@ def run_pip(python: Path, *arguments: str, is_quiet: bool = False, **variables: 
         *arguments,
     ]
     environment = dict(os.environ) | variables | retry_variables()
+    output = ""
     with subprocess.Popen(
         command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace"
     ) as pip:
         for line in pip.stdout or ():
+            output += line
             if line.startswith("WARNING: Retrying") and note_refusal(line):
                 pip.kill()  # It is still downloading, and has installed nothing.
                 return run_pip(python, *arguments, is_quiet=is_quiet, **variables)
             if not is_quiet and not re.match(r"\s*(Requirement already|Not uninstalling|Can't uninstall)", line):
                 print(line, end="", flush=True)
+    if pip.returncode and needs_old_setuptools(output, variables):
+        if not is_quiet:
+            say(OLD_BUILD_NOTICE)
+        with old_build_variables() as limits:
+            return run_pip(python, *arguments, is_quiet=is_quiet, **variables | limits)
     return not pip.returncode

@@ -21,8 +21,9 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from . import JOB_ENVIRONMENT
-from .environment import SetupFailed, site_packages
+from .environment import SetupFailed, say, site_packages
 from .layers import note_passing_failure
+from .old_builds import OLD_BUILD_NOTICE, needs_old_setuptools, old_build_variables
 from .packages import accepts, is_pin, metadata_folders, name_of
 from .project import read_project
 from .pytorch import names_unreachable_index
@@ -63,16 +64,21 @@ def run_uv(python: Path, *arguments: str | Path, folder: Path, is_quiet: bool = 
     if arguments[0] == "pip" and names_unreachable_index(settings := read_project(folder).get("tool", "uv")):
         (file := python.parent.with_name("uv.toml")).write_text(toml_text(_reachable_settings(settings)))
         command.append(f"--config-file={file}")
-    variables = indexes | dict(os.environ) | {"UV_LINK_MODE": "hardlink"} | variables  # Layers lie beside uv's cache.
-    variables |= retry_variables()
+    environment = indexes | dict(os.environ) | {"UV_LINK_MODE": "hardlink"}  # Layers lie beside uv's cache.
+    environment |= variables | retry_variables()
     output = ""
     with subprocess.Popen(
-        command, cwd=folder, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace"
+        command, cwd=folder, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace"
     ) as uv:
         for line in uv.stdout or ():
             output += line
             if not is_quiet and not line.startswith(("Using Python", "Checked ", "Audited ", "Uninstalled ", " - ")):
                 print(line, end="", flush=True)
+    if uv.returncode and needs_old_setuptools(output, variables):
+        if not is_quiet:
+            say(OLD_BUILD_NOTICE)
+        with old_build_variables() as limits:
+            return run_uv(python, *arguments, folder=folder, is_quiet=is_quiet, **variables | limits)
     if uv.returncode:
         note_refusal(output)
         error = UvFailed(output)
