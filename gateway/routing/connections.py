@@ -76,6 +76,7 @@ class ConnectionPool:
 
     waiting: int = 0  # requests waiting for a connection
     buying: int = 0  # purchases in progress
+    buying_standbys: int = 0  # those of them that exclude the pool's workers
     failure: CyxError | None = None
     no_other_workers: bool = False  # only the workers already in the pool will sell a contract
     ended_at: float = -math.inf  # when a connection last closed
@@ -97,6 +98,11 @@ class ConnectionPool:
 
     def __len__(self) -> int:
         return len(self._open)
+
+    @property
+    def awaited_purchases(self) -> int:
+        """The purchases that a request can wait for. With no worker left, it does not wait for a standby."""
+        return self.buying if self._open else self.buying - self.buying_standbys
 
     @property
     def workers(self) -> frozenset[NodeId]:
@@ -134,12 +140,13 @@ class ConnectionPool:
         return None
 
     @contextmanager
-    def add(self, conversation: Conversation) -> Iterator[WorkerConnection]:
+    def add(self, conversation: Conversation, *, is_standby: bool = False) -> Iterator[WorkerConnection]:
         """Add a newly bought contract to the pool while the context is open."""
         connection = WorkerConnection(conversation, self)
         self._open.append(connection)
         connection.release()
         self.buying -= 1
+        self.buying_standbys -= is_standby
         self.failure = None
         self.notify()
         try:
@@ -180,6 +187,7 @@ class ConnectionPool:
         as sold out.
         """
         self.buying -= 1
+        self.buying_standbys -= bool(excluded)
         self.no_other_workers = self.no_other_workers or bool(excluded)
         if not excluded:
             self.failure = error

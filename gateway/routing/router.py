@@ -264,7 +264,7 @@ class Router:
         with trio.move_on_after(CONNECTION_WAIT_S):
             pool.waiting += 1
             try:
-                if not len(pool) + pool.buying:
+                if not len(pool) + pool.awaited_purchases:
                     await self.market.refresh()
                 connection = await self._return_to_cache(providers, task, request)
                 while (connection := connection or self._pools[providers.model].take(task, providers)) is None:
@@ -275,7 +275,7 @@ class Router:
                         continue
                     if isinstance(pool.failure, NodesBusy) and not len(pool):
                         raise NodesBusy(str(pool.failure), pool.failure.wait_s)
-                    if pool.failure is not None and not len(pool) + pool.buying:
+                    if pool.failure is not None and not len(pool) + pool.awaited_purchases:
                         if trio.current_time() > pool.ended_at + SETTLEMENT_GRACE_S:
                             raise _purchase_error(pool.failure)
                         await trio.sleep(BUY_RETRY_INTERVAL_S)  # the previous workers are about to become free
@@ -308,11 +308,12 @@ class Router:
     def _buy(self, pool: ConnectionPool, request: JobRequest, excluded: frozenset[NodeId] = frozenset()) -> None:
         """Start buying a connection, unless the pool is full or enough purchases are already in progress."""
         if (
-            pool.buying >= max(1, min(pool.waiting, CONCURRENT_PURCHASES_MAX))
-            or len(pool) + pool.buying >= pool.capacity
+            pool.awaited_purchases >= max(1, min(pool.waiting, CONCURRENT_PURCHASES_MAX))
+            or len(pool) + pool.awaited_purchases >= pool.capacity
         ):
             return
         pool.buying += 1
+        pool.buying_standbys += bool(excluded)
         pool.failure = None
         request = request.with_terms(sellers=replace(request.terms.sellers, but=excluded))
         self.nursery.start_soon(supervised, JobId(b""), self._hold, pool, request)
@@ -324,7 +325,7 @@ class Router:
         is_standby = bool(request.terms.sellers.but)
         try:
             async with converse(self.service, request, is_in_server=True, is_standby=is_standby) as conversation:
-                with pool.add(conversation) as connection, connection.scope:
+                with pool.add(conversation, is_standby=is_standby) as connection, connection.scope:
                     await trio.sleep_forever()
         except CyxError as error:
             if connection is None and (is_standby or not pool.waiting):  # No request depends on it.

@@ -107,6 +107,22 @@ async def test_an_avoided_worker_is_no_standby_for_a_healthy_one(others_fate: st
         assert {contract.worker for contract in contracts} == {healthy}
 
 
+@pytest.mark.parametrize("others_fate", ["die", "are avoided"])
+async def test_a_standby_that_cannot_be_bought_does_not_delay_a_failover(
+    others_fate: str, autojump_clock: MockClock
+) -> None:
+    async with open_router(models=[replace(MODEL, kind="server", name="big")]) as (here, world):
+        first, avoided, *others = (node.party.me for node in world.nodes.values())
+        world.service.avoid(avoided)
+        for node in others:
+            (world.kill if others_fate == "die" else world.service.avoid)(node)
+        assert (await say(here, "a", to="big")).worker == first
+        await trio.sleep(2)
+        world.kill(first)
+        with trio.fail_after(20):
+            assert (await say(here, "a", to="big")).worker != first
+
+
 async def test_an_avoided_worker_is_not_used_while_the_others_are_only_busy(autojump_clock: MockClock) -> None:
     async with open_router() as (here, world):
         avoided, *others = world.nodes.values()
