@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 
 from ..sandbox.inside.imports import WELL_KNOWN_PACKAGES
+from ..sandbox.inside.old_builds import OLD_BUILD_NOTICE
 
 _COLOUR = re.compile(r"\x1b\[[\d;]*m")
-_INSTALLED = "cyxnode: The packages follow"  # Errors before this line have been overcome.
+_OVERCOME = re.compile(f"cyxnode: (?:The packages follow|{re.escape(OLD_BUILD_NOTICE)})")  # what ends earlier errors
 _FIRST_QUOTED_MODULE = re.compile(r"""ModuleNotFoundError: [^'`"\n]*['`"](\w+)['`"]""")
 _IMPORT_ERROR = re.compile(r"\b(?:Import|ModuleNotFound)Error: ")
 _END_OF_BUILD = re.compile(r"\[end of output\]|as\s+a\s+build\s+dependency")  # as pip and uv report a failed build
@@ -32,17 +33,19 @@ _HINTS = {
 
 def failure_hints(log_end: str) -> list[str]:
     """Return the hints for a log. Only a well-known package is named, since a guess could be a stranger's."""
-    text = _COLOUR.sub("", log_end).rpartition(_INSTALLED)[2]
+    text = _OVERCOME.split(_COLOUR.sub("", log_end))[-1]
     hints = [hint for pattern, hint in _HINTS.items() if re.search(pattern, text)]
-    modules = _FIRST_QUOTED_MODULE.findall(text)
-    messages = _IMPORT_ERROR.split(text)[1:]
-    if modules and _END_OF_BUILD.search(messages[-1]):
+    module = "".join(_FIRST_QUOTED_MODULE.findall(text)[-1:])
+    message = "".join(_IMPORT_ERROR.split(text)[1:][-1:])  # the last import error, and the rest of the log
+    if module and _END_OF_BUILD.search(message):
         command = "sh -c 'uv pip install --no-build-isolation PACKAGE && ...'"
-        return [f"a package's build imports {modules[-1]}: install both in your command instead, as in {command}"]
-    advised_names = [name.lower().replace("_", "-") for name in _ADVICE.findall(messages[-1] if messages else "")]
+        needed_package = WELL_KNOWN_PACKAGES.get(module, module)
+        return [f"a package's build needs {needed_package}: install both in your command, as in {command}", *hints]
+    advised_names = [name.lower().replace("_", "-") for name in _ADVICE.findall(message)]
     advised_package = next(filter(None, map(_PACKAGES_BY_NAME.get, advised_names)), None)
-    if package := WELL_KNOWN_PACKAGES.get(modules[-1] if modules else "") or advised_package:
+    if package := WELL_KNOWN_PACKAGES.get(module) or advised_package:
         return [f"a package is missing: add --with '{package}'", *hints]
-    if not hints and ("ModuleNotFoundError" in text or (messages and "install " in messages[-1].lower())):
-        return ["name the missing package: --with PACKAGE, or --with '.[EXTRA]'"]
+    has_later_cause = any(re.search(pattern, message) for pattern in _HINTS)
+    if not has_later_cause and ("ModuleNotFoundError" in text or "install " in message.lower()):
+        return ["name the missing package: --with PACKAGE, or --with '.[EXTRA]'", *hints]
     return hints

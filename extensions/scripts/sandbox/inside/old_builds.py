@@ -10,9 +10,10 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-_OLD_SETUPTOOLS = "setuptools<80"
+_OLD_SETUPTOOLS = "setuptools<81"
 OLD_BUILD_NOTICE = f"A package's build imports pkg_resources, so it is tried again with {_OLD_SETUPTOOLS}."
-_VARIABLES = ("UV_BUILD_CONSTRAINT", "PIP_BUILD_CONSTRAINT", "PIP_CONSTRAINT")  # pip before 25.3 has only the last.
+# pip before 25.3 has only the last one, which also limits the job's own setuptools.
+_VARIABLES = ("UV_BUILD_CONSTRAINT", "PIP_BUILD_CONSTRAINT", "PIP_CONSTRAINT")
 
 
 def needs_old_setuptools(output: str, variables: dict[str, str]) -> bool:

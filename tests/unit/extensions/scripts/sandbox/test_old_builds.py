@@ -8,6 +8,7 @@ import zipfile
 import pytest
 
 from cyxnode.extensions.scripts.buyer.hints import failure_hints
+from cyxnode.extensions.scripts.sandbox.inside.old_builds import OLD_BUILD_NOTICE
 from support.processes.script_packages import VERSIONS, indexed_node, use_tiny_packages, write_wheel
 from support.processes.script_sandbox import needs_bubblewrap
 
@@ -27,6 +28,7 @@ def build_wheel(wheel_directory, config_settings=None, metadata_directory=None):
 
 build_editable = build_wheel
 """
+MISSING_IN_BUILD = "ModuleNotFoundError: No module named 'pkg_resources'\n[end of output]\n"
 BUILD_IMPORTS = {"old": "pkg_resources", "modern": "os", "kernel": "torch"}
 
 
@@ -34,7 +36,7 @@ BUILD_IMPORTS = {"old": "pkg_resources", "modern": "os", "kernel": "torch"}
 def node(tmp_path, monkeypatch):
     use_tiny_packages(tmp_path, monkeypatch)
     index = tmp_path / "index"
-    for version in ("70.0", "79.0"):
+    for version in ("70.0", "80.9"):
         with zipfile.ZipFile(write_wheel(index / "setuptools", "setuptools", version), "a") as wheel:
             wheel.writestr("pkg_resources.py", "")
     write_wheel(index / "setuptools", "setuptools", "82.0")
@@ -57,13 +59,14 @@ def node(tmp_path, monkeypatch):
         {"files": {"requirements.txt": "old==1"}},
         {"files": {"requirements.txt": "dashboard"}},
         {"files": {"requirements.txt": "--prefer-binary\nold"}},
+        {"files": {"requirements.txt": "--prefer-binary\nold\nsetuptools==80.9"}},
         {"files": {"pyproject.toml": '[project]\nname = "study"\nversion = "1"\ndependencies = ["old"]'}},
         {"packages": ("old",)},
     ],
-    ids=["requirement", "pin", "indirect", "pip", "project", "with"],
+    ids=["requirement", "pin", "indirect", "pip", "pinned setuptools", "project", "with"],
 )
 async def test_a_dependency_whose_build_imports_pkg_resources_gets_an_old_setuptools(node, options) -> None:
-    assert await node.versions("old", **options) == "setuptools-79.0"
+    assert await node.versions("old", **options) == "setuptools-80.9"
 
 
 async def test_a_project_whose_build_imports_pkg_resources_in_another_file_gets_it_too(node) -> None:
@@ -71,7 +74,7 @@ async def test_a_project_whose_build_imports_pkg_resources_in_another_file_gets_
         "pyproject.toml": '[project]\nname = "study"\nversion = "1"\n' + BUILD_SYSTEM,
         "backend.py": BACKEND.format(name="study", module="pkg_resources"),
     }
-    assert await node.versions("study", files=files) == "setuptools-79.0"
+    assert await node.versions("study", files=files) == "setuptools-80.9"
 
 
 async def test_a_build_that_has_worked_at_its_second_try_gives_a_failed_script_no_hint(node) -> None:
@@ -86,7 +89,7 @@ async def test_other_builds_keep_the_latest_setuptools(node) -> None:
 
 
 async def test_the_jobs_own_build_constraints_still_apply(node) -> None:
-    files = {"requirements.txt": "old", "limits.txt": "setuptools!=79.0"}
+    files = {"requirements.txt": "old", "limits.txt": "setuptools!=80.9"}
     variables = (("UV_BUILD_CONSTRAINT", "/job/limits.txt"),)
     assert await node.versions("old", files=files, variables=variables) == "setuptools-70.0"
 
@@ -101,7 +104,23 @@ async def test_the_hint_for_a_build_that_imports_the_nodes_package_works(node, i
     assert not (await job.run()).has_succeeded
     (hint,) = failure_hints(job.log)
     command = "uv pip install --no-build-isolation PACKAGE"
-    assert command in hint and "imports torch" in hint
+    assert command in hint and "needs torch" in hint
     line = command.replace("PACKAGE", "kernel") + " && python main.py kernel"
     log = await node.output(VERSIONS, runs="command", command=("sh", "-c", line), packages=("setuptools",))
     assert log.endswith("setuptools-82.0\n")
+
+
+@pytest.mark.parametrize(
+    ("log", "expected_hints"),
+    [
+        (r"RuntimeError: b'Traceback\nModuleNotFoundError: No module named `apex`'", ["--with PACKAGE"]),
+        (f"{MISSING_IN_BUILD}cyxnode: {OLD_BUILD_NOTICE}\nerror: command 'gcc' failed", []),
+        (MISSING_IN_BUILD, ["build needs setuptools<81"]),
+        (MISSING_IN_BUILD + "ValueError: numpy.dtype size changed", ["build needs", "numpy<2"]),
+        ("Warning: numpy.dtype size changed\nModuleNotFoundError: No module named 'apex'", ["PACKAGE", "numpy<2"]),
+    ],
+    ids=["quoted", "overcome", "package name", "tolerated", "earlier warning"],
+)
+def test_the_hints_follow_the_order_of_a_logs_errors(log, expected_hints) -> None:
+    hints = failure_hints(log)
+    assert len(hints) == len(expected_hints) and all(map(str.__contains__, hints, expected_hints))
