@@ -276,7 +276,8 @@ class Router:
                     if isinstance(pool.failure, NodesBusy) and not len(pool):
                         raise NodesBusy(str(pool.failure), pool.failure.wait_s)
                     if pool.failure is not None and not len(pool) + pool.awaited_purchases:
-                        if trio.current_time() > pool.ended_at + SETTLEMENT_GRACE_S:
+                        # The auction for a standby may hold the funds that the failed purchase lacked.
+                        if not pool.buying and trio.current_time() > pool.ended_at + SETTLEMENT_GRACE_S:
                             raise _purchase_error(pool.failure)
                         await trio.sleep(BUY_RETRY_INTERVAL_S)  # the previous workers are about to become free
             finally:
@@ -301,7 +302,7 @@ class Router:
         if connection is None and pool.count(worker) < providers.nodes[worker].at_once:
             self._buy(pool, request.with_terms(sellers=replace(providers.sellers, first=(worker,))))
             with trio.move_on_after(CACHED_WORKER_WAIT_S):
-                while (connection := pool.take(task, sellers)) is None and pool.buying:
+                while (connection := pool.take(task, sellers)) is None and pool.awaited_purchases:
                     await pool.changed.wait()
         return connection
 

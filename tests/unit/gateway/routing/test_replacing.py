@@ -12,16 +12,17 @@ from trio.testing import MockClock
 from cyxnode.extensions.serving.conversations import response as growing
 from cyxnode.extensions.serving.conversations.buyer import Conversation
 from cyxnode.extensions.serving.conversations.usage import LogprobsCallback, MeteredResponse, TextCallback
-from cyxnode.gateway.limits import FAILED_WORKER_COOLDOWN_S
+from cyxnode.gateway.limits import CACHED_WORKER_WAIT_S, FAILED_WORKER_COOLDOWN_S
 from cyxnode.gateway.refusals import status_of
 from cyxnode.gateway.routing import router as router_module
 from cyxnode.gateway.routing.response_stream import InferenceRequest, ResponseStream
 from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError
-from cyxnode.protocol.inference import InferTask
+from cyxnode.protocol.inference import InferTask, Turn
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S
 from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.buyer.auction.auction import Auction
 from cyxnode.scheduler.buyer.pricing import Pricing
+from cyxnode.simulation.world.world import BALANCE
 from support.gateway.gateway_lines import LONG, open_router, say, workers
 from support.market.conversation_world import MODEL, Pretending
 
@@ -121,6 +122,39 @@ async def test_a_standby_that_cannot_be_bought_does_not_delay_a_failover(
         world.kill(first)
         with trio.fail_after(20):
             assert (await say(here, "a", to="big")).worker != first
+
+
+async def test_a_standby_that_cannot_be_bought_does_not_delay_a_chats_next_turn(autojump_clock: MockClock) -> None:
+    """A later turn waits for the worker that has cached the chat, but not after that worker has died."""
+    durations_s = []
+    for is_later_turn in (False, True):
+        async with open_router(models=[replace(MODEL, kind="server", name="big")]) as (here, world):
+            first, *others = (node.party.me for node in world.nodes.values())
+            for node in others:
+                world.service.avoid(node)
+            turns = (Turn("user", "a"), Turn("assistant", (await say(here, "a", to="big")).text))
+            await trio.sleep(2)
+            world.kill(first)
+            start_time = trio.current_time()
+            task = InferTask(prompts=("And?",), turns=turns if is_later_turn else (), num_predict=5)
+            assert (await here.answer(InferenceRequest("big", task), ResponseStream((), print))).worker != first
+            durations_s.append(trio.current_time() - start_time)
+    assert durations_s[1] < durations_s[0] + CACHED_WORKER_WAIT_S / 2
+
+
+@pytest.mark.parametrize("budget_share", [0.6, 0.9])
+async def test_a_failover_waits_for_the_funds_that_a_standbys_auction_has_reserved(
+    budget_share: float, autojump_clock: MockClock
+) -> None:
+    """Each auction reserves the whole budget, and the buyer's funds cover only one auction at a time."""
+    async with open_router(int(budget_share * BALANCE), [replace(MODEL, kind="server", name="big")]) as (here, world):
+        first, *others = (node.party.me for node in world.nodes.values())
+        for node in others:
+            world.service.avoid(node)
+        assert (await say(here, "a", to="big")).worker == first
+        await trio.sleep(2)
+        world.kill(first)
+        assert (await say(here, "a", to="big")).worker != first
 
 
 async def test_an_avoided_worker_is_not_used_while_the_others_are_only_busy(autojump_clock: MockClock) -> None:
