@@ -39,8 +39,9 @@ def failure_hints(log_end: str) -> list[str]:
     message = "".join(_IMPORT_ERROR.split(text)[1:][-1:])  # the last import error, and the rest of the log
     if module and _END_OF_BUILD.search(message):
         command = "sh -c 'uv pip install --no-build-isolation PACKAGE && ...'"
-        needed_package = WELL_KNOWN_PACKAGES.get(module, module)
-        return [f"a package's build needs {needed_package}: install both in your command, as in {command}", *hints]
+        option = f"--with '{WELL_KNOWN_PACKAGES[module]}'" if module in WELL_KNOWN_PACKAGES else "that with --with"
+        fix = f"add {option}, and install the package in your command, as in {command}"
+        return [f"a package's build imports {module}: {fix}", *hints]
     advised_names = [name.lower().replace("_", "-") for name in _ADVICE.findall(message)]
     advised_package = next(filter(None, map(_PACKAGES_BY_NAME.get, advised_names)), None)
     if package := WELL_KNOWN_PACKAGES.get(module) or advised_package:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import tarfile
 import zipfile
 
@@ -104,10 +105,20 @@ async def test_the_hint_for_a_build_that_imports_the_nodes_package_works(node, i
     assert not (await job.run()).has_succeeded
     (hint,) = failure_hints(job.log)
     command = "uv pip install --no-build-isolation PACKAGE"
-    assert command in hint and "needs torch" in hint
+    assert command in hint and "imports torch" in hint
     line = command.replace("PACKAGE", "kernel") + " && python main.py kernel"
     log = await node.output(VERSIONS, runs="command", command=("sh", "-c", line), packages=("setuptools",))
     assert log.endswith("setuptools-82.0\n")
+
+
+async def test_the_hint_for_an_old_build_in_the_users_own_command_works(node) -> None:
+    job = await node.job(VERSIONS, runs="command", command=("uv", "pip", "install", "old"))
+    assert not (await job.run()).has_succeeded
+    (hint,) = failure_hints(job.log)
+    package, line = re.findall(r"(?:--with|sh -c) '(.+?)'", hint)
+    line = line.replace("PACKAGE", "old").replace("...", "python main.py old")
+    log = await node.output(VERSIONS, runs="command", command=("sh", "-c", line), packages=(package,))
+    assert log.endswith("setuptools-80.9\n")
 
 
 @pytest.mark.parametrize(
@@ -115,8 +126,8 @@ async def test_the_hint_for_a_build_that_imports_the_nodes_package_works(node, i
     [
         (r"RuntimeError: b'Traceback\nModuleNotFoundError: No module named `apex`'", ["--with PACKAGE"]),
         (f"{MISSING_IN_BUILD}cyxnode: {OLD_BUILD_NOTICE}\nerror: command 'gcc' failed", []),
-        (MISSING_IN_BUILD, ["build needs setuptools<81"]),
-        (MISSING_IN_BUILD + "ValueError: numpy.dtype size changed", ["build needs", "numpy<2"]),
+        (MISSING_IN_BUILD, ["build imports pkg_resources: add --with 'setuptools<81'"]),
+        (MISSING_IN_BUILD + "ValueError: numpy.dtype size changed", ["build imports", "numpy<2"]),
         ("Warning: numpy.dtype size changed\nModuleNotFoundError: No module named 'apex'", ["PACKAGE", "numpy<2"]),
     ],
     ids=["quoted", "overcome", "package name", "tolerated", "earlier warning"],
