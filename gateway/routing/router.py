@@ -276,10 +276,7 @@ class Router:
                     if isinstance(pool.failure, NodesBusy) and not len(pool):
                         raise NodesBusy(str(pool.failure), pool.failure.wait_s)
                     if pool.failure is not None and not len(pool) + pool.awaited_purchases:
-                        # The auction for a standby may hold the funds that the failed purchase lacked.
-                        if not pool.buying and trio.current_time() > pool.ended_at + SETTLEMENT_GRACE_S:
-                            raise _purchase_error(pool.failure)
-                        await trio.sleep(BUY_RETRY_INTERVAL_S)  # the previous workers are about to become free
+                        await _wait_to_buy_again(pool, pool.failure)
             finally:
                 pool.waiting -= 1
             if len(pool.workers) == 1 < len(providers.nodes) and not pool.no_other_workers:
@@ -339,6 +336,17 @@ class Router:
                 pool.record_failure(failure, request.terms.sellers.but)
             else:
                 connection.bill()
+
+
+async def _wait_to_buy_again(pool: ConnectionPool, failure: CyxError) -> None:
+    """Wait until a purchase for an empty pool is worth repeating, or raise the client's error if it is not."""
+    if trio.current_time() <= pool.ended_at + SETTLEMENT_GRACE_S:
+        await trio.sleep(BUY_RETRY_INTERVAL_S)  # the previous workers are about to become free
+    elif not pool.buying_standbys:
+        raise _purchase_error(failure)
+    else:
+        while pool.buying_standbys and not len(pool):  # Its auction may hold the funds that the purchase lacked.
+            await pool.changed.wait()
 
 
 def _purchase_error(failure: CyxError) -> CyxError:

@@ -20,8 +20,10 @@ from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError
 from cyxnode.protocol.inference import InferTask, Turn
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S
 from cyxnode.protocol.units import JobId, NodeId
+from cyxnode.scheduler.buyer import funds
 from cyxnode.scheduler.buyer.auction.auction import Auction
 from cyxnode.scheduler.buyer.pricing import Pricing
+from cyxnode.scheduler.contract.funding import fill_purse
 from cyxnode.simulation.world.world import BALANCE
 from support.gateway.gateway_lines import LONG, open_router, say, workers
 from support.market.conversation_world import MODEL, Pretending
@@ -142,12 +144,18 @@ async def test_a_standby_that_cannot_be_bought_does_not_delay_a_chats_next_turn(
     assert durations_s[1] < durations_s[0] + CACHED_WORKER_WAIT_S / 2
 
 
-@pytest.mark.parametrize("budget_share", [0.6, 0.9])
+@pytest.mark.parametrize("chain_latency_s", [0, 0.3, 1, 2])
 async def test_a_failover_waits_for_the_funds_that_a_standbys_auction_has_reserved(
-    budget_share: float, autojump_clock: MockClock
+    chain_latency_s: float, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each auction reserves the whole budget, and the buyer's funds cover only one auction at a time."""
-    async with open_router(int(budget_share * BALANCE), [replace(MODEL, kind="server", name="big")]) as (here, world):
+
+    async def fill_purse_slowly(*args: Any, **options: Any) -> str:
+        await trio.sleep(chain_latency_s)
+        return await fill_purse(*args, **options)
+
+    monkeypatch.setattr(funds, "fill_purse", fill_purse_slowly)
+    async with open_router(int(0.6 * BALANCE), [replace(MODEL, kind="server", name="big")]) as (here, world):
         first, *others = (node.party.me for node in world.nodes.values())
         for node in others:
             world.service.avoid(node)
