@@ -39,8 +39,8 @@ def failure_hints(log_end: str) -> list[str]:
     message = "".join(_IMPORT_ERROR.split(text)[1:][-1:])  # the last import error, and the rest of the log
     if module and _END_OF_BUILD.search(message):
         command = "sh -c 'uv pip install --no-build-isolation PACKAGE && ...'"
-        option = f"--with '{WELL_KNOWN_PACKAGES[module]}'" if module in WELL_KNOWN_PACKAGES else "that with --with"
-        fix = f"add {option}, and install the package in your command, as in {command}"
+        option = f"--with '{WELL_KNOWN_PACKAGES[module]}'" if module in WELL_KNOWN_PACKAGES else "it with --with"
+        fix = f"install the package only in your command, as in {command}; if the job lacks {module}, add {option}"
         return [f"a package's build imports {module}: {fix}", *hints]
     advised_names = [name.lower().replace("_", "-") for name in _ADVICE.findall(message)]
     advised_package = next(filter(None, map(_PACKAGES_BY_NAME.get, advised_names)), None)

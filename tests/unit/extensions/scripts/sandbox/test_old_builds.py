@@ -115,7 +115,7 @@ async def test_the_hint_for_an_old_build_in_the_users_own_command_works(node) ->
     job = await node.job(VERSIONS, runs="command", command=("uv", "pip", "install", "old"))
     assert not (await job.run()).has_succeeded
     (hint,) = failure_hints(job.log)
-    package, line = re.findall(r"(?:--with|sh -c) '(.+?)'", hint)
+    line, package = re.findall(r"(?:--with|sh -c) '(.+?)'", hint)
     line = line.replace("PACKAGE", "old").replace("...", "python main.py old")
     log = await node.output(VERSIONS, runs="command", command=("sh", "-c", line), packages=(package,))
     assert log.endswith("setuptools-80.9\n")
@@ -126,7 +126,7 @@ async def test_the_hint_for_an_old_build_in_the_users_own_command_works(node) ->
     [
         (r"RuntimeError: b'Traceback\nModuleNotFoundError: No module named `apex`'", ["--with PACKAGE"]),
         (f"{MISSING_IN_BUILD}cyxnode: {OLD_BUILD_NOTICE}\nerror: command 'gcc' failed", []),
-        (MISSING_IN_BUILD, ["build imports pkg_resources: add --with 'setuptools<81'"]),
+        (MISSING_IN_BUILD, ["lacks pkg_resources, add --with 'setuptools<81'"]),
         (MISSING_IN_BUILD + "ValueError: numpy.dtype size changed", ["build imports", "numpy<2"]),
         ("Warning: numpy.dtype size changed\nModuleNotFoundError: No module named 'apex'", ["PACKAGE", "numpy<2"]),
     ],
