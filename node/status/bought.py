@@ -56,6 +56,7 @@ def bought_row(summary: JobSummary, identity: str) -> JobRow:
         cost_micro_cyx=summary.cost_micro_cyx,
         locked_micro_cyx=summary.locked_micro_cyx,
         metrics=summary.training_metrics,
+        number=summary.number,
     )
 
 

@@ -142,6 +142,7 @@ class JobRow(Struct, frozen=True, kw_only=True):
     curve: LossCurve = ()
     charts: dict[str, tuple[ChartPoint, ...]] = {}  # the metrics besides the loss, by name
     events: tuple[tuple[int, str], ...] = ()
+    number: int = 0  # of a bought job in its journal. It stays when the id changes.
 
 
 class OpenContract(Struct, frozen=True, kw_only=True):

@@ -1,9 +1,11 @@
 """The Group screen under `cyxnode dashboard`, where it has nothing but the status report."""
 
 from datetime import date, timedelta
+from urllib.parse import quote
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from cyxnode.client.network.roster import DeviceRow
 from cyxnode.client.record.activity import JobActivity
@@ -198,3 +200,25 @@ def test_earnings_show_each_source_and_day(dashboard, full_page):
         "Lost 0.000000 0.250000 Fees paid 0 SOL 0.005 SOL Fees refunded 0 SOL 0.002 SOL",
         "node AAAAAAAA 11 12 13 4 0.5 SOL",
     )
+
+
+def test_a_job_keeps_its_row_and_its_page_when_it_gets_its_id(dashboard, page):
+    """A draft has another id and an earlier time than the job that it becomes."""
+    draft = JobRow(job_id="draft-3", role="bought", identity="buyer", what="a draft", started_at_ms=NOW_MS, number=3)
+    jobs = [draft]
+    page.route(
+        "**/dashboard/status*",
+        lambda route: route.fulfill(json=msgspec.to_builtins(replace(full_status(), jobs=tuple(jobs)))),
+    )
+    page.goto(f"{dashboard}/#/runs?tab=jobs")
+    page.get_by_role("link", name="a draft").focus()
+    jobs[0] = replace(draft, job_id=JOB, what="announced", started_at_ms=NOW_MS + 200)
+    page.get_by_role("link", name="announced").wait_for()
+    assert page.evaluate("document.activeElement.textContent") == "announced"
+    page.keyboard.press("Enter")
+    page.get_by_role("heading", name="announced").wait_for()
+    jobs[0] = replace(draft, job_id="B" * 44, what="sold again", started_at_ms=NOW_MS + 400)
+    page.get_by_role("heading", name="sold again").wait_for()
+    page.goto(f"{dashboard}/#/runs/{quote(f'buyer/bought/{JOB}/{NOW_MS + 400}', safe='')}")  # as 0.7.0 linked to it
+    page.reload()
+    page.get_by_role("heading", name="sold again").wait_for()

@@ -149,7 +149,8 @@ def test_only_a_claim_that_jurors_approved_is_called_verified(tmp_path, cause, s
     jobs.refresh(1)
     journal.close()
     assert jobs.rows[0].events[-1][1] == f"{status}: {cause}"
-    assert bought_row(summarise(job_log, running=True), "requester").status == status
+    row = bought_row(summarise(job_log, running=True), "requester")
+    assert (row.status, row.number) == (status, job_log.number) and row.number
 
 
 async def test_a_job_whose_submission_is_damaged_is_named(home):

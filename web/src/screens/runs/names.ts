@@ -26,16 +26,18 @@ export function nodeLabel({ id, member, name }: NamedNode): string {
 }
 
 export const jobTitle = (job: Job) => job.name || job.what || "Job";
-export const jobKey = (job: Job) => [job.identity, job.role, job.job_id, job.started_at_ms].join("/");
+/** A bought job is known by its number, since its id changes at its announcement and with each new worker. */
+export const jobKey = (job: Job) =>
+  [job.identity, job.role, ...(job.number ? [job.number] : [job.job_id, job.started_at_ms])].join("/");
 export const isJobKey = (key: string) => key.includes("/");
 export const isGatewayJob = (job: Job, status: Status) => job.role === "bought" && job.identity === status.gateway;
 
-/** A bought job gets a new id when another worker takes over, and is then found by the time of its submission. */
+/** A saved link may have a bought job's earlier id, and the job is then found by the time of its submission. */
 export function findJob(jobs: Job[], key: string): Job | undefined {
   const [identity, role, id, startedAtMs] = key.split("/");
   const candidates = jobs.filter((job) => job.identity === identity && job.role === role);
   return (
-    candidates.find((job) => job.job_id === id) ??
+    candidates.find((job) => job.job_id === id || jobKey(job) === key) ??
     candidates.find((job) => role === "bought" && String(job.started_at_ms) === startedAtMs)
   );
 }
