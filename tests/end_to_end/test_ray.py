@@ -24,6 +24,7 @@ from support.processes.commands import (
     started,
     until,
 )
+from support.processes.patient_node import patient_nodes
 from support.programs.ray_world import ADDRESS, ray_world, why_not
 
 pytestmark = pytest.mark.long
@@ -64,7 +65,8 @@ def cluster(tmp_path: Path):
         world.start_machine(2)
         ready_line(bootstrap)
         common += ("--faucet", "--min-jurors", "0", "--no-models", "--device", "cpu")
-        node = start("node", "run", *common, "--name", "node", "--ray", ADDRESS)
+        with patient_nodes():
+            node = start("node", "run", *common, "--name", "node", "--ray", ADDRESS)
         juror = start("juror", "run", *common, "--name", "juror", "--judge-only")
         (slot,) = ready_line(node)["slots"]
         assert slot["name"] == f"{slot['host']}/cpu0" and 0 < slot["ram_free_mb"] <= 2_000
