@@ -6,7 +6,7 @@ editors read `__init__.pyi` instead.
 
 from importlib import import_module
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 _HOMES = {
     "AsyncClient": "client.requester.client",

@@ -1,6 +1,7 @@
 """What programs rely on: commands and flags, Python names, job settings, routes, status keys and metrics.
 
-An entry that belongs to another is named `OWNER > PART`.
+An entry that belongs to another is named `OWNER > PART`. A release promises only the entries that its user docs or its
+`--help` show.
 """
 
 import dataclasses
@@ -10,6 +11,7 @@ import json
 import re
 import sys
 import typing
+from pathlib import Path
 from unittest.mock import MagicMock
 
 import click
@@ -26,12 +28,9 @@ from cyxnode.prepare.jobs.aliases import SYNONYMS
 
 Parameter = inspect.Parameter
 PUBLIC_DUNDERS = {f"__{name}__" for name in ("enter", "exit", "aenter", "aexit", "iter", "aiter", "call", "getitem")}
-INTERNAL = {"python cyxnode.PredictJob > wish", "python Money > of_sum"}
-RECORDED_CONSTRUCTORS = {
-    *("EvaluatedRow", "Evaluation", "JobState", "Outcome", "Score", "StageFacts"),  # since 0.6.0
-    *("Blocker", "BlockerCause", "Study"),  # since 0.7.0
-}
-"""The returned types whose constructors are in a release's record too."""
+CONSTRUCTED = {"AsyncClient", "Client", "Job", "PredictJob", "Recipe", "ScriptJob"}  # Users only get the other classes.
+ROOT = Path(__file__).parents[2]
+USER_DOCS = ("README.md", "docs/guides/*.md", "docs/reference/*.md")
 
 
 class Surface(dict):
@@ -39,12 +38,13 @@ class Surface(dict):
 
     def __init__(self):
         self._add_command("command cyxnode", cli)
-        exported = {name: getattr(cyxnode, name) for name in cyxnode.__all__ if name not in cyxnode._RETURNED}
         self._described = set()
+        exported = {name: getattr(cyxnode, name) for name in cyxnode.__all__}
         for name, one in exported.items():
-            self._add_callable(f"python cyxnode.{name}", one)
+            if name in CONSTRUCTED or not inspect.isclass(one):
+                self._add_callable(f"python cyxnode.{name}", one)
             if inspect.isclass(one):
-                self._add_members(f"python cyxnode.{name}", one)
+                self._add_class(one)
             if inspect.isclass(one) and issubclass(one, Exception):
                 bases = [base for base in one.__mro__[1:] if not _is_ours(base) or base in exported.values()]
                 caught = {
@@ -52,32 +52,27 @@ class Surface(dict):
                     "exit code": getattr(one, "exit_code", None),
                 }
                 self[f"python cyxnode.{name} > is caught as"] = caught
-        for name in cyxnode._RETURNED:
-            self[f"import cyxnode.{name}"] = {}
-            self._add_result(getattr(cyxnode, name))
-            if name in RECORDED_CONSTRUCTORS:
-                self._add_callable(f"python cyxnode.{name}", getattr(cyxnode, name))
-                self._add_members(f"python cyxnode.{name}", getattr(cyxnode, name))
         self.update({f"job setting {alias}": {"stands for": setting} for alias, setting in SYNONYMS.items()})
         self.update({f"dashboard GET {route.path}": {} for route in dashboard_routes(MagicMock())})
         self._add_keys("status", Status)
         self._add_routes()
         self.update({f"metric {name}": {"kind": m.kind, "labels": sorted(m.labels)} for name, m in METRICS.items()})
 
-    def _add_command(self, name, command):
-        self[name] = {}
+    def _add_command(self, name, command, is_hidden=False):
+        is_hidden = is_hidden or command.hidden
+        self[name] = {"hidden": True} if is_hidden else {}
         position = 0
         for parameter in command.params:
             position += isinstance(parameter, click.Argument)
             spellings = [*parameter.opts, *parameter.secondary_opts]
             for part in [f"argument {position}"] if isinstance(parameter, click.Argument) else spellings:
                 self[f"{name} > {part}"] = _click_properties(parameter)
-            for former in getattr(parameter, "former", ()):
-                self[f"{name} > {former} > sets"] = {"same as": sorted({*parameter.opts, *parameter.former} - {former})}
+                if is_hidden or getattr(parameter, "hidden", False):
+                    self[f"{name} > {part}"]["hidden"] = True
         if isinstance(command, click.Group):
             context = click.Context(command)
             for word in command.list_commands(context):
-                self._add_command(f"{name} {word}", command.get_command(context, word))
+                self._add_command(f"{name} {word}", command.get_command(context, word), is_hidden)
 
     def _add_callable(self, name, function):
         is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
@@ -88,20 +83,22 @@ class Surface(dict):
                 self[f"{name} > ({part})"] = properties
         if not inspect.isclass(function):  # what a function returns is public too
             for returned in _classes_in(function, function.__annotations__.get("return")):
-                self._add_result(returned)
+                self._add_class(returned)
 
-    def _add_result(self, cls):
-        """A class whose instances users get but do not construct, and those that its fields hold."""
+    def _add_class(self, cls):
+        """Add a class with its members. If users only get its instances, add the classes of its fields too."""
         if cls in self._described:
             return
         self._described.add(cls)
-        self[f"python {cls.__name__}"] = {}
-        self._add_members(f"python {cls.__name__}", cls)
+        self.setdefault(f"python cyxnode.{cls.__name__}", {"kind": "callable"})
+        self._add_members(f"python cyxnode.{cls.__name__}", cls)
+        if cls.__name__ in CONSTRUCTED:
+            return
         properties = {name: one.fget for name, one in vars(cls).items() if isinstance(one, property)}
         returned = {name: getter.__annotations__.get("return") for name, getter in properties.items()}
         for field, annotation in (inspect.get_annotations(cls) | returned).items():
             for field_class in () if field.startswith("_") else _classes_in(cls, annotation):
-                self._add_result(field_class)
+                self._add_class(field_class)
 
     def _add_keys(self, name, annotation):
         for argument in typing.get_args(annotation):
@@ -116,8 +113,6 @@ class Surface(dict):
         for attribute in _attributes(cls):
             member = getattr(cls, attribute, None)
             entry = f"{name} > {attribute}"
-            if entry in INTERNAL:
-                continue
             if inspect.isroutine(member):
                 self._add_callable(entry, member)
             else:
@@ -176,10 +171,8 @@ def _click_properties(parameter):
     found = {"required": parameter.required, "values": 0 if info.get("is_flag") else parameter.nargs, "type": kind}
     optional = {
         "choices": sorted(map(str, info["type"].get("choices", []))),
-        "also a flag": getattr(parameter, "is_also_flag", False),
         "repeats": parameter.multiple,
         "environment": [variables] if isinstance(variables, str) else sorted(variables or []),
-        "setting": isinstance(parameter, click.Option) and parameter.name,
         "top of config.toml": getattr(parameter, "shared", False),
     }
     if kind in ("Int", "Float"):
@@ -249,15 +242,37 @@ def breaking_changes(released, today):
     for name, properties in today.items():
         if name not in released and properties.get("required") and name.rpartition(" > ")[0] in released:
             found.append(f"{name} is new and required")
-        was_flag = properties.get("also a flag") and released.get(name, {}).get("values") == 0
         for key, old in released.get(name, {}).items():
-            if was_flag and key in ("values", "type", "default"):  # It still works without a value.
-                continue
             if not COMPATIBLE.get(key, lambda old, new: old == new)(old, properties.get(key)):
                 found.append(f"{name}: {key} was {old!r} and is {properties.get(key)!r}")
     return found
 
 
+def documented(surface, docs):
+    """Return the entries that `--help` shows, or whose every name is in the text `docs`."""
+    words = set(re.findall(r"\w+", docs))
+    routes = {re.sub(r"\{.*?\}", "{}", route) for route in re.findall(r"`([A-Z]+ /.*?)`", docs)}
+
+    def is_shown(name, properties):
+        owner, *parts = name.split(" > ")
+        kind, _, subject = owner.partition(" ")
+        if kind == "command":
+            return not properties.get("hidden")
+        if kind in ("route", "dashboard") and subject not in routes:
+            return False
+        if kind in ("python", "metric", "job"):
+            parts.append(re.sub(r"^(cyxnode[._]|setting )", "", subject))
+        parts = [part for part in parts if part != "is caught as" and part not in PUBLIC_DUNDERS]
+        return words.issuperset(re.findall(r"\w+", " ".join(parts)))
+
+    return {name: properties for name, properties in surface.items() if is_shown(name, properties)}
+
+
 def record(release):
-    lines = (f" {json.dumps(name)}: {json.dumps(properties)}" for name, properties in sorted(Surface().items()))
+    """Write what today's user docs show, in place of the record of the release before."""
+    docs = "\n".join(path.read_text() for pattern in USER_DOCS for path in ROOT.glob(pattern))
+    entries = sorted(documented(Surface(), docs).items())
+    for earlier in release.parent.glob("*/surface.json"):
+        earlier.unlink()
+    lines = (f" {json.dumps(name)}: {json.dumps(properties)}" for name, properties in entries)
     (release / "surface.json").write_text("{\n" + ",\n".join(lines) + "\n}\n")

@@ -1,15 +1,15 @@
 """Opens the home that a release has stored, with the commands and gateway requests that its `checks.json` lists.
 
 A check has `what` it opens and one action: `run` (a command that ends), `serve` (one that stays up), `python` (a
-program in the archive) or `ask` (a request to the gateway, or with `:PORT/path` to that port). `gives` is the release's
-own output, apart from the keys in `without`. From the day in `until` on, the right outcome is a refusal that contains
-`then`.
+program) or `ask` (a request to the gateway, or with `:PORT/path` to that port). `gives` has the values that the release
+gave, apart from the keys in `without`. From the day in `until` on, the right outcome is a refusal that contains `then`.
+A release's `programs/` replaces the programs in its archive.
 
 Checks with `opened_at` resume a whole network with an open contract. Its signed invite names ports and its nodes forget
 a result after seven days, so they run in a network namespace of their own, with the clock set to that Unix time.
 
-`checks.json` never changes. Where an upgrade has to change an output, `upgrade.json` says why, and has the new `values`
-by their path or the `newest` entry of a history.
+An archive and a recorded value never change. If a command or a route is replaced, its check is rewritten to prove the
+same. stored_values.py compares the values.
 
 `stored.tar.gz` holds `home/` and the files that the checks name. The release wrote it with CYXNODE_HOME set to
 /proc/self/cwd/home. All keys in it were made for these tests and hold play money only.
@@ -18,6 +18,7 @@ by their path or the `newest` entry of a history.
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -25,9 +26,7 @@ import tempfile
 import time
 from contextlib import ExitStack, chdir, closing
 from datetime import date
-from functools import reduce
 from hashlib import sha256
-from operator import getitem
 from pathlib import Path
 from unittest.mock import patch
 
@@ -174,32 +173,11 @@ def outcomes(release, checks, folder):
 
 def _outcomes_here(release, checks, folder):
     unpack(release, folder)
+    if (release / "programs").exists():
+        shutil.copytree(release / "programs", folder / "programs", dirs_exist_ok=True)
     with chdir(folder), ExitStack() as stack:
         home = StoredHome(folder, checks.get("gateway_key", ""), stack, isolated="opened_at" in checks)
         return [(check, home.outcome(check)) for stage in checks["stages"] for check in stage]
-
-
-def expected_outputs(release):
-    """By check: what the release gave, with the changes that its `upgrade.json` lists."""
-    stages = json.loads((release / "checks.json").read_text())["stages"]
-    upgrade = release / "upgrade.json"
-    expected = {check["what"]: check["gives"] for stage in stages for check in stage}
-    for what, change in (json.loads(upgrade.read_text()) if upgrade.exists() else {}).items():
-        if "newest" in change:
-            expected[what] = [change["newest"], *expected[what][:-1]]
-        for path, value in change.get("values", {}).items():
-            *parents, key = (int(part) if part.isdigit() else part for part in path.split("."))
-            reduce(getitem, parents, expected[what])[key] = value
-    return expected
-
-
-def without_new_keys(now, recorded):
-    """Today's output, reduced to the keys that the release had: a later release may add keys."""
-    if isinstance(now, dict) and isinstance(recorded, dict):
-        return {key: without_new_keys(one, recorded[key]) for key, one in now.items() if key in recorded}
-    if isinstance(now, list) and isinstance(recorded, list) and len(now) == len(recorded):
-        return list(map(without_new_keys, now, recorded))
-    return now
 
 
 def record(release):

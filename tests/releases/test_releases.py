@@ -1,4 +1,4 @@
-"""Programs written against a release keep working, and what it stored opens whole (docs/guides/upgrading.md)."""
+"""What the newest release's user docs show keeps working, and what any release stored opens whole."""
 
 import ast
 import json
@@ -15,21 +15,14 @@ from cyxnode.cli.main import cli
 from cyxnode.ledger.deployment.founding import program_elf
 from cyxnode.ledger.local.store import CHAIN_FORMAT
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION
-from releases.public_surface import Surface, breaking_changes
-from releases.stored_home import expected_outputs, outcomes, without_new_keys
+from releases.public_surface import Surface, breaking_changes, documented
+from releases.stored_home import outcomes
+from releases.stored_values import accepted_changes, expected_outputs, lost_values
 from support.network.protocol_vectors import current_vectors, message_types_digest
 from support.processes.script_sandbox import needs_bubblewrap
 
 RELEASES = Path(__file__).parent
-DEFAULTS_THAT_0_2_0_CHANGED = (
-    "run > --stake",
-    "wallet stake > --name",
-    *(f"sim {command} > --{flag}" for command in ("run", "sweep") for flag in ("jobs", "minutes", "peers")),
-)
-"""An option has one default. test_first_release_commands.py shows where that of 0.1.0 is taken instead."""
-LIMITS_THAT_0_6_0_LIFTED = ("command cyxnode chat > --num-predict", "python cyxnode.chat > (max_tokens)")
-"""A chat's response has no default limit any more. One that ended within the former limit is unchanged."""
-HOME_MARKS = {"6433ccb1": [needs_bubblewrap]}  # Its nodes resume script jobs.
+HOME_MARKS = {name: [needs_bubblewrap] for name in ("6433ccb1", "32adc7835")}  # Their nodes resume script jobs.
 
 
 def each_release_with(file, marks=None):
@@ -50,32 +43,62 @@ each_release = each_release_with("release.json")  # 0.1.0 has none: its protocol
 def test_the_stored_home_of_each_release_opens_completely(release, tmp_path, all_cores):
     found = outcomes(release, json.loads((release / "checks.json").read_text()), tmp_path.resolve())
     expected = expected_outputs(release)
-    today = {check["what"]: without_new_keys(now, expected[check["what"]]) for check, now in found}
-    assert len(today) == len(found) > 0
-    assert today.keys() == expected.keys()
-    for what, output in today.items():
-        assert output == expected[what], what
+    assert len(found) == len(expected) > 0
+    lost = [
+        line
+        for check, today in found
+        for line in lost_values(expected[check["what"]], today, check["what"], exact=check.get("exact", False))
+    ]
+    assert lost == []
+
+
+@pytest.mark.parametrize(
+    ("recorded", "today", "lost"),
+    [
+        ({"cost": 4}, {"cost": 4, "new": 1}, []),
+        ({"purse": 4, "notes": []}, {"escrow": 4}, []),
+        ({"id": "3oJbjWRb", "job_id": "3oJbjWRb"}, {"job_id": "3oJbjWRb"}, []),
+        ({"cost": 4}, {"cost": 5}, [".cost was 4 and is 5"]),
+        ({"left": False}, {"left": 0}, [".left was False and is 0"]),
+        ({"cost": 4, "steps": 4}, {"steps": 4}, [".cost is gone and was 4"]),
+        ({"cost": 4, "steps": 4}, {"units": 4}, [".steps is gone and was 4"]),
+        ({"settings": {"epochs": 3}}, {"settings": {"rounds": 3}}, [".settings.epochs is gone and was 3"]),
+        ({"a.txt": 3}, {"b.txt": 3}, [".a.txt is gone and was 3"]),
+        ({"jobs": [1, 2]}, {"jobs": [1]}, [".jobs had 2 entries and has 1"]),
+    ],
+)
+def test_a_key_may_be_renamed_and_a_value_may_not_be_lost(recorded, today, lost):
+    assert lost_values(recorded, today) == lost
 
 
 @pytest.mark.slow
-@each_release_with("surface.json")
-def test_commands_python_names_routes_and_metrics_of_a_release_still_work(release):
-    released = json.loads((release / "surface.json").read_text())
-    for name in DEFAULTS_THAT_0_2_0_CHANGED if release.name == "145b2eb" else ():
-        del released[f"command cyxnode {name}"]["default"]
-    for name in released.keys() & LIMITS_THAT_0_6_0_LIFTED:
-        released[name]["default"] = None
-    # Only the page itself loaded its scripts and style sheets, whose names now change with every build.
-    released = {name: entry for name, entry in released.items() if not re.search(r" GET /\w+\.(js|css)$", name)}
+def test_what_the_user_docs_of_the_newest_release_show_still_works():
+    (path,) = RELEASES.glob("*/surface.json")
+    released = json.loads(path.read_text())
+    for change in accepted_changes(path.parent, "surface"):
+        for name in change.get("gone", ()):
+            del released[name]
+        for name, properties in change.get("now", {}).items():
+            released[name] |= properties
     assert breaking_changes(released, Surface()) == []
 
 
-def test_the_only_defaults_that_are_excused_are_those_on_which_the_releases_disagree():
-    first, second = (json.loads((RELEASES / name / "surface.json").read_text()) for name in ("145b2eb", "156f1690"))
-    differing = {
-        name for name in first.keys() & second.keys() if first[name].get("default") != second[name].get("default")
+def test_a_release_promises_only_what_its_docs_or_its_help_show():
+    surface = {
+        "command cyxnode run > --stake": {"required": False},
+        "command cyxnode run > --keep-stake": {"required": False, "hidden": True},
+        "python cyxnode.Client > submit": {"kind": "callable"},
+        "python cyxnode.Client > session": {"kind": "attribute"},
+        "route GET /v1/jobs/{}": {},
+        "route GET /v1/jobs/{}/trace": {},
+        "metric cyxnode_ready": {"kind": "gauge"},
     }
-    assert differing == {f"command cyxnode {name}" for name in DEFAULTS_THAT_0_2_0_CHANGED}
+    docs = "`cyxnode.Client` has `submit`. `GET /v1/jobs/{id}` shows a job, and the metric `ready` a node."
+    assert surface.keys() - documented(surface, docs).keys() == {
+        "command cyxnode run > --keep-stake",
+        "python cyxnode.Client > session",
+        "route GET /v1/jobs/{}/trace",
+    }
 
 
 def test_the_version_is_new_and_heads_the_changelog():
@@ -89,7 +112,7 @@ def test_the_version_is_new_and_heads_the_changelog():
 def test_every_returned_type_is_exported():
     """`RunView` is reached only through a property. Its attributes are public, and its name is not."""
     returned = {name.split()[1] for name in Surface() if name.startswith("python ")}
-    assert {name.removeprefix("cyxnode.") for name in returned} == {*cyxnode.__all__, "RunView"}
+    assert returned == {f"cyxnode.{name}" for name in (*cyxnode.__all__, "RunView")}
 
 
 def test_type_checkers_see_the_public_names():

@@ -126,7 +126,9 @@ def test_saved_answers_are_hashed(verify, tmp_path, parts):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", ["145b2eb", "156f1690", "85a2388e", "a2ee86f7", "23177151", "c2572b63", "6433ccb1"])
+@pytest.mark.parametrize(
+    "release", ["145b2eb", "156f1690", "85a2388e", "a2ee86f7", "23177151", "c2572b63", "6433ccb1", "32adc7835"]
+)
 def test_the_receipts_of_every_release_get_a_verdict_and_match_their_weights(release, tmp_path):
     with tarfile.open(Path(__file__).parents[3] / "releases" / release / "stored.tar.gz") as archive:
         for member in archive:
