@@ -5,7 +5,9 @@ That error does not shrink with 1 - p, and depends on the order of addition, so 
 can differ by the whole gradient.
 
 A tiny gradient or a large rounding error is no sign of such a batch, since a worker can cause either by one false step.
-The sign is that this error, in the rows that the model is sure of, makes up a noticeable share of the loss.
+The sign is that this error, in the rows that the model is sure of, makes up a noticeable share of the loss, and that
+no loss is left if those rows are made certain. The second condition singles out the softmax of the loss itself: crafted
+weights can amplify the error of an earlier layer's, but cannot make the loss of a model that fits nothing vanish.
 
 For each per cent by which the error changes the loss, the tolerance may exceed its usual cap by 25 % of the gradient. A
 worker cannot raise the cap by a false step that shrinks the gradient, inflates its rounding error, or pushes the loss
@@ -15,6 +17,7 @@ except for the gradients of up to half of the tensors, if it has made them all r
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -30,6 +33,8 @@ GRADIENT_SENSITIVITY = 25
 LOSS_ERROR_MAX = 1e-4  # More of a loss's change is not counted, since crafted weights can amplify an earlier softmax's.
 UNAMPLIFIED_ALLOWANCE = 0.15  # The lost terms alone move a gradient this far, whatever the scale of its loss.
 _CONFIDENCE_MIN = 0.9
+_CERTAINTY_MIN = 0.99  # Rows above this are made certain, which hardly changes the attention of earlier layers.
+_CERTAIN_LOSS_SHARE_MAX = 1e-6  # of the loss, that may be left then
 _ULP_OF_ONE = 2.0**-23
 AVX2_LOST_SHARE = 1 / 8
 AVX512_LOST_SHARE = 1 / 16
@@ -40,14 +45,25 @@ def fit_allowance(compute_loss: Callable[[], float]) -> float:
     """Return the share of a step's gradient that may be rounding because the model fits the batch. Usually it is 0."""
     try:
         loss = compute_loss()
-        with _RoundedSums():  # type: ignore[no-untyped-call]
+        with _ChangedSoftmax(_with_rounded_sums):
             rounded_loss = compute_loss()
     except OrderAtFault:
         return 0.0
     if not 0 <= loss < rounded_loss:
         return 0.0
     allowance = GRADIENT_SENSITIVITY * (rounded_loss - loss) / rounded_loss
-    return min(allowance, max(UNAMPLIFIED_ALLOWANCE, GRADIENT_SENSITIVITY * LOSS_ERROR_MAX / rounded_loss))
+    allowance = min(allowance, max(UNAMPLIFIED_ALLOWANCE, GRADIENT_SENSITIVITY * LOSS_ERROR_MAX / rounded_loss))
+    if allowance > UNAMPLIFIED_ALLOWANCE and not _vanishes_if_certain(compute_loss, rounded_loss):
+        return UNAMPLIFIED_ALLOWANCE
+    return allowance
+
+
+def _vanishes_if_certain(compute_loss: Callable[[], float], loss: float) -> bool:
+    try:
+        with _ChangedSoftmax(_with_certain_rows):
+            return abs(compute_loss()) <= _CERTAIN_LOSS_SHARE_MAX * loss
+    except OrderAtFault:
+        return False
 
 
 def add_error_of_sums(
@@ -70,8 +86,30 @@ def add_error_of_sums(
     return result.sub_(error) if is_log else result.mul_(1 - error)
 
 
-class _RoundedSums(TorchDispatchMode):  # type: ignore[no-untyped-call]
-    """A dispatch mode that adds the error of its sums to each softmax and `logsumexp`, and changes nothing else."""
+def _with_rounded_sums(name: str, result: Tensor, logits: Tensor, dim: Any) -> Tensor:
+    if name in SOFTMAX_OPERATIONS:
+        return add_error_of_sums(name, result, dim, lambda _: _ULP_OF_ONE, AVX512_LOST_SHARE)
+    is_confident = (logits.amax(dim).view_as(result) - result).exp() > _CONFIDENCE_MIN
+    return result + is_confident * _ULP_OF_ONE * (1 + result.abs())  # It is rounded at the size of the largest logit.
+
+
+def _with_certain_rows(name: str, result: Tensor, logits: Tensor, dim: Any) -> Tensor:
+    if name == "logsumexp":
+        largest = logits.amax(dim).view_as(result)
+        return torch.where((largest - result).exp() > _CERTAINTY_MIN, largest, result)
+    if name == "_log_softmax":
+        return result.masked_fill_(result > math.log(_CERTAINTY_MIN), 0)
+    is_certain = result > _CERTAINTY_MIN
+    smallest = torch.finfo(result.dtype).tiny  # Unlike 0, it has a logarithm.
+    return result.masked_fill_(is_certain.any(dim, keepdim=True), smallest).masked_fill_(is_certain, 1)
+
+
+class _ChangedSoftmax(TorchDispatchMode):  # type: ignore[no-untyped-call]
+    """A dispatch mode that passes the result of each softmax and `logsumexp` through `change`, and nothing else."""
+
+    def __init__(self, change: Callable[[str, Tensor, Tensor, Any], Tensor]) -> None:
+        super().__init__()  # type: ignore[no-untyped-call]
+        self._change = change
 
     @classmethod
     def _should_skip_dynamo(cls) -> bool:
@@ -82,9 +120,6 @@ class _RoundedSums(TorchDispatchMode):  # type: ignore[no-untyped-call]
     ) -> Any:
         result = func(*args, **(kwargs or {}))
         name = func.overloadpacket.__name__
-        if name in SOFTMAX_OPERATIONS:
-            return add_error_of_sums(name, result, args[1], lambda _: _ULP_OF_ONE, AVX512_LOST_SHARE)
-        if name == "logsumexp" and args[0].numel():  # Its result is rounded at the size of the largest logit.
-            is_confident = (args[0].amax(args[1]).view_as(result) - result).exp() > _CONFIDENCE_MIN
-            return result + is_confident * _ULP_OF_ONE * (1 + result.abs())
+        if name in (*SOFTMAX_OPERATIONS, "logsumexp") and args[0].numel():
+            return self._change(name, result, args[0], args[1])
         return result

@@ -9,6 +9,7 @@ from torch.nn import functional
 
 from cyxnode.executor.data.columns import Columns
 from cyxnode.executor.judging import juror
+from cyxnode.executor.judging.fitted_batches import UNAMPLIFIED_ALLOWANCE, fit_allowance
 from cyxnode.executor.judging.juror import Verdict, judge_claim
 from cyxnode.executor.judging.perturbation import Noise, PerturbedOperands
 from cyxnode.executor.judging.rule import can_be_judged, judge_gradient
@@ -178,6 +179,67 @@ def test_a_tiny_loss_of_a_model_that_fits_nothing_excuses_no_rounding_error(loss
     state = {name: 1e-9 * value for name, value in compute.first.items()} | {"w.1.weight": torch.full((3, 8), 1e9)}
     assert abs(loss_of(compute, state)) < 1e-3
     assert finding_for(compute, compute.gradient(state, 1), state).unverifiable
+
+
+class Pooling(nn.Module):
+    """A regression with a softmax in an earlier layer."""
+
+    def __init__(self, pool):
+        super().__init__()
+        self.scores = nn.Linear(4, 2)
+        self.values = nn.Parameter(torch.randn(2))
+        self.offset = nn.Parameter(torch.zeros(()))
+        self.pool = pool
+
+    def forward(self, x):
+        return self.pool(self.scores(x), self.values) + self.offset
+
+
+POOLS = {
+    "a product": lambda scores, values: scores.softmax(1) @ values,
+    "a weighted sum": lambda scores, values: (scores.softmax(1) * values).sum(1),
+    "log_softmax": lambda scores, values: (scores.log_softmax(1) + 1) @ values,
+    "logsumexp": lambda scores, values: (scores[:, 0] - scores.logsumexp(1) + 1) * values[0],
+}
+
+
+@pytest.mark.parametrize("offset", [0.005, 0.03])
+@pytest.mark.parametrize("pool", POOLS)
+def test_a_softmax_of_an_earlier_layer_does_not_widen_the_tolerance_of_a_small_loss(pool, offset):
+    """The crafted weights saturate the softmax, and amplify its rounding error 10,000 times."""
+    torch.manual_seed(0)
+    columns = {"x": torch.randn(2 * ROWS, 4), "y": 0.01 * torch.randn(2 * ROWS)}
+    order = order_for(
+        Pooling(POOLS[pool]), lambda model, batch: functional.mse_loss(model(batch["x"]), batch["y"]), columns
+    )
+    compute = Computation(order, CPU)
+    state = compute.first | {
+        "w.scores.weight": torch.zeros(2, 4),
+        "w.scores.bias": torch.tensor([0.0, -14.0]),
+        "w.values": torch.tensor([-1e4, 0.0]),
+        "w.offset": torch.tensor(1e4 + offset),
+    }
+    assert loss_of(compute, state) < 3e-3
+    assert fit_allowance(lambda: loss_of(compute, state)) <= UNAMPLIFIED_ALLOWANCE
+
+
+@pytest.mark.parametrize(
+    "loss",
+    [
+        lambda logits, x: functional.cross_entropy(logits, x),
+        lambda logits, x: -(logits.softmax(1).log() * functional.one_hot(x, CLASSES)).sum(1).mean(),
+        lambda logits, x: (logits.softmax(1) - functional.one_hot(x, CLASSES)).square().sum(1).mean(),
+    ],
+    ids=["cross entropy", "one-hot labels", "Brier score"],
+)
+def test_the_softmax_of_the_loss_widens_the_tolerance_also_after_an_earlier_one(loss):
+    def attended_loss(model, batch):
+        features = model.features(batch["x"])
+        return loss(model.head((features @ features.T / 100).softmax(1) @ features), batch["x"])
+
+    torch.manual_seed(0)
+    compute = Computation(order_for(Labeller(39), attended_loss, {"x": torch.arange(2 * ROWS)}), CPU)
+    assert fit_allowance(lambda: loss_of(compute)) > 1
 
 
 @pytest.mark.parametrize("weight", [5e3, 1e4, 2e4])
