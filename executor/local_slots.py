@@ -20,7 +20,7 @@ from .sandbox.budget import HostBudget
 from .sandbox.capacity import default_memory_bytes
 from .sandbox.launch import WorkerSettings, gpus_to_try, no_gpu
 from .sandbox.runner import ProcessRunner, open_slot_runner
-from .sandbox.sandbox import SandboxChoice, choose_sandbox
+from .sandbox.sandbox import SandboxChoice, choose_sandbox, require_sandbox
 from .sandbox.sandbox_layers import SandboxLayer
 from .slot_set import SlotSet
 
@@ -58,6 +58,7 @@ async def open_local_slots(plan: SlotPlan) -> AsyncIterator[tuple[SlotSet, list[
         raise LocalError("counts CPU slots, and --device cuda allows none", field="slots", fix=fix)
     cores = None if plan.cpu_slots is None else _core_groups(plan, plan.cpu_slots)
     budget = HostBudget(plan.memory_bytes or default_memory_bytes(), 1, plan.scratch, plan.scratch_bytes)
+    await trio.to_thread.run_sync(require_sandbox, plan.sandbox)
     sandbox = await trio.to_thread.run_sync(choose_sandbox, plan.sandbox)
     arithmetic = CpuSettings(choose_instructions(plan.instructions), plan.threads or 1)
     cpu_settings = WorkerSettings(sandbox, budget.memory_bytes, "cpu", arithmetic, scratch=plan.scratch)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Literal
@@ -31,11 +31,21 @@ class NodeIsRunning(LocalError):
 
 
 class ProcessRecord(msgspec.Struct, frozen=True):
-    """The status of a node process. `facts` holds the fields that it prints with --json when it is ready."""
+    """The status of a node process.
+
+    `facts` holds the fields that it prints with --json when it is ready. Before that, they may say what it waits for.
+    `settings` holds the options with which it was started, by their keys in `config.toml`.
+    """
 
     pid: int = 0
     phase: Phase = "starting"
     facts: dict[str, Any] = {}
+    settings: dict[str, Any] = {}
+
+    @property
+    def chain_outage(self) -> str:
+        """Why the node's start waits for its chain, or an empty string."""
+        return str(self.facts.get("waiting", "")) if self.phase == "starting" else ""
 
 
 class NodeProcess:
@@ -50,7 +60,7 @@ class NodeProcess:
     # In the node's own process
 
     @contextmanager
-    def claimed(self) -> Iterator[None]:
+    def claimed(self, settings: Mapping[str, Any] | None = None) -> Iterator[None]:
         """Hold the node's lock while the context is open. Raises NodeIsRunning if another process holds it."""
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         if not acquire_past_probes(self._lock):
@@ -58,7 +68,7 @@ class NodeProcess:
             raise NodeIsRunning(f"{self._folder.parent} is in use by another process", field="data dir", fix=fix)
         try:
             self._drain_path.unlink(missing_ok=True)
-            self._write(ProcessRecord(os.getpid()))
+            self._write(ProcessRecord(os.getpid(), settings=dict(settings or {})))
             yield
         finally:
             for path in (self._record_path, self._drain_path):
@@ -68,7 +78,8 @@ class NodeProcess:
     def enter(self, phase: Phase, facts: dict[str, Any] | None = None) -> None:
         """Publish the node's phase. Write errors are ignored, so that a full disk cannot prevent a graceful stop."""
         with suppress(LocalError):
-            self._write(ProcessRecord(os.getpid(), phase, facts or self._read().facts))
+            record = self._read()
+            self._write(ProcessRecord(os.getpid(), phase, record.facts if facts is None else facts, record.settings))
 
     def drain_s(self) -> float:
         """Return how long a stopping node may take to finish its claims and juries, or 0 without a drain request."""

@@ -44,6 +44,7 @@ from .hub import allowed_hubs
 from .lan import wants_lan
 from .legacy.wallet import affordable_stake
 from .monitor import open_monitor
+from .network.staking import plan_stake
 from .owner.enforcer import RuleEnforcer
 from .owner.eviction import serve_evictions
 from .owner.rules import Rule, rules_for
@@ -80,11 +81,12 @@ async def open_provider(
     policy: SendPolicy | None = None,
     *,
     fixed_stake: bool = False,
+    replaces_stake: bool = False,
 ) -> AsyncIterator[Provider]:
     """Run a provider while the context is open.
 
     Nothing is printed; messages for the owner go to `notify`. On a network with a faucet, the node adds to its stake
-    when it needs more, unless `fixed_stake` is set.
+    when it needs more, unless `fixed_stake` is set. Elsewhere, it replaces lost stake only with `replaces_stake`.
 
     Await `provider.node.leave` before the context ends, so that others stop counting it as a juror. Raises
     GpuMissing if the node's GPU cannot be used yet.
@@ -124,6 +126,11 @@ async def open_provider(
         node_settings = replace(await adjust(settings, compute) if adjust else settings, price_rule=price_rule)
         if config.simulated is None and config.ray is None:
             DeviceRecord(folder).save(compute.slots)
+        if not (config.faucet or replaces_stake):
+            plan = await plan_stake(ports.ledger, node_settings.stake)
+            if plan.replaces_loss:
+                log.warning(plan.shortage_text(config.profile.name))
+                return replace(node_settings, stake=plan.staked)
         if ports.journal.get(FIRST_RELEASE_KEY):
             return replace(node_settings, stake=await affordable_stake(ports.ledger, node_settings.stake))
         return node_settings

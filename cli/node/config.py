@@ -73,13 +73,13 @@ class NodeConfig(ProviderConfig):
     )
     wait_s: int | None = setting(
         None,
-        "Give up if a group's chain is still off after this long, such as 10m; 0 does not wait. With --json, the wait "
+        "Give up if the chain is still off after this long, such as 10m; 0 does not wait. With --json, the wait "
         "is then also reported on standard output.",
         flag="--wait",
         env=False,
         metavar="DURATION",
         parse=_parse_wait,
-        show_default="until it is back",
+        show_default="a private chain, until it is back",
         group=Heading.CHAIN,
     )
     as_json: bool = included(json_option)

@@ -2,38 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import AsyncExitStack
 from dataclasses import asdict, replace
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 import structlog
 import trio
+from click.core import ParameterSource
 
 from ...client.network.display import Display
 from ...common.disk_space import ignoring_full_disk
 from ...common.extensions import parts
 from ...common.options import options_from
+from ...common.systemd import is_service
 from ...common.text import plain
 from ...node.expected_gpu import start_with_gpu
+from ...node.network.staking import StakePlan, plan_stake
 from ...node.owner.chosen_hours import describe_override, forget_chosen_hours
 from ...node.process import NodeProcess
 from ...node.reachability import reachability_line
 from ...node.status.extension import script_consent, scripts_text
-from ...p2p.limits.transport import STOP_TIMEOUT_S
 from ...protocol.contract.footprint import mbit_text
 from ...protocol.limits.deal import LEAVING_S
 from ...protocol.units import base58, format_cyx
+from ..chain.session import on_terminal, open_wallet
 from ..options.display import request_prices
 from ..options.paying import send_policy
-from ..options.serving import print_ready, run_with_graceful_stop
-from .chain_wait import wait_for_founder
+from ..options.serving import print_ready
 from .config import NodeConfig
+from .consent import confirm_replacement
 from .extension import RunOptions
 from .listening import FIRST_PORT, PORTS_TRIED, join_lines, listen_address
+from .settings import settings_in_force
+from .starting import StartLoop
 from .wsl import check_when_idle
 
 if TYPE_CHECKING:
@@ -51,12 +56,12 @@ def run(options: NodeConfig) -> None:
     ctx = click.get_current_context()
     for run_options in parts(RunOptions):
         run_options.apply(ctx, options)
-    check_when_idle(options, is_new=ctx.get_parameter_source("when_idle") is click.core.ParameterSource.COMMANDLINE)
-    is_fixed = ctx.get_parameter_source("stake") is not click.core.ParameterSource.DEFAULT
-    if ctx.get_parameter_source("rate") is not click.core.ParameterSource.DEFAULT:
+    check_when_idle(options, is_new=ctx.get_parameter_source("when_idle") is ParameterSource.COMMANDLINE)
+    is_fixed = ctx.get_parameter_source("stake") is not ParameterSource.DEFAULT
+    if ctx.get_parameter_source("rate") is not ParameterSource.DEFAULT:
         request_prices(ctx)
     folder = options.profile.identity()[1]
-    has_new_hours = ctx.get_parameter_source("hours") is click.core.ParameterSource.COMMANDLINE
+    has_new_hours = ctx.get_parameter_source("hours") is ParameterSource.COMMANDLINE
 
     async def adjust(settings: NodeSettings, _: Compute) -> NodeSettings:
         if has_new_hours:  # This comes late, so that a start that fails keeps the hours from the studio.
@@ -64,42 +69,72 @@ def run(options: NodeConfig) -> None:
         return settings
 
     options = replace(options, listen=listen_address(ctx, options, range(FIRST_PORT, FIRST_PORT + PORTS_TRIED)))
-    if wait_for_founder(options):
-        run_node(options, folder, partial(serve, options, adjust=adjust, fixed_stake=is_fixed))
+    check_machine_settings(options)
+    settings = settings_in_force(
+        ctx, folder, lambda name: ctx.get_parameter_source(name) is not ParameterSource.DEFAULT
+    )
+    loop = StartLoop(options, settings, is_service=is_service())
+    is_confirmed = cache(partial(_confirm_lost_stake, options, folder))
+
+    def start() -> None:
+        loop.run_node(partial(serve, options, loop, adjust, fixed_stake=is_fixed, replaces_stake=is_confirmed()))
+
+    loop.run(start)
 
 
-def run_node(options: NodeConfig, folder: Path, main: Callable[[trio.Event], Awaitable[None]]) -> None:
-    """Run `main` as the only node process of the identity in `folder`.
+def check_machine_settings(options: NodeConfig) -> None:
+    """Raise LocalError for what would stop the node anyway, before it waits for its chain or stakes."""
+    from ...executor.sandbox.sandbox import require_sandbox
+    from ...node.provider import check_simulated
 
-    `main` receives an event that is set when it should stop.
-    """
-    process = NodeProcess(folder)
-    with process.claimed():
-        stop_timeout_s = LEAVING_S + STOP_TIMEOUT_S
-        run_with_graceful_stop(
-            main,
-            until_stdin_closes=options.until_stdin_closes,
-            stop_timeout_s=stop_timeout_s,
-            get_extra_time_s=process.drain_s,
-        )
+    check_simulated(options)
+    if options.simulated is None:
+        require_sandbox(options.sandbox)
+
+
+def _confirm_lost_stake(options: NodeConfig, folder: Path) -> bool:
+    """Return whether the node has lost stake that is not free, and a user at a terminal agrees to replace it."""
+    if options.faucet or not on_terminal() or not NodeProcess(folder).has_run():
+        return False
+    profile = options.profile
+
+    async def read_plan() -> StakePlan:
+        async with open_wallet(profile.rpc, profile.program, profile.identity()[0]) as wallet:
+            return await plan_stake(wallet.ledger, options.stake)
+
+    plan = trio.run(read_plan)
+    return plan.replaces_loss and confirm_replacement(plan)
 
 
 async def serve(
-    options: NodeConfig, stop: trio.Event, adjust: AdjustSettings | None = None, *, fixed_stake: bool
+    options: NodeConfig,
+    loop: StartLoop,
+    adjust: AdjustSettings,
+    stop: trio.Event,
+    *,
+    fixed_stake: bool,
+    replaces_stake: bool,
 ) -> None:
     """Run the node until `stop` is set, and then leave the network."""
     from ...node.first_speed import measure_new_node
     from ...node.provider import cpu_settings_of, open_provider
+    from ...scheduler.wire.supervision import plain_nursery
 
     notify = partial(_notify, options.as_json)
     process = NodeProcess(options.profile.identity()[1])
-    async with AsyncExitStack() as stack:
+    has_started = trio.Event()
+    async with plain_nursery() as nursery, AsyncExitStack() as stack:
 
         async def start() -> Provider:
-            context = open_provider(options, notify, adjust, send_policy(), fixed_stake=fixed_stake)
+            context = open_provider(
+                options, notify, adjust, send_policy(), fixed_stake=fixed_stake, replaces_stake=replaces_stake
+            )
             return await stack.enter_async_context(context)
 
-        if (provider := await start_with_gpu(start, process, stop)) is None:
+        nursery.start_soon(loop.watch_chain, has_started)
+        provider = await start_with_gpu(start, process, stop)
+        has_started.set()
+        if provider is None:
             return
         if options.simulated is None and not options.judge_only and not stop.is_set():
             await measure_new_node(provider.node, cpu_settings_of(options))

@@ -58,7 +58,7 @@ async def _wait_for_stdin_eof() -> None:
         while await trio.to_thread.run_sync(os.read, 0, 4096, abandon_on_cancel=True):
             pass
         return
-    async with trio.lowlevel.FdStream(0) as stdin:
+    async with trio.lowlevel.FdStream(os.dup(0)) as stdin:  # The stream closes its descriptor.
         while await stdin.receive_some(4096):
             pass
 

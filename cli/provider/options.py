@@ -42,7 +42,9 @@ class UpConfig(NodeConfig):
     local: bool = setting(False, "Run a network of your own on this machine, with test tokens, instead of joining one.")
     service: bool = setting(False, "Run the node in the background, as a systemd user service.", env=False)
     linger: bool | None = linger_setting()
-    yes: bool = setting(False, "Stake without asking.", env=False)
+    yes: bool = setting(
+        False, "Stake without asking, unless the node has lost stake that is not test money.", env=False
+    )
     skip_checks: bool = setting(False, "Do not check the machine and its connection before the first start.")
     reset: bool = setting(
         False,

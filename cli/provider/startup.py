@@ -25,10 +25,10 @@ from ...node.network import local, staking
 from ...node.network.ports import reserved_port
 from ...node.network.price import propose_price
 from ...node.network.provider_service import UserService
-from ...node.network.starting import start_service
+from ...node.network.starting import start_service, wait_until_ready
 from ...node.owner.chosen_hours import forget_chosen_hours
 from ...node.process import NodeProcess
-from ...node.provider import check_simulated, cpu_settings_of
+from ...node.provider import cpu_settings_of
 from ...node.saved_choices import SavedChoices
 from ...protocol.errors import CyxError, DeviceFailed, LocalError, TransientError
 from ...protocol.hosts import is_on_loopback
@@ -36,15 +36,16 @@ from ...protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ...protocol.slots import main_slot
 from ...protocol.units import MicroCyx, format_cyx
 from ..chain.session import open_wallet
-from ..node.chain_wait import wait_for_founder
+from ..node.consent import confirm, confirm_replacement
 from ..node.listening import FIRST_PORT, PORTS_TRIED
-from ..node.run import run_node, serve
+from ..node.run import check_machine_settings, serve
+from ..node.settings import settings_in_force
+from ..node.starting import StartLoop
 from ..options.configured import config_for, file_values
 from ..options.display import current_display, request_prices
-from ..options.late_link import wait_for_address, wait_for_chain
+from ..options.late_link import wait_for_address
 from ..options.lingering import offer_lingering
 from ..options.serving import print_ready
-from .consent import confirm
 from .extension import UpSteps
 from .options import UpConfig
 from .running import summary
@@ -72,36 +73,53 @@ class Startup:
         self._from_files = file_values(config, ctx.command, UP)
         self._priced = False
         self._reservation = ctx.with_resource(ExitStack())  # Holds the port reservation.
+        self._is_checked = False
+        self._is_agreed = False
+        self._is_service = options.keep_stake or is_service()
+        settings = None if options.service else settings_in_force(ctx, self._folder, self._is_chosen)
+        self._loop = StartLoop(options, settings, is_service=self._is_service, is_local=options.local)
 
     def run(self) -> None:
         """Set the node up, then run it here or hand it to systemd."""
-        check_simulated(self.options)
+        check_machine_settings(self.options)
         if self._is_chosen("rate") or self._is_chosen("stake"):
             request_prices(self._ctx)
         self._propose_instructions()
-        self._require_link()
+        self._require_address()
         if self.options.local:
             self._check_local()
-        elif not (self.options.service or wait_for_founder(self.options)):
-            return
         else:
+            self._forget_local_stake()
+        has_finished = self._loop.run(self._start)
+        if self.options.service:
+            if not has_finished:
+                raise click.Abort
+            self._start_service()
+
+    def _start(self) -> None:
+        """Take the steps that need the chain. After an outage they are repeated, except those that a user has seen."""
+        if not self.options.local:
             self._follow_network()
             self._choose_listen(self._peers())
-            self._forget_local_stake()
-        if wsl.is_wsl2():
-            port = self.options.listen[1]
-            self.notify(wsl.settings_text([port] if port else []))
-        if not (self.options.skip_checks or self.saved.path.exists()):
-            self._check_machine()
+            trio.run(self._plan_stake)  # An outage must not look like a failed check of this machine.
+        if not self._is_checked:
+            if wsl.is_wsl2():
+                port = self.options.listen[1]
+                self.notify(wsl.settings_text([port] if port else []))
+            if not (self.options.skip_checks or self.saved.path.exists()):
+                self._check_machine()
+            self._is_checked = True
         self.options.profile.identity()
-        if not self.options.local:
-            self._agree_on_stake()
-        for steps in parts(UpSteps):
-            steps.report_start(self._folder, self.options)
-        if self.options.service:
-            self._start_service()
-        else:
-            run_node(self.options, self._folder, self._main)
+        if not self._is_agreed:
+            if not self.options.local:
+                self._agree_on_stake()
+            self._is_agreed = True
+            for steps in parts(UpSteps):
+                steps.report_start(self._folder, self.options)
+        if not self.options.service:
+            self._loop.run_node(self._main)
+        elif not self.options.local:
+            trio.run(self._stake)
 
     def _is_chosen(self, name: str) -> bool:
         """Return whether an option has a configured value, as opposed to a default or a proposal of `up`."""
@@ -125,19 +143,11 @@ class Startup:
         if self.options.reset or self._ctx.get_parameter_source("hours") is ParameterSource.COMMANDLINE:
             forget_chosen_hours(self._folder)
 
-    def _require_link(self) -> None:
-        """In a service, wait for the address of --listen and for the chain. A user gets an error at once instead."""
-
-        def ask_chain() -> None:
-            self._follow_network()
-            self._peers()  # a home without a network has nothing to wait for
-            trio.run(self._plan_stake)
-
+    def _require_address(self) -> None:
+        """In a service, wait for the address of --listen. A user gets an error at once instead."""
         host = self.options.listen[0]
-        if self.options.keep_stake or is_service():
+        if self._is_service:
             wait_for_address(host)
-            if not self.options.local:
-                wait_for_chain(ask_chain)
         elif lacks_address(host):
             fix = "listen on 0.0.0.0; the address of a router or a container's host belongs in --public-address"
             raise LocalError(f"{host} is not an address of this machine", field="listen", fix=fix)
@@ -180,6 +190,7 @@ class Startup:
         if self._is_chosen("listen"):
             return
         host = "127.0.0.1" if is_on_loopback(peers) else "0.0.0.0"
+        self._reservation.close()
         last_port = self.options.listen[1]
         ports = (*([last_port] if last_port else []), *range(FIRST_PORT, FIRST_PORT + PORTS_TRIED))
         port = self._reservation.enter_context(reserved_port(host, ports))
@@ -194,20 +205,23 @@ class Startup:
         """
         from .checks import check_machine
 
-        trio.run(partial(check_machine, self.options, self.notify, network=not self.options.local))
+        ask_chain = None if self.options.local else self._plan_stake
+        trio.run(check_machine, self.options, self.notify, ask_chain)
 
     def _agree_on_stake(self) -> None:
         """Get the user's consent to `options.stake`, and check that the funds for it are available."""
         options = self.options
         plan = trio.run(self._plan_stake)
-        if options.keep_stake:
+        if not options.keep_stake:
+            staking.check_amount(plan, bids=not options.judge_only)
+        is_loss = plan.replaces_loss and not options.faucet
+        if options.keep_stake or (is_loss and (options.yes or not confirm_replacement(plan))):
             if plan.missing:
-                self.notify(
-                    f"warning: only {staking.cyx(plan.staked)} is staked; to add more, run `cyxnode up` by hand"
-                )
+                self.notify(f"warning: {plan.shortage_text(options.profile.name)}")
             self.options = replace(options, stake=MicroCyx(min(plan.target, plan.staked)))
             return
-        staking.check_amount(plan, bids=not options.judge_only)
+        if is_loss:
+            return
         if not plan.missing:
             return
         if not options.faucet:
@@ -240,6 +254,7 @@ class Startup:
             if not self._priced:
                 scope.cancel()
 
+        self._priced = False
         async with trio.open_nursery() as nursery:
             nursery.start_soon(cancel_start, nursery.cancel_scope)
             await (self._serve_locally if self.options.local else self._serve)(stop)
@@ -279,7 +294,8 @@ class Startup:
             self._priced = True
             return settings
 
-        await serve(self.options, stop, adjust, fixed_stake=self._is_chosen("stake"))
+        # `_agree_on_stake` has lowered the stake unless the user wants it replaced.
+        await serve(self.options, self._loop, adjust, stop, fixed_stake=self._is_chosen("stake"), replaces_stake=True)
 
     async def _choose_price(self, settings: NodeSettings, compute: Compute, peers: tuple[str, ...]) -> NodeSettings:
         """Measure the main slot and propose a price, unless one is already set. Bids also use that measurement."""
@@ -307,6 +323,7 @@ class Startup:
             price = staking.cyx(proposal.rate)
             self.notify(f"price: {price} per slot and second, from {basis} (change it with --rate)")
         self.saved.proposed["rate"] = format_cyx(proposal.rate)
+        self.options = replace(self.options, rate=MicroCyx(proposal.rate))  # for a start that is repeated
         # This value applies to every unmeasured slot, so a GPU's throughput must not be used.
         default_throughput = mflop_per_s if slot.kind == "cpu" else settings.mflop_per_s
         return replace(settings, rate_micro_per_s=proposal.rate, mflop_per_s=default_throughput)
@@ -323,17 +340,17 @@ class Startup:
                 self.notify(f"warning: the market could not be read: {error}")
 
     def _start_service(self) -> None:
-        """Stake, and then start the node as a service, which never stakes by itself."""
+        """Start the node as a service, which never stakes by itself."""
         options = self.options
         service = UserService(options.profile.home, options.profile.name)
         process = NodeProcess(self._folder)
-        if not options.local:
-            trio.run(self._stake)
         self._reservation.close()  # The service reserves the port again itself.
         with self.saved.save_with_rollback():
-            record = start_service(service, process)
+            start_service(service, process)
         self._replace_chosen_hours()
         self.notify(f"installed and started {service.path}")
+        if (record := wait_until_ready(process, self.notify, options.wait_s)) is None:
+            raise LocalError("the node has stopped", field="service", fix=f"read `journalctl --user -u {service.unit}`")
         lines = [*summary(record, "runs as a service"), f"logs: journalctl --user -u {service.unit} -f"]
         print_ready(options.as_json, "\n  ".join(lines), **record.facts, service=service.unit)
         offer_lingering(options.linger, yes=options.yes, as_json=options.as_json)

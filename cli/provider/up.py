@@ -19,18 +19,17 @@ from ...common.systemd import require_systemd
 from ...node.expected_gpu import DeviceRecord
 from ...node.network.local import other_network
 from ...node.network.starting import wait_until_ready
-from ...node.owner.chosen_hours import describe_override
 from ...node.process import NodeIsRunning, NodeProcess
 from ...node.saved_choices import SavedChoices
 from ...protocol.errors import LocalError
 from ..node.extension import RunOptions
+from ..node.settings import options_given
 from ..node.wsl import check_when_idle
-from ..options.configured import DISPLAY_NAME, JOIN_RESULT, select_settings
+from ..options.configured import DISPLAY_NAME, select_settings
 from ..options.lingering import check_linger
 from .extension import UpSteps
 from .options import UpConfig, limit_choices, with_added_hosts
-from .running import report_already_running, report_invite_effect, update_service
-from .saved import options_given
+from .running import change_running_node, report_already_running, update_service
 from .startup import Startup
 
 HARDWARE_KEYS = {"device", "instructions", "slots", "threads", "ray"}  # after a change, the price is proposed again
@@ -70,20 +69,16 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
 
     It checks the machine, creates a key, asks before it stakes, measures the hardware, proposes a price unless you give
     --rate, and starts a node. Your options are saved, so a plain `cyxnode up` restarts it. If the node is already
-    running, only the options about scripts apply: whose it runs, their hosts and their time limit. Stop it with
+    running, it takes --hours and the options about scripts, and any other change is an error. Stop it with
     `cyxnode down`.
     """
     options = with_added_hosts(options)
     profile = options.profile
-    notify = partial(click.echo, err=options.as_json)
     folder = identity_folder(profile.home, profile.name)
     saved = SavedChoices(folder / SAVED_FILE, {}, {}) if options.reset else SavedChoices.load(folder)
     sources = {ParameterSource.COMMANDLINE, *([ParameterSource.ENVIRONMENT] if options.service else [])}
     explicit_options = options_given(ctx, sources, folder)
     changed = [key for key, value in explicit_options.items() if saved.chosen.get(key) != value]
-    is_overridden = bool(describe_override(folder, options.owner.hours))
-    if is_overridden and "hours" in explicit_options and "hours" not in changed:
-        changed.append("hours")
     if options.reset and NodeProcess(folder).find() is None:
         for steps in parts(UpSteps):
             steps.reset(folder)
@@ -91,12 +86,7 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
         run_options.apply(ctx, options)
     check_linger(options.linger, service=options.service)
     check_when_idle(options, is_new="when_idle" in changed)
-    if (record := wait_until_ready(NodeProcess(folder), notify)) is not None:
-        for steps in parts(UpSteps):
-            changed = steps.change_running_node(folder, record.pid, options, explicit_options, changed)
-        report_already_running(options, record, changed)
-        report_invite_effect(ctx.meta.get(JOIN_RESULT))
-        update_service(options)
+    if _use_running_node(ctx, options, folder):
         return
     if "local" not in explicit_options and other_network(profile.home) is not None and saved.chosen.pop("local", False):
         options = replace(options, local=False)  # the home has joined a network since
@@ -113,6 +103,21 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
     try:
         Startup(ctx, options, saved).run()
     except NodeIsRunning:  # another `up` was quicker
-        if (record := wait_until_ready(NodeProcess(folder), notify)) is None:
+        if not _use_running_node(ctx, options, folder):
             raise
-        report_already_running(options, record, [])
+
+
+def _use_running_node(ctx: click.Context, options: UpConfig, folder: Path) -> bool:
+    """Apply the command to a node that runs in another process, and report on it. Return False if there is none."""
+    process = NodeProcess(folder)
+    # An outage can last for days, so a setting is applied or refused before that wait.
+    waiting = record if (record := process.find()) is not None and record.chain_outage else None
+    if waiting is not None:
+        change_running_node(ctx, options, waiting)
+    if (record := wait_until_ready(process, partial(click.echo, err=options.as_json), options.wait_s)) is None:
+        return False
+    if waiting is None:
+        change_running_node(ctx, options, record)
+    report_already_running(options, record)
+    update_service(options)
+    return True

@@ -2,8 +2,8 @@
 
 The sandbox contains a read-only system, the Python installation, the parts of this package in `WORKER_PACKAGE_PARTS`
 and a private /tmp. The worker runs as the user `nobody`, without a home, /etc, a network or other processes. Without
-bubblewrap it still has resource limits, seccomp and Landlock. If the kernel lacks Landlock too, the node reports its
-sandbox as 'none'.
+bubblewrap it still has resource limits, seccomp and Landlock. If the kernel lacks Landlock too, a node starts only
+with `--sandbox none`.
 """
 
 from __future__ import annotations
@@ -71,6 +71,17 @@ def choose_sandbox(choice: SandboxChoice) -> Sandbox:
     if choice == "bubblewrap":
         raise LocalError(problem, field="sandbox", fix=f"{bubblewrap_fix()}; or use --sandbox none")
     return "none"
+
+
+def require_sandbox(choice: SandboxChoice) -> None:
+    """Raise LocalError if a node's jobs would have neither bubblewrap nor Landlock, unless `choice` is "none"."""
+    if choice == "auto" and not landlock.version() and (problem := _probe()) is not None:
+        fix = (
+            f"{bubblewrap_fix()}; or accept that risk with `--sandbox none`, or for the studio, the demo and Python "
+            "with the variable `CYXNODE_SANDBOX=none`"
+        )
+        message = f"this machine has no Landlock, and {problem}. Without a sandbox, {NO_SANDBOX}"
+        raise LocalError(message, field="sandbox", fix=fix)
 
 
 def _probe() -> str | None:

@@ -152,6 +152,8 @@ class GpuTest:
     async def _sell(self, job_arguments: Sequence[str]) -> Figures:
         async with open_network(self._home, 0, lambda line: None) as network, AsyncExitStack() as stack:
             common = ["--rpc", network.rpc, "--listen", "127.0.0.1:0", "--min-jurors", "0", "--no-models"]
+            if choose_sandbox("auto") == "none":  # The nodes run only our own job, so they need no sandbox.
+                common += ["--sandbox", "none"]
             nodes = {
                 "worker": [*common, "--device", "cuda", *self._sandbox_options],
                 "juror": [*common, "--device", "cpu", "--judge-only"],

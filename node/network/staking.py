@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -9,7 +10,7 @@ from ...protocol.contract.accounts import Config
 from ...protocol.contract.draw import SIGNERS_MAX
 from ...protocol.contract.instructions import CheckIn, Stake, Withdraw
 from ...protocol.contract.pools import PROGRAM_POOLS
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, with_fix
 from ...protocol.units import Lamports, MicroCyx, base58, format_cyx, format_sol
 
 if TYPE_CHECKING:
@@ -47,11 +48,26 @@ class StakePlan:
     terms: Config
     slot_ms: int
     balance: int = 0  # the part of `available` that is in the escrow account
+    has_lost: bool = False  # whether a claim of the node has ever failed, which costs its deposit
 
     @property
     def missing(self) -> int:
         """The amount that still has to be staked."""
         return max(0, self.target - self.staked)
+
+    @property
+    def replaces_loss(self) -> bool:
+        """Whether staking the missing amount would make up for lost deposits.
+
+        That takes the owner's confirmation unless money is free, or a faulty node would lose the whole wallet.
+        """
+        return self.has_lost and self.missing > 0
+
+    def shortage_text(self, name: str) -> str:
+        """Say that the node `name` starts with less than its target, and how to add the rest."""
+        command = f"cyxnode wallet stake {cyx(self.missing).removesuffix(' CYX')} --name {shlex.quote(name)}"
+        cause = "the node has lost stake, and" if self.has_lost else "the node"
+        return with_fix(f"{cause} starts with {cyx(self.staked)} of {cyx(self.target)}", f"`{command}` adds the rest")
 
     def explanation(self) -> list[str]:
         """Return lines that tell the user how much will be staked, and how stake can be lost."""
@@ -75,8 +91,10 @@ async def plan_stake(ledger: LedgerClient, target: int) -> StakePlan:
     holdings = await ledger.wallet(node_id)
     staked = purse.stake if purse else 0
     balance = purse.balance if purse else 0
+    available = balance + holdings.micro_cyx
+    has_lost = bool(purse and purse.failed)
     return StakePlan(
-        base58(node_id), target, staked, balance + holdings.micro_cyx, holdings.lamports, terms, ledger.slot_ms, balance
+        base58(node_id), target, staked, available, holdings.lamports, terms, ledger.slot_ms, balance, has_lost
     )
 
 

@@ -25,6 +25,7 @@ from ...protocol.evidence.verification import NOT_VERIFIED, Verification
 from ...protocol.job_kinds import traits
 from ...protocol.units import NodeId, base58
 from ...scheduler.wire.supervision import plain_nursery
+from ..process import NodeProcess, ProcessRecord
 from .bought import BoughtJobs
 from .diagnosis import OTHER_NETWORK, outages
 from .earnings import EarningsSync, now_ms, run_in_thread
@@ -280,6 +281,8 @@ class HomeReader:
         account = identity.record.latest()
         identity.last_rpc = identity.bought.endpoint or (account.state.rpc if account is not None else "")
         running = report if isinstance(report, NodeReport) else None
+        process = None if report is not None else NodeProcess(identity.folder).find()
+        report = report or (process and _between_states(process))
         is_node = report is not None or identity.bought.has_sold or (account is not None and account.state.is_node)
         if not is_node and account is None and not identity.bought.rows:
             return None
@@ -310,6 +313,16 @@ class HomeReader:
             findings=findings,
             scripts_from=script_homes,
         )
+
+
+def _between_states(process: ProcessRecord) -> Diagnosis:
+    """Describe a node whose process runs, but has no dashboard yet or any more."""
+    if process.chain_outage:
+        return Diagnosis("starting", f"The node is waiting: {process.chain_outage}.", "It starts when that is back.")
+    if message := process.facts.get("gpu_missing"):
+        return Diagnosis("starting", f"The node is {message}.", "It starts when the GPU works.")
+    phase = "starting" if process.phase == "starting" else "stopping"
+    return Diagnosis(phase, f"The node is {phase}.")
 
 
 def _not_running(name: str, *, is_removed: bool, is_replaced: bool) -> Diagnosis:

@@ -59,7 +59,10 @@ def test_a_provider_from_up_to_down_and_back(tmp_path):
         choose_hours(home / "node", parse_hours("3-4"))
         second = ready_line(process := start("second", "up"))
         assert node_controls(home / "node").hours == "03:00-04:00"
-        assert "not applied: --hours" in in_process(home, "up", "--hours", "0-24").stderr
+        assert answer("up", "--hours", "0-24")["already_running"]
+        assert node_controls(home / "node").hours is None
+        refused = in_process(home, "up", "--region", "cellar")
+        assert refused.returncode == 2 and "already running: --region" in refused.stderr
         assert (second["node"], second["rate_micro_per_s"]) == (first["node"], first["rate_micro_per_s"])
         settings = answer("config", "show")
         assert (settings["region"]["value"], settings["instructions"]["value"]) == ("attic", "auto")

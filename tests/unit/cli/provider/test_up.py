@@ -1,22 +1,26 @@
 """`up` never stakes without consent, and `down` is harmless; on a real chain."""
 
 import json
+import signal
+from dataclasses import replace
 from functools import partial
-from types import SimpleNamespace
 
 import click
 import pytest
 import trio
 
 from cyxnode.cli.chain.session import open_wallet
-from cyxnode.cli.provider import consent, startup
+from cyxnode.cli.node import consent, run
+from cyxnode.cli.node.starting import StartLoop
 from cyxnode.client.network.funding import top_up
 from cyxnode.client.profile import identity
+from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.identity_journal import open_node_journal
 from cyxnode.ledger.local_chain import serve_chain
 from cyxnode.ledger.server.direct import DirectRpc
+from cyxnode.node import provider
 from cyxnode.node.network import staking
-from cyxnode.node.process import NodeProcess
+from cyxnode.node.process import NodeProcess, ProcessRecord
 from cyxnode.protocol.contract.instructions import CheckIn
 from cyxnode.protocol.contract.pools import ProgramPool
 from cyxnode.protocol.units import base58
@@ -154,7 +158,7 @@ def test_the_stake_of_a_local_network_is_not_proposed_on_a_joined_one(up, home):
 )
 def test_only_a_new_node_gets_the_fastest_instruction_set(up, home, monkeypatch, saved_text, arguments, instructions):
     started_options = []
-    monkeypatch.setattr(startup, "run_node", lambda options, *_: started_options.append(options))
+    monkeypatch.setattr(StartLoop, "run_node", lambda _, main: started_options.append(main.__self__.options))
     if saved_text is not None:
         (home / "node").mkdir()
         (home / "node/up.toml").write_text(saved_text)
@@ -164,17 +168,70 @@ def test_only_a_new_node_gets_the_fastest_instruction_set(up, home, monkeypatch,
 
 def test_a_node_that_only_run_has_started_keeps_avx2(up, home, monkeypatch):
     started_options = []
-    monkeypatch.setattr(startup, "run_node", lambda options, *_: started_options.append(options))
+    monkeypatch.setattr(StartLoop, "run_node", lambda _, main: started_options.append(main.__self__.options))
     open_node_journal(home / "node/journal").close()
     up("--yes", "--faucet")
     assert [options.instructions for options in started_options] == ["avx2"]
 
 
 def test_a_new_invite_at_a_running_node_says_what_applies(up, monkeypatch):
-    record = SimpleNamespace(pid=1, phase="ready", facts={"node": "n", "rate_micro_per_s": 1})
+    record = ProcessRecord(pid=1, phase="ready", facts={"node": "n", "rate_micro_per_s": 1})
     monkeypatch.setattr(NodeProcess, "find", lambda _: record)
-    assert "stays on the network on which it started" in up().err
+    joined = up()
+    assert joined.code == 2 and "stays on the network on which it started" in joined.err
     assert up().err == ""
     moved = up(issued_at_s=SAMPLE.issued_at_s + 1, sequence=1).err
     assert "takes up the new invite's addresses" in moved and "not applied" not in moved
-    assert "not applied: the invite's new number" in up(issued_at_s=SAMPLE.issued_at_s + 2, min_jurors=5).err
+    more_jurors = up(issued_at_s=SAMPLE.issued_at_s + 2, min_jurors=5)
+    assert more_jurors.code == 2 and "not applied: the invite's new number" in more_jurors.err
+
+
+@pytest.fixture
+def after_loss(up, url, home, monkeypatch):
+    """A node with 240 of its 300 CYX staked after a failed claim. Returns a function that reads its stake."""
+
+    async def stake(wallet):
+        await top_up(wallet.rpc, wallet.ledger, wallet.key.node_id)
+        await fill_purse(wallet.ledger, "stake", "", stake=240_000_000)
+
+    async def purse(self, owner, **options):
+        return replace(await read_purse(self, owner, **options), failed=180_000_000)
+
+    up(faucet=False)
+    on_chain(url, home, stake)
+    with NodeProcess(home / "node").claimed():
+        pass
+    read_purse = LedgerClient.purse
+    monkeypatch.setattr(LedgerClient, "purse", purse)
+    return lambda: on_chain(url, home, lambda wallet: wallet.ledger.purse(wallet.address)).stake // 10**6
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("words", "answer", "stake"),
+    [
+        (("run",), None, 240),
+        (("run", "--stake", "300"), None, 240),
+        (("run",), "n", 240),
+        (("run",), "y", 300),
+        (("run", "--faucet"), None, 300),
+        (("up", "--skip-checks"), None, 240),
+        (("up", "--skip-checks", "--yes"), None, 240),
+        (("up", "--skip-checks"), "", 240),
+        (("up", "--skip-checks"), "y", 300),
+    ],
+)
+def test_lost_stake_is_replaced_only_if_it_is_free_or_confirmed(after_loss, command, monkeypatch, words, answer, stake):
+    def stop_when_ready(*_):
+        started.append(True)
+        signal.raise_signal(signal.SIGTERM)
+
+    started = []
+    monkeypatch.setattr(provider, "check_simulated", lambda _: None)  # The invite names the local chain's program.
+    monkeypatch.setattr(run, "report_ready", stop_when_ready)
+    for module in (consent, run):
+        monkeypatch.setattr(module, "on_terminal", lambda: answer is not None)
+    monkeypatch.setattr(click.termui, "visible_prompt_func", lambda _: answer)
+    result = command(*words, "--simulated", "0.01", "--no-mdns", "--no-upnp", "--listen", "127.0.0.1:0")
+    assert (result.code, started, after_loss()) == (0, [True], stake), result.err
+    assert ("cyxnode wallet stake 60 --name node" in result.out + result.err) == (stake == 240)

@@ -2,6 +2,7 @@
 
 import os
 import socket
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -33,10 +34,17 @@ def group(tmp_path, home, monkeypatch):
     monkeypatch.setenv("CYXNODE_HOME", str(group.home))
     monkeypatch.setattr(script_hosts, "resolve", resolve)
     monkeypatch.setattr(script_hosts, "LOOKUP_TIMEOUT_S", 3_600)
-    for step in ("_require_link", "_follow_network", "_peers", "_choose_listen", "_check_machine", "_agree_on_stake"):
+    for step in (
+        "_require_address",
+        "_follow_network",
+        "_peers",
+        "_choose_listen",
+        "_check_machine",
+        "_agree_on_stake",
+    ):
         monkeypatch.setattr(startup.Startup, step, lambda *_: None)
-    monkeypatch.setattr(startup, "wait_for_founder", lambda _: True)
-    monkeypatch.setattr(startup, "run_node", lambda *_: None)
+    monkeypatch.setattr(startup.Startup, "_plan_stake", AsyncMock())
+    monkeypatch.setattr(startup.StartLoop, "run_node", lambda *_: None)
     return group
 
 

@@ -22,3 +22,11 @@ def confirm(plan: StakePlan, notify: Callable[[str], None], *, yes: bool) -> Non
     if not click.confirm(f"Stake {cyx(plan.missing)}?", err=True):
         click.echo("nothing was staked", err=True)
         raise click.Abort
+
+
+def confirm_replacement(plan: StakePlan) -> bool:
+    """Ask at a terminal whether to replace lost stake. The node starts either way, since it may have open claims."""
+    if not on_terminal() or plan.missing > plan.available:
+        return False
+    click.echo("\n".join(["The node has lost stake, because claims of it have failed.", *plan.explanation()]), err=True)
+    return click.confirm(f"Stake {cyx(plan.missing)}? Otherwise it starts with {cyx(plan.staked)}", err=True)

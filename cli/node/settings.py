@@ -1,8 +1,8 @@
-"""Finds the options of `cyxnode up` that are saved for its next start."""
+"""Reads the options of `up` and `run` in their saved form, for the next start and to compare with a running node."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +30,7 @@ NOT_SAVED = {
     "add_script_host",
 }
 """Options that select the node, that apply to one start only, or whose effect is stored elsewhere."""
+_DECIDED_AT_START = ("rate", "stake", "listen", "instructions")  # unless the user has chosen a value
 
 
 def options_given(ctx: click.Context, sources: Collection[ParameterSource], identity: Path) -> dict[str, Any]:
@@ -41,6 +42,12 @@ def options_given(ctx: click.Context, sources: Collection[ParameterSource], iden
         if option.name in values and ctx.get_parameter_source(option.name) in sources
         if (key := key_of(option.opts[0])) not in NOT_SAVED
     }
+
+
+def settings_in_force(ctx: click.Context, identity: Path, is_chosen: Callable[[str], bool]) -> dict[str, Any]:
+    """Return the options with which the running command starts its node, except those that the start may replace."""
+    options = options_given(ctx, set(ParameterSource), identity)
+    return {key: value for key, value in options.items() if key not in _DECIDED_AT_START or is_chosen(key)}
 
 
 def _as_saved(value: Any, identity: Path) -> Any:
