@@ -33,7 +33,9 @@ WORDINGS = {
     BlockerCause.FAUCET: Wording(JobState.SUBMITTED, "the faucet to refill, or a grant from the founder", _SOLD),
     BlockerCause.NO_PROVIDER: Wording(JobState.SUBMITTED, "a provider that can take the job", _SOLD),
     BlockerCause.BUSY: Wording(JobState.SUBMITTED, "a provider to become free", _SOLD),
-    BlockerCause.ABSENT_JURORS: Wording(JobState.SUBMITTED, "those registrations to expire", "the job is offered"),
+    BlockerCause.ABSENT_JURORS: Wording(
+        JobState.SUBMITTED, "the jurors to return, or to stay away", "the job is offered"
+    ),
     BlockerCause.AWAITING_JURY: Wording(JobState.WAITING_FOR_JUROR, _JURORS, "the remaining work is sold"),
     **{
         cause: Wording(JobState(cause), DELAYS[JobState(cause)][1], _CONTINUES, QUEUE)  # Their values are equal.

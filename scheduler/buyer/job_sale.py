@@ -10,6 +10,7 @@ import trio
 from msgspec import structs
 
 from ...common.extensions import part_for_kind
+from ...common.text import duration_text
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.statements import job_id
 from ...protocol.errors import ChainUnreachable, CyxError, LocalError, NetworkReplaced
@@ -48,6 +49,11 @@ from .upload_meter import UploadMeter
 from .waiting import ends_as_in_0_4, is_outage, is_patient
 
 _ENDED_BY_AWARD = (BlockerCause.NO_PROVIDER, BlockerCause.BUSY, BlockerCause.AWAITING_JURY)
+_JUROR_AWAY = Blocker.of(
+    BlockerCause.ABSENT_JURORS,
+    f"for a juror that has just gone away, until {duration_text(limits.JUROR_RETURN_S)} after its registration has "
+    "ended (--no-jury does not wait)",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +108,13 @@ class JobSeller:
                 await trio.lowlevel.checkpoint_if_cancelled()
                 if self._unsold_count and self._is_patient and (blocker := await self._missing_provider()):
                     return _Retry(blocker, limits.PROVIDER_POLL_S)
-                quote = await self._requote() if job.log.jobs else quote
+                if job.log.jobs:
+                    quote = await self._requote()
+                elif quote.awaits_juror:
+                    quote = await self.pricing.with_jury(quote)
+                    job.save(quote=quote)
+                if quote.awaits_juror:
+                    return _Retry(_JUROR_AWAY, limits.PROVIDER_POLL_S)
                 await self._prepare(quote)
             if job.stop is not None and job.log.jobs:  # A new job still gets its id, from an auction that ends at once.
                 return Unsold("cancelled")
@@ -165,7 +177,7 @@ class JobSeller:
         if self._waits_for_chain and self._has_met_outage:  # No node can bid without the chain.
             return _Retry(delay_s=limits.PROVIDER_POLL_S)
         self._unsold_count += 1
-        if unsold.is_overtaken or self._reprice(unsold):
+        if unsold.is_overtaken or self._reprice(unsold) or await self._has_lost_juror(unsold, quote):
             return _Retry()
         is_busy = not QUEUEING_REASONS.isdisjoint(unsold.reasons.values())
         cause = BlockerCause.BUSY if is_busy else BlockerCause.NO_PROVIDER
@@ -181,6 +193,15 @@ class JobSeller:
             is_busy |= job.log.was_awarded and Reason.ROLL in unsold.reasons.values()
             waits = self._is_patient and (is_busy or await self._are_providers_away(unsold))
         return _Retry(blocker, limits.PROVIDER_POLL_S) if waits else None
+
+    async def _has_lost_juror(self, unsold: Unsold, quote: Quote) -> bool:
+        """Return whether nodes have declined a new job because its juror has gone away since the quote."""
+        job = self.job
+        if Reason.ROLL not in unsold.reasons.values() or job.log.was_awarded or not job.is_resumable:
+            return False
+        with job.unless_stopped():
+            return (await self.pricing.with_jury(quote)).awaits_juror
+        return False
 
     async def _are_providers_away(self, unsold: Unsold) -> bool:
         providers = self.pricing.providers
@@ -228,7 +249,7 @@ class JobSeller:
         quote = replace(plan.quote, request=replace(plan.request, blobs=blobs))
         if job.log.was_awarded and quote.jury is not None and not quote.jury.is_waived:
             quote = quote.with_jury(JuryChoice.decided(plan.request.terms.min_jury))
-        if quote.has_decided_jury or not (job.log.was_awarded or self._is_repriced):
+        if quote.has_decided_jury or quote.awaits_juror or not (job.log.was_awarded or self._is_repriced):
             quote = await self.pricing.with_jury(quote)
         job.save(quote=quote)
         lacks_jury = job.log.blocker is not None and job.log.blocker.cause is BlockerCause.AWAITING_JURY
@@ -252,8 +273,9 @@ class JobSeller:
         async with plain_nursery() as nursery:
             nursery.start_soon(fund)
             for cid, blob in quote.request.blobs.items():
-                if store.size(cid) is None:  # some may be there from the job before
-                    await store.put(blob, until_ms=until_ms)
+                # Some blobs may be there from the job before.
+                if store.size(cid) is None and await store.put(blob, until_ms=until_ms) != cid:
+                    raise LocalError("a file has changed since it was read", field="job", fix="submit it again")
                 store.keep(cid, until_ms)
         if (blocker := recorder.job_log.blocker) is not None and blocker.cause not in _ENDED_BY_AWARD:
             recorder.set_blocker(None)

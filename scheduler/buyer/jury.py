@@ -1,7 +1,9 @@
 """Chooses a job's minimum jury, on networks that allow fewer jurors than usual.
 
 The buyer reads the juror registry and contacts each capable juror itself. A worker therefore cannot make a job
-unverified. The choice becomes final with the job's first award, and a majority of each jury must approve.
+unverified. Nor can a reboot or a lost connection: a juror counts until JUROR_RETURN_S after its registration has ended,
+and a job that needs it waits. The choice becomes final with the job's first award, and a majority of each jury must
+approve.
 """
 
 from __future__ import annotations
@@ -11,10 +13,11 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
+from ...protocol.contract.accounts import JurorRegistry
 from ...protocol.contract.draw import JURORS_MIN, capable_jurors, majority
 from ...protocol.errors import LocalError
 from ...protocol.job_kinds import traits
-from ...protocol.limits.job import ABSENT_JURORS_WAIT_S, JURORS_ASKED_AGAIN_S, JURORS_ASKED_MAX, JURORS_ASKED_S
+from ...protocol.limits.job import ABSENT_JURORS_WAIT_S, JUROR_RETURN_S, JURORS_ASKED_MAX, JURORS_ASKED_S
 from ...protocol.limits.trade import CHAIN_REREAD_S
 from ...protocol.messages.presence import Capability
 from ...protocol.order import ProgramOrder
@@ -42,6 +45,7 @@ class JuryChoice:
     ready_slot: int = 0  # If not 0, a claim of work that starts before this slot could draw too many of those.
     is_decided: bool = False  # Whether an earlier award has fixed the choice, whoever is online now.
     occupied: int = 0  # Live members that could verify the job, but have left the registry for a pause or a game.
+    awaits_return: bool = False  # Whether the jury needs a juror that is briefly away, and so is not final yet.
     obstacle: str = ""  # Why jurors that are online cannot verify this job.
 
     @staticmethod
@@ -85,7 +89,7 @@ class JuryChoice:
 
     def refusal(self) -> LocalError | None:
         """Return an error if too few jurors are online for the minimum jury, or else None."""
-        if not (self.min_jury and self.missing):
+        if self.awaits_return or not (self.min_jury and self.missing):
             return None
         providers_text = f"{self.missing} more provider{'s' * (self.missing > 1)}"
         text = f"{self.missing} missing for a jury of at least {self.min_jury}: {self.cause}"
@@ -201,8 +205,8 @@ class JuryFinder:
         self._silent_until_s = {node: end_s for node, end_s in self._silent_until_s.items() if end_s > now_s}
         silent = candidates - self._silent_until_s.keys()
 
-        async def ask(node: NodeId, timeout_s: float, scope: trio.CancelScope) -> None:
-            await self._wait_for_answer(node, timeout_s)
+        async def ask(node: NodeId, scope: trio.CancelScope) -> None:
+            await self._wait_for_answer(node)
             silent.discard(node)
             offer = self.presence.alive().get(node)
             has_disk = offer is None or offer.disk_mb >= fetch_mb
@@ -211,18 +215,14 @@ class JuryFinder:
             if not JuryChoice(min_jury, len(online) - 1, len(candidates) - 1).missing:
                 scope.cancel()
 
-        async def ask_all(nodes: Set[NodeId], timeout_s: float) -> None:
-            with trio.move_on_after(timeout_s):
-                async with plain_nursery() as nursery:
-                    for node in sorted(nodes):
-                        nursery.start_soon(ask, node, timeout_s, nursery.cancel_scope)
-
-        await ask_all(silent, JURORS_ASKED_S)
-        if silent and not choose_jury(min_jury, online, online, workers).min_jury:  # Our own link may be slow.
-            await ask_all(silent & self.presence.alive().keys(), JURORS_ASKED_AGAIN_S)
+        with trio.move_on_after(JURORS_ASKED_S):
+            async with plain_nursery() as nursery:
+                for node in sorted(silent):
+                    nursery.start_soon(ask, node, nursery.cancel_scope)
         claim_slot = slot + 1 + claim_in_ms // ledger.slot_ms
         eligible_at_claim = candidates & capable_jurors(registry, claim_slot, request.juror_memory_mb, self.party.me)
-        registered = candidates - silent - self._silent_until_s.keys()
+        answered = candidates - silent - self._silent_until_s.keys()
+        registered = set(answered)
         if self.network_min:  # On a cluster, a registration outlasts its node by up to an hour.
             registered |= eligible_at_claim
         choice = choose_jury(min_jury, registered, online, workers, absent=len(eligible_at_claim - registered))
@@ -231,11 +231,26 @@ class JuryFinder:
         )
         if choice.missing or choice.awaits_expiry:
             self._silent_until_s |= dict.fromkeys(silent, trio.current_time() + JURORS_ASKED_S)
+        away = self._recent_jurors(registry, slot, request) - answered
+        has_worker = bool(workers or online)
+        if has_worker and not choice.min_jury and choose_jury(0, answered | away, online | away, workers).min_jury:
+            return replace(choice, min_jury=1, workers=frozenset(), awaits_return=True)
         if choice.awaits_expiry and not choice.missing:
             absent_until = max(entry.until for entry in registry.places if entry.key in eligible_at_claim - registered)
             wait_slots = min(absent_until + 2 - claim_slot, int(1_000 * ABSENT_JURORS_WAIT_S) // ledger.slot_ms)
             return replace(choice, ready_slot=slot + wait_slots)
         return choice
+
+    def _recent_jurors(self, registry: JurorRegistry, slot: int, request: JobRequest) -> set[NodeId]:
+        """Return the members that can verify a job, or that could until at most JUROR_RETURN_S ago."""
+        earliest_slot = slot - 1_000 * JUROR_RETURN_S // self.party.ledger.slot_ms
+        return {
+            entry.key
+            for entry in registry.places
+            if entry.until >= earliest_slot
+            and entry.memory_mb >= request.juror_memory_mb
+            and self.party.wire.members.admits(entry.key)
+        } - {self.party.me}
 
     def _count_occupied(self, request: JobRequest, jurors: Set[NodeId]) -> int:
         """Count the live members that have the hardware for a job, and are missing from a jury that they could form."""
@@ -246,11 +261,11 @@ class JuryFinder:
         nodes = {node for node, offer in alive if all(need.is_met(offer) for need in request.requirements)}
         return len(nodes - jurors) if len(nodes) > 1 else 0
 
-    async def _wait_for_answer(self, node: NodeId, timeout_s: float) -> None:
+    async def _wait_for_answer(self, node: NodeId) -> None:
         exchange = self.presence.exchange
         if not exchange.knows(node):
             await exchange.join_bootstrap_nodes()
             await self.party.wire.find(node)
-        while not await exchange.ask(node, within_s=timeout_s / 2):
+        while not await exchange.ask(node, within_s=JURORS_ASKED_S / 2):
             await self.party.wire.find(node)  # The juror's address may have changed.
             await trio.sleep(CHAIN_REREAD_S)

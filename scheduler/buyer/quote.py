@@ -51,6 +51,11 @@ class Quote:
         return self.jury is not None and self.jury.is_decided
 
     @property
+    def awaits_juror(self) -> bool:
+        """Whether the job is not offered yet, because its jury needs a juror that is briefly away."""
+        return self.jury is not None and self.jury.awaits_return
+
+    @property
     def limits(self) -> Limits:
         return Limits(self.job_budget or self.price_limit, self.request.terms.max_cost)
 

@@ -119,7 +119,6 @@ class Sales:
             raise Refusal("this node is not offering you this script, or no longer", peer=request.sender)
         if request.message.pauses:
             sale.on_pause_rules(request.message.pauses)
-        sale.on_credentials(request.sender)
         return sale.credentials
 
     async def _on_queue_bid(self, signed: Signed[QueueBid]) -> None:
@@ -164,7 +163,6 @@ class Sale:
     judge_only_nodes: frozenset[NodeId] = frozenset()  # see `Auction`
     known_sellers: frozenset[NodeId] = frozenset()  # The nodes to wait for in a pool that has no registry.
     credentials: ScriptCredentials | None = field(default=None, repr=False)  # What a script's winners also get.
-    on_credentials: Callable[[NodeId], None] = lambda node: None  # Called with each winner that gets them.
     on_pause_rules: Callable[[str], None] = lambda pauses: None  # Called with the occasions on which a winner pauses.
     is_cancelled: Callable[[], bool] = lambda: False  # It is asked before each decision.
     admitted: set[NodeId] = field(default_factory=set)  # Winners that may fetch the order and its data.

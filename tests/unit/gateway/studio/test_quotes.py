@@ -5,6 +5,7 @@ import trio
 
 from cyxnode.gateway.auth.orders import Orders
 from cyxnode.gateway.limits import FORM_IDLE_S, FORM_TASKS_MAX
+from cyxnode.protocol.limits.job import JUROR_RETURN_S
 from cyxnode.protocol.order import TrainOrder
 from cyxnode.scheduler.buyer.request import JobRequest
 from support.gateway.runs_world import POLLS_MAX, run_with, runs_world, upload
@@ -68,8 +69,10 @@ async def test_a_quote_that_became_dearer_or_unverified_buys_nothing(tmp_path, m
             price_at = JobRequest.price_at
             patch.setattr(JobRequest, "price_at", lambda *arguments: 2 * price_at(*arguments))
             assert "has risen" in (await start(http, quote)).text
-        world.laptop.world.network.kill(min(world.session.service.presence.alive()))
-        await trio.sleep(FORM_IDLE_S / 2)
+        juror = world.laptop.world.peers[0]
+        await juror.node.registrar.retire()
+        world.laptop.world.kill(juror)
+        await trio.sleep(JUROR_RETURN_S + 30)
         assert "no longer be verified" in (await start(http, quote)).text
         await trio.sleep(FORM_IDLE_S)
         assert "has expired" in (await start(http, quote)).text

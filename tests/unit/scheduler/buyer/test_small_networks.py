@@ -1,4 +1,4 @@
-"""A new private network sells from one provider on: with a jury where one is online, and otherwise unverified."""
+"""A new private network sells from one provider on: with a jury where it has one, and otherwise unverified."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from cyxnode.client.requester.estimate import estimate_of
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence.receipt import open_receipt, verify_receipt
+from cyxnode.protocol.limits.job import JUROR_RETURN_S
 from cyxnode.protocol.units import parse_id
 from cyxnode.scheduler.buyer.jury import choose_jury
 from cyxnode.scheduler.buyer.quote import Quote
@@ -138,8 +139,72 @@ async def test_providers_that_are_switched_off_delay_the_next_job_only_until_the
         delay_s = trio.current_time() - began_s - usual_ms / 1_000
         print(f"{off} off, ordered {after_s} s later: {delay_s:.1f} s longer")  # for docs/reference/figures.md
         assert not open_receipt(receipt).award.terms.quorum
-        assert delay_s < (150 if (off, after_s) == (2, 0) else 60)
+        assert delay_s < {(2, 0): 150, (3, 0): 150 + JUROR_RETURN_S}.get((off, after_s), 60)
         assert verify_receipt(receipt) and len(receipt["verified_by"]) == signers
+
+
+async def drop_off_the_network(laptop, juror, seconds):
+    laptop.world.network.stall(juror.node_id, seconds)
+    await trio.sleep(seconds)
+
+
+async def lose_power(laptop, juror, seconds):
+    laptop.world.kill(juror)
+    await trio.sleep(seconds)
+    await laptop.world.start(juror)
+
+
+async def reboot(laptop, juror, seconds):
+    await juror.node.registrar.retire()
+    await lose_power(laptop, juror, seconds)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("go_away", "away_s", "ordered_after_s"),
+    [
+        (drop_off_the_network, 60, 1),
+        (drop_off_the_network, 200, 1),
+        (lose_power, 100, 1),
+        (lose_power, 280, 200),  # Its registration has expired.
+        (reboot, 120, 5),
+    ],
+)
+async def test_a_job_waits_for_the_only_juror_while_that_is_briefly_away(
+    autojump_clock, go_away, away_s, ordered_after_s
+):
+    async with open_laptop(2, private=True) as laptop:
+        await trio.sleep(5)
+        laptop.world.nursery.start_soon(go_away, laptop, laptop.world.peers[1], away_s)
+        await trio.sleep(ordered_after_s)
+        receipt = (await run_job(laptop, sample_request(200))).receipt
+        assert verify_receipt(receipt) and len(receipt["verified_by"]) == 1
+        assert "--no-jury" in laptop.stage_details("waiting")[0]
+
+
+async def test_a_juror_that_leaves_after_the_quote_is_waited_for(autojump_clock):
+    async def keep(result):
+        """The test reads the result from what the run returns."""
+
+    async with open_laptop(2, private=True) as laptop:
+        service = await switched_off(laptop, 0)
+        await trio.sleep(5)
+        quote = await service.priced(sample_request(200))
+        laptop.world.nursery.start_soon(reboot, laptop, laptop.world.peers[1], 200)
+        await trio.sleep(5)
+        with service.running(keep) as run:
+            assert len((await run.run(quote)).receipt["verified_by"]) == 1
+
+
+@pytest.mark.parametrize(("terms", "ordered_after_s"), [({}, JUROR_RETURN_S + 130), ({"no_jury": True}, 1)])
+async def test_no_job_waits_for_a_juror_that_has_long_been_off_or_that_is_waived(
+    autojump_clock, terms, ordered_after_s
+):
+    async with open_laptop(2, private=True) as laptop:
+        laptop.world.kill(laptop.world.peers[1])
+        await trio.sleep(ordered_after_s)
+        receipt = (await run_job(laptop, sample_request(200).with_terms(**terms))).receipt
+        assert not receipt["verified_by"] and not laptop.stage_details("waiting")
 
 
 async def switched_off(laptop, count):
