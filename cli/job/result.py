@@ -20,7 +20,7 @@ from ..options.display import current_display
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from ..submit.options import pin_option
-from ..submit.placing import WITHOUT_RESULT
+from ..submit.placing import exit_code
 from .accounts import account_for, given_rpc, show_session, updated_job_index, wait_for_chain
 from .extension import KindCommands
 
@@ -169,4 +169,4 @@ def print_result(job_result: Result, *, as_json: bool, more_json: Mapping[str, o
         if "adapter" in files:
             lines += adapter_hints(files["adapter"])
         click.echo("\n".join(lines if has_result else [*lines, "result        not available"]))
-    return 0 if has_result and state != "failed" else WITHOUT_RESULT
+    return exit_code(job_result, has_result=has_result)

@@ -31,7 +31,8 @@ if TYPE_CHECKING:
     Advise = Callable[[NoNodeFits], LocalError]
     MakeRequest = Callable[[BuyerService], Awaitable[JobRequest]]
 
-WITHOUT_RESULT = 7  # The exit code for a job that has no result.
+WITHOUT_RESULT = 7  # The exit code for a job that has no result, or has failed.
+_CUT_BY = {"length": "--num-predict", "context": "the model's context"}  # by a response's `stop_reason`
 
 
 def submit_job(options: SubmitOptions, job: JobRequest | MakeRequest, file: Path | None = None) -> int:
@@ -143,10 +144,18 @@ def conclude(result: Result, view: JobView, *, as_json: bool, file: Path | None 
         if result.receipt:
             show_waterfall(view.console, result.receipt["timeline_ms"], view.progress.display)
         for reply in result.answers:
-            click.echo(plain_lines(reply["text"]).rstrip("\n") + "\n")
+            click.echo(plain_lines(reply["text"]).rstrip("\n"))
+            if limit := _CUT_BY.get(reply.get("stop_reason", "")):
+                click.echo(f"(cut off by {limit})")
+            click.echo()
         click.echo("\n".join(last_lines(result, view.progress.display, validation_step)))
     if result.errors:  # the job is paid, so its summary comes first
         raise result.errors[0]
     if JobPhase(result.status) not in FINAL:  # detached
         return 0
-    return 0 if result.is_there and result.status != "failed" else WITHOUT_RESULT
+    return exit_code(result, has_result=result.is_there)
+
+
+def exit_code(result: Result, *, has_result: bool) -> int:
+    """Return a command's exit code for a job. A job that has failed has no 0, even if it has delivered a part."""
+    return 0 if has_result and result.outcome not in ("failed", "unsold") else WITHOUT_RESULT

@@ -24,6 +24,7 @@ from ...protocol.units import format_cyx
 from ...scheduler.contract.start_comparison import comparison_json
 from ..extension import adapter_hints
 from .options import SubmitOptions
+from .placing import exit_code
 from .prices import estimate_json
 
 _NOT_WITH_NODES = {
@@ -105,8 +106,8 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
 
 
 def _conclude(training: Training, result: Result, rows: list[dict[str, float]]) -> int:
-    """Continue a Trainer's script and return 0, or raise the error of an adapter that could not be written."""
+    """Continue a Trainer's script and return the exit code, or raise the error of an adapter that was not written."""
     if result.errors:
         raise result.errors[0]
     continue_script(training.prepared, result, rows)
-    return 0
+    return exit_code(result, has_result=True)

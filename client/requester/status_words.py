@@ -9,7 +9,6 @@ from ..record.states import JobState
 from .summary import JobSummary
 
 _DASHBOARD_WORDS = {"draft": "queued", "claimed": "verifying", "carried": "verified", "settled": "completed"}
-_JOBS_API_WORDS = {"settled": "completed", "unsold": "failed", "failed": "failed", "cancelled": "failed"}
 
 
 def status_text(view: RunView, reason: str) -> str:
@@ -25,14 +24,18 @@ def phase_word(phase: str, *, is_verified: bool) -> str:
 
 def dashboard_status(summary: JobSummary) -> str:
     """Return `status` for `cyxnode status --json`."""
+    if summary.outcome is Outcome.FAILED:
+        return "failed"
     is_verified = bool(summary.verified_by) and summary.verification.verdict != NOT_VERIFIED
     return "detached" if summary.left else phase_word(summary.status, is_verified=is_verified)
 
 
 def jobs_api_status(summary: JobSummary) -> str:
     """Return `status` for `/v1/jobs`."""
+    if summary.outcome is not None:
+        return "completed" if summary.outcome.is_success else "failed"
     is_pending = not summary.worker or summary.activity.state in (JobState.QUEUED, JobState.DOWNLOADING)
-    return _JOBS_API_WORDS.get(summary.status, "pending" if is_pending else "running")
+    return "pending" if is_pending else "running"
 
 
 def studio_state(view: RunView, job: JobSummary | None, run_status: str | None) -> str:

@@ -33,7 +33,9 @@ from .events import Cancelling, Estimated, Note, RoundStarted, RunEvent, Submitt
 from .hosts import Host
 from .plan import Rounds, RunPlan
 from .recording import Recording
-from .rounds import RoundEvents, combined_result, without_failed_workers
+from .rounds import RoundEvents, combined_result, with_limits_left, without_failed_workers
+
+SHARE_REPURCHASES_MAX = 2  # How often a round buys a lost share again, before the run fails.
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,8 +52,9 @@ class RunOutcome:
         if not result.is_there:
             text = f"job {result.job} produced no result: {result.reason or result.status}"
             raise Problem(text, result.fix).as_error(ExecutionFailed)
-        if result.status == "failed":
-            text = f"job {result.job} failed: {result.reason}; Client.result has the partial result"
+        if result.outcome is Outcome.FAILED:
+            partial_result = result.files.get("weights") or "Client.result"
+            text = f"job {result.job} failed: {result.reason}; {partial_result} has the partial result"
             raise Problem(text, result.fix).as_error(ExecutionFailed)
 
 
@@ -80,6 +83,7 @@ class Driver:
         self._recording = Recording(host, record)
         self._is_cancelled = False
         self._previous_job = ""  # Each job of a multi-node run passes its jury and its named nodes on.
+        self._abandoned_jobs = set[str]()  # The shares of a round that this driver has cancelled, since they stopped.
 
     async def estimate(self, plan: RunPlan) -> Estimate:
         """Estimate all jobs of a run together. Nothing is ordered or recorded."""
@@ -208,10 +212,12 @@ class Driver:
         except JobStopped as error:
             if not self._previous_job:
                 raise
-            # A round cannot be resumed later, so it goes on with what this job has delivered.
+            # A round cannot be resumed later.
             await self._emit(Note(f"job {job} is cancelled: {error.message}"))
             await self._host.cancel(job)
-            return await self._host.result(job, pin=pin)
+            result = await self._host.result(job, pin=pin)
+            self._abandoned_jobs.add(result.job)
+            return replace(result, reason=error.message)
 
     async def _note_wait(self, job: str, update: JobUpdate) -> None:
         """Report that a job whose progress is not shown is delayed, or needs its buyer."""
@@ -239,18 +245,16 @@ class Driver:
             round_events.begin(index, requests[0].units)
             attached_requests = self._recording.attach(requests, index, round_events.steps_before)
             results = await self._run_round(attached_requests, round_events, rounds.jobs)
-            jobs += [replace(result, weights=None) for result in results]
-            if not any(result.weights for result in results):
-                if self._is_cancelled and index:
-                    outcome, reason = Outcome.CANCELLED, "cancelled"
-                    break
-                text = f"round {index + 1} produced no result: {results[0].reason or results[0].status}"
+            if not (index or any(result.weights for result in results)):
+                text = f"round 1 produced no result: {results[0].reason or results[0].status}"
                 raise Problem(text, results[0].fix).as_error(ExecutionFailed)
-            for result in results:
-                if not result.weights and not self._is_cancelled:
-                    cause = result.reason or result.status
-                    await self._emit(Note(f"round {index + 1} lacks the examples of job {result.job}: {cause}"))
-            is_last = self._is_cancelled or index + 1 == rounds.rounds
+            for node, request in enumerate(attached_requests[: len(results)]):  # A cancelled round may have fewer.
+                *lost_jobs, results[node] = await self._buy_again_if_lost(request, results[node], round_events)
+                jobs += [replace(result, weights=None) for result in (*lost_jobs, results[node])]
+            outcome, reason = self._round_outcome(index, results)
+            if not any(result.weights for result in results):
+                break
+            is_last = outcome is not Outcome.COMPLETED or index + 1 == rounds.rounds
             event = round_events.end(await self._host.compute(partial(rounds.combine, index, results, is_last)))
             if event.validation:  # Otherwise there is no validation set, or the model is not on this machine.
                 initial = initial or await self._host.compute(rounds.initial_metrics)
@@ -258,8 +262,8 @@ class Driver:
                 comparison = StartComparison.of_validation(initial["loss"], event.validation["loss"])
             self._recording.write(partial(RunRecord.add_validation, step=event.step, metrics=event.validation))
             await self._emit(event)
-            if self._is_cancelled:
-                outcome, reason = Outcome.CANCELLED, "cancelled"
+            outcome, reason = self._round_outcome(index, results)  # It may have been cancelled meanwhile.
+            if outcome is not Outcome.COMPLETED:
                 break
             if early_stopping is not None and early_stopping.is_over(event):
                 outcome, reason = Outcome.STOPPED_EARLY, early_stopping.reason
@@ -269,6 +273,40 @@ class Driver:
         result = combined_result(jobs, await self._host.compute(rounds.weights), outcome, reason)
         self._recording.write(lambda record: record.set_outcome(outcome))
         return replace(result, start_comparison=comparison), jobs
+
+    async def _buy_again_if_lost(self, request: JobRequest, result: Result, events: RoundEvents) -> list[Result]:
+        """Return `result`, followed by those of the jobs that were bought in its place."""
+        results = [result]
+        while self._is_lost(results[-1]) and len(results) <= SHARE_REPURCHASES_MAX and not self._is_cancelled:
+            lost_job = results[-1]
+            if (next_request := with_limits_left(request, lost_job)) is None:
+                break
+            request = next_request
+            await self._emit(Note(f"the share of job {lost_job.job} is bought again: {lost_job.reason}"))
+            try:
+                results += await self._run_jobs([request], events)
+            except LocalError as error:  # The other shares are paid, so the run ends with their weights.
+                await self._emit(Note(f"the share of job {lost_job.job} cannot be bought again: {error}"))
+                break
+        return results
+
+    def _is_lost(self, result: Result) -> bool:
+        """Return whether another job could deliver what this one has not.
+
+        One that broke off with weights would do so again. After a failed claim, a further jury needs the buyer's
+        consent, since each gives a cheater another chance.
+        """
+        has_nothing = not result.weights and result.outcome is not Outcome.CANCELLED
+        return (has_nothing or result.job in self._abandoned_jobs) and not result.verification.failed_claims
+
+    def _round_outcome(self, index: int, results: Sequence[Result]) -> tuple[Outcome, str]:
+        """Return the run's outcome after a round, and the reason if it is not complete."""
+        incomplete = [result for result in results if result.outcome is not Outcome.COMPLETED or not result.weights]
+        failed = [job for job in incomplete if job.outcome is not Outcome.CANCELLED or job.job in self._abandoned_jobs]
+        if failed and not self._is_cancelled:
+            cause = failed[0].reason or failed[0].status
+            return Outcome.FAILED, f"round {index + 1} lacks examples of job {failed[0].job}: {cause}"
+        return (Outcome.CANCELLED, "cancelled") if incomplete or self._is_cancelled else (Outcome.COMPLETED, "")
 
     async def _run_round(self, requests: Sequence[JobRequest], events: RoundEvents, job_count: int) -> list[Result]:
         try:

@@ -59,7 +59,7 @@ class RoundEvents:
 def combined_result(jobs: Sequence[Result], weights: bytes, outcome: Outcome, reason: str) -> Result:
     """Return the result of a whole run under its last job's id. `reason` says why it ended early, if it did."""
     money = sum((job.money for job in jobs), Money())
-    status = "cancelled" if reason else "settled"
+    status = "failed" if outcome is Outcome.FAILED else "cancelled" if reason else "settled"
     return Result(
         jobs[-1].job,
         status,
@@ -72,6 +72,17 @@ def combined_result(jobs: Sequence[Result], weights: bytes, outcome: Outcome, re
         outcome=outcome,
         verification=combined_verification([job.verification for job in jobs], ended=True),
     )
+
+
+def with_limits_left(request: JobRequest, lost_job: Result) -> JobRequest | None:
+    """Return a share's request with the money that its lost job has left, or None if that has used up a limit."""
+    terms = request.terms
+    spent = lost_job.money.at_most_micro_cyx
+    if spent is None:  # The chain's history no longer shows it.
+        spent = max(terms.budget, terms.max_cost)
+    if any(0 < limit <= spent for limit in (terms.budget, terms.max_cost)):
+        return None
+    return request.with_terms(budget=max(0, terms.budget - spent), max_cost=max(0, terms.max_cost - spent))
 
 
 def without_failed_workers(request: JobRequest, earlier_jobs: Sequence[Result]) -> JobRequest:

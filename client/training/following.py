@@ -47,7 +47,8 @@ def follow(client: Client, plan: RunPlan, tracker: ProgressTracker, *, pin: bool
     if host.folder is not None:
         tracker.progress.display = Display.of_home(host.folder.parent).for_terms(plan.request.terms)
     outcome = run_blocking(Driver(host, show).start(plan, pin=pin))
-    outcome.check()
+    if plan.rounds is None:  # Otherwise the caller first saves the combined weights, which no job has.
+        outcome.check()
     tracker.conclude(outcome.result, plan.request.units)
     return outcome
 

@@ -28,6 +28,7 @@ from ...executor.steps.optimizer import table_of
 from ...executor.steps.optimizer_table import OptimizerTable, read_table
 from ...executor.steps.order import check_order, steps_of
 from ...prepare.capture.placeholders import stays_shapes_only
+from ...prepare.datasets.preprocessing import RECORD
 from ...prepare.jobs.job import PreparedJob
 from ...prepare.jobs.order import request_of
 from ...protocol.envelope.cid import cid_of
@@ -89,12 +90,8 @@ class Team:
         if not round_index:
             initial_weights = first_weights(document, self._prepared.blobs[self._prepared.order.first_state])
             self._outer = OuterOptimizer(initial_weights, sample_loss(self._prepared, self._program.training))
-        self._node_states = {
-            node_index: split_result(document, result.weights)
-            for node_index, result in enumerate(results)
-            if result.weights
-        }
-        node_weights = [weights for weights, _ in self._node_states.values()]
+        self._node_states = [split_result(document, result.weights) for result in results if result.weights]
+        node_weights = [weights for weights, _ in self._node_states]
         self._weights = node_weights[0] if self._nodes == 1 else self._outer.step(node_weights, last=is_last)
         return validation_means(self._prepared, self._weights)
 
@@ -106,16 +103,15 @@ class Team:
     def next_round(self, round_index: int) -> list[JobRequest]:
         """Return requests that continue from the combined weights, each with its node's own optimizer state."""
         document = self._program.document
-        fallback = next(iter(self._node_states.values()))  # replaces the optimizer state of a node whose job failed
-        optimizer_states = [self._node_states.get(node_index, fallback)[1] for node_index in range(self._nodes)]
         parameters = [self._weights[name] for name in document.names("trained")]
         buffers = [self._weights[name] for name in document.names("written")]
-        states = [join_arrays([*parameters, *state, *buffers]) for state in optimizer_states]
+        states = [join_arrays([*parameters, *state, *buffers]) for _, state in self._node_states]
         return self._round_requests(round_index, states)
 
     def weights(self) -> bytes:
         """Return the latest combined weights as a safetensors file."""
-        return write_tensors(self._weights)
+        preprocessing = self._prepared.preprocessing
+        return write_tensors({**self._weights, **({} if preprocessing is None else {RECORD: preprocessing.record()})})
 
     def _encode_shard(self, node_index: int, epochs: range) -> bytes | memoryview:
         """Encode one node's data shard: one of every n examples, or of every n steps of the batch plan."""

@@ -197,7 +197,7 @@ async def test_a_run_that_began_without_a_jury_gets_none_in_a_later_round(autoju
     assert outcome.result.verification.verdict == "not verified"
 
 
-async def test_a_run_goes_on_without_a_job_that_stopped_after_a_failed_claim(autojump_clock, tmp_path):
+async def test_a_run_fails_with_its_paid_weights_if_a_share_stops_after_a_failed_claim(autojump_clock, tmp_path):
     events = []
     async with open_laptop(2, min_jurors=0) as laptop, open_server(laptop, tmp_path) as session:
         honest, cheater = laptop.world.peers
@@ -208,11 +208,10 @@ async def test_a_run_goes_on_without_a_job_that_stopped_after_a_failed_claim(aut
         outcome = await Driver(SessionHost(session), events.append).start(
             plan_in_rounds(requests, [sample_request(21)])
         )
-    assert [job.status for job in outcome.jobs] == ["settled", "cancelled", "settled"]
+    assert [job.status for job in outcome.jobs] == ["settled", "cancelled"]
+    assert outcome.result.outcome == "failed" and outcome.result.weights
     assert [claim.worker for claim in outcome.result.verification.failed_claims] == [base58(cheater.node_id)]
-    assert not [event for event in events if isinstance(event, Submitted)][-1].request.terms.sellers.admit(
-        cheater.node_id
-    )
+    assert len([event for event in events if isinstance(event, Submitted)]) == 2
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from contextlib import nullcontext
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -33,9 +34,11 @@ from cyxnode.executor.training.work import TrainingWork
 from cyxnode.prepare.jobs.job import Job, prepare
 from cyxnode.prepare.jobs.order import Recipe
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
+from cyxnode.protocol.evidence.verification import FailedClaim, Verification
 from cyxnode.protocol.order import TrainOrder, encode_order
 from cyxnode.protocol.ports.compute import Order, WorkDone
 from cyxnode.protocol.units import base58
+from cyxnode.scheduler.buyer.log.phases import Outcome
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from cyxnode.scheduler.buyer.terms import terms_of
@@ -51,8 +54,9 @@ EPOCHS = 4
 class Market:
     """Trains each submitted job immediately. Jobs in `lost` give no result, and job `interrupted` is interrupted."""
 
-    def __init__(self, lost: range = range(0), interrupted: int = -1) -> None:
+    def __init__(self, lost=(), interrupted=-1, changes=None) -> None:
         self.lost = lost
+        self.changes = changes or {}  # of the results, by job
         self.interrupted = interrupted
         self.wishes = list[JobRequest]()
         self.cancelled = list[str]()
@@ -73,7 +77,8 @@ class Market:
 
     def result(self, job: str) -> Result:
         weights = None if int(job) in self.lost else _trained(self.wishes[int(job)])
-        return Result(job, "settled" if weights else "failed", "" if weights else "lost", 7, weights, (), {"of": job})
+        result = Result(job, "settled" if weights else "failed", "" if weights else "lost", 7, weights, (), {"of": job})
+        return replace(result, **self.changes.get(int(job), {}))
 
 
 def _trained(job_request: JobRequest) -> bytes:
@@ -165,16 +170,49 @@ def test_each_node_gets_every_class(labels, has_loader) -> None:
     assert sorted(np.concatenate([shard["x"].ravel() for shard in shards])) == list(range(400))
 
 
-def test_a_round_survives_a_lost_job_but_not_the_loss_of_all(capsys) -> None:
-    market = Market(lost=range(1, 3))
+@pytest.mark.parametrize(("lost", "bought_again"), [({1, 2}, [1, 2]), ({0, 3}, [0, 0]), ({3, 4, 5}, [3, 4, 5])])
+def test_a_lost_share_is_bought_again_and_the_weights_are_the_same(lost, bought_again) -> None:
+    market = Market(lost=lost)
+    result, jobs, _, _ = run(team_of(rounds=2), market)
+    assert result.outcome == "completed" and result.weights == run(team_of(rounds=2), Market())[0].weights
+    assert len(jobs) == 2 * NODES + len(lost) and result.cost_micro_cyx == 7 * len(jobs)
+    orders = [request.order for request in market.wishes]
+    assert [orders.index(order) for index, order in enumerate(orders) if order in orders[:index]] == bought_again
+
+
+def test_a_share_that_is_bought_again_gets_what_is_left_of_its_limits() -> None:
+    market = Market(lost={1})
+    run(team_of(rounds=1, max_cost="0.00003", budget="0.00006"), market)
+    assert [request.terms.max_cost for request in market.wishes] == [10, 10, 10, 3]
+    assert market.wishes[-1].terms.budget == 13
+    market = Market(lost={1, 3})
+    assert run(team_of(rounds=1, max_cost="0.00003"), market)[0].outcome == "failed" and len(market.wishes) == 4
+
+
+REFUSED = Verification(failed_claims=(FailedClaim("job", base58(bytes(32)), 1),))
+
+
+@pytest.mark.parametrize(
+    ("market", "outcome", "purchases"),
+    [
+        (Market(lost={1, 3, 4}), "failed", 5),
+        (Market(lost=range(3, 99)), "failed", 12),
+        (Market(changes={1: {"outcome": Outcome.FAILED, "reason": "the loss is not finite"}}), "failed", 3),
+        (Market(lost={1}, changes={1: {"verification": REFUSED}}), "failed", 3),  # Another draw needs consent.
+        (Market(changes={1: {"outcome": Outcome.CANCELLED, "reason": "cancelled"}}), "cancelled", 3),
+    ],
+    ids=["lost three times", "a whole later round", "diverged", "refused", "cancelled by another process"],
+)
+def test_a_run_with_an_incomplete_share_ends_with_its_weights_and_is_not_completed(market, outcome, purchases):
     result, _, _, _ = run(team_of(rounds=2), market)
-    assert result.status == "settled"
-    assert "round 1 lacks the examples of job 2: lost" in capsys.readouterr().err
-    assert len({job_request.order.first_state for job_request in market.wishes[NODES:]}) == 1, (
-        "they take over the first's moments"
-    )
+    assert (result.outcome, len(market.wishes)) == (outcome, purchases) and result.weights and result.reason
+
+
+def test_a_run_whose_first_round_gives_nothing_fails() -> None:
+    market = Market(lost=range(3))
     with pytest.raises(ExecutionFailed, match="round 1 produced no result: lost"):
-        run(team_of(), Market(lost=range(3)))
+        run(team_of(), market)
+    assert len(market.wishes) == NODES
 
 
 def test_an_interruption_returns_the_partial_result() -> None:
