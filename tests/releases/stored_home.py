@@ -121,7 +121,8 @@ class StoredHome:
                     journal.put(key, b"")
 
     def ask(self, check, method, path, body=None):
-        headers = {"x-api-key": self.gateway_key}
+        key = (self.home / "dashboard.key").read_text().strip() if "/dashboard/" in path else self.gateway_key
+        headers = {"x-api-key": key}
         url = ("http://127.0.0.1" if path.startswith(":") else self.urls["gateway"]) + path
         response = self._http.request(method, url, json=body, headers=headers)
         assert response.is_success, f"{check['what']}: {response.text}"
