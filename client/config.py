@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from ..common.commands import cyxnode_command
+from ..common.files import default_home
 from ..protocol.errors import LocalError
 
 CONFIG_FILE = "config.toml"
@@ -108,6 +109,14 @@ def load_config(home: Path) -> HomeConfig:
     tables = {key: value for key, value in top.items() if key not in shared}
     network = {key: value for key, value in _read(network_path).items() if key in SHARED_KEYS + NETWORK_KEYS}
     return HomeConfig(home, tables, _check_types(path, shared), _check_types(network_path, network))
+
+
+def load_config_or_default(home: Path) -> HomeConfig:
+    """Read the settings files of a home. One that has none uses the `config.toml` of the default home."""
+    config = load_config(home)
+    if config.network or (home / CONFIG_FILE).exists():
+        return config
+    return replace(load_config(default_home()), network={})
 
 
 def _read(path: Path) -> dict[str, Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import difflib
 import os
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
@@ -22,7 +22,7 @@ from ...client.config import (
     UP,
     ConfigLayer,
     HomeConfig,
-    load_config,
+    load_config_or_default,
 )
 from ...client.network.locating import follow_moves
 from ...client.profile import identity_folder
@@ -55,12 +55,9 @@ class FileValue:
 def config_for(home: Path, path: Sequence[str], name: str | None) -> HomeConfig:
     """Load the settings for the command `path` in `home`.
 
-    A home without settings uses `config.toml` of the default home. `up` and `down` also get the options that `up` has
-    saved for the identity `name`.
+    `up` and `down` also get the options that `up` has saved for the identity `name`.
     """
-    config = load_config(home)
-    if not config.network and not (home / CONFIG_FILE).exists():
-        config = replace(load_config(default_home()), network={})
+    config = load_config_or_default(home)
     if name is not None and tuple(path) in (UP, DOWN):
         return config.with_saved(identity_folder(home, name))
     return config

@@ -1,6 +1,7 @@
 """Derives a command's arguments, its flags and --config from a spec.
 
-Precedence: the command line, the --config file, the home's `config.toml`, a job file, the default.
+Precedence: the command line, the --config file, the home's `config.toml`, a job file, the default. A job
+file's limits come before `config.toml`, by `split_stored_limits`.
 """
 
 from __future__ import annotations
@@ -22,8 +23,10 @@ from ...prepare.spec.schema import default_text
 from ...prepare.spec.setting import Setting
 from ...prepare.spec.value_types import number_or_text
 from ...protocol.errors import LocalError
+from ...scheduler.buyer.terms import LIMITS
 from .wait import WaitOption
 
+STORED_NAMES = "cyxnode.stored_names"  # in the context's `meta`: the settings that only `config.toml` gives
 _SWITCH_ALIASES = ("bf16", "load_best_model_at_end")
 _unset_option = option(
     "--unset",
@@ -62,8 +65,12 @@ def spec_options(kind: type[JobSpec]) -> Decorator:
         @wraps(command)
         def with_spec(config: Path | None, **options: Any) -> Any:
             values, flags = _take_values(settings, options)
+            stored_names = set(values)
             for layer in ({} if config is None else config_values(kind, config), flags):
-                values = overlay(values, kind.flatten({"": layer})[0], kind.synonyms())
+                changes = kind.flatten({"": layer})[0]
+                values = overlay(values, changes, kind.synonyms())
+                stored_names -= {kind.synonyms().get(key, key) for key in changes}
+            click.get_current_context().meta[STORED_NAMES] = stored_names
             spec = kind.parse(values)
             for name in required:
                 if getattr(spec, name) is UNSET:
@@ -86,6 +93,13 @@ def spec_options(kind: type[JobSpec]) -> Decorator:
         )(with_spec)
 
     return decorate
+
+
+def split_stored_limits(values: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the running command's `values` without the limits that only `config.toml` gives, and those limits."""
+    names = LIMITS & click.get_current_context().meta.get(STORED_NAMES, set())
+    stored = {name: value for name, value in values.items() if name in names}
+    return {name: value for name, value in values.items() if name not in stored}, stored
 
 
 def override_options(*kinds: type[JobSpec]) -> Decorator:

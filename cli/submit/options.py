@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 import click
 import trio
+from click.core import ParameterSource
 
 from ...client.account import Account
 from ...client.profile import Profile
@@ -25,7 +26,7 @@ from ...scheduler.buyer.auction.sellers import Sellers
 from ...scheduler.buyer.terms import terms_of
 from ..options.paying import send_policy
 from ..options.settings import Command
-from ..options.spec import setting_option
+from ..options.spec import STORED_NAMES, setting_option
 
 if TYPE_CHECKING:
     from ...client.compose import ServiceOpener
@@ -67,6 +68,10 @@ def term_options(*names: str) -> Callable[[Command], Command]:
         def with_terms(**options: Any) -> Any:
             terms = {name: value for name in names if (value := options.pop(name)) not in (None, ())}
             terms_of(terms)  # Validate now, before the slow capture of the model.
+            context = click.get_current_context()
+            context.meta[STORED_NAMES] = {
+                name for name in terms if context.get_parameter_source(name) is ParameterSource.DEFAULT_MAP
+            }
             return command(**options, terms=terms)
 
         for name in reversed(names):

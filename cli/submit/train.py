@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from ...client.requester.stored_limits import under_stored_limits
 from ...client.training.preflight import check_data, check_path
 from ...common.options import Heading, option, stacked, was_given
 from ...common.phases import begin_phase
@@ -17,7 +18,7 @@ from ...prepare.spec import JobSpec, TrainSpec
 from ...protocol.errors import LocalError
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import Command, bundled, faucet_option, profile_options
-from ..options.spec import spec_options
+from ..options.spec import spec_options, split_stored_limits
 from .options import SubmitOptions, detach_option
 from .placing import conclude, estimate_job, show_run
 from .predict import submit_predict
@@ -170,7 +171,11 @@ def submit_job_file(spec: TrainSpec, options: TrainOptions) -> int:
         from ...prepare.jobs import job_file  # noqa: F401 -- `read_training` imports it only when it is called
         from ...prepare.request import read_training
     begin_phase(f"reading {job}")
-    prepared, terms = read_training(job, spec)
+    _, stored_limits = split_stored_limits(spec.given())
+    prepared, terms = read_training(job, spec.updated(dict.fromkeys(stored_limits)))
+    if terms.wait_s and "wait" in stored_limits:
+        options = replace(options, start_by_ms=0)  # That deadline followed from the stored wait.
+    terms = under_stored_limits(terms, stored_limits)
     if options.detach and prepared.trainer is not None:
         click.echo("with --detach, the lines after trainer.train() do not run, and output_dir gets no model", err=True)
     return submit_training(options, job.name, prepared, terms)

@@ -7,12 +7,13 @@ share a connection, which closes when the last of them closes or the process exi
 from __future__ import annotations
 
 import warnings
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
+from dataclasses import replace
 from datetime import timedelta
 from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 from ...common.extensions import required_part
 from ...common.phases import begin_phase
@@ -38,6 +39,7 @@ from .job_index import open_job_index
 from .queue import NetworkQueue
 from .result import Result
 from .session import Balance, JobSession, open_session
+from .stored_limits import PREDICT, TRAIN, stored_limits, under_stored_limits
 from .summary import JobSummary
 
 if TYPE_CHECKING:
@@ -47,18 +49,33 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _estimated_request(order: Orderable | ExtensionJob, identity: Path, budget: str | float | None) -> JobRequest:
+def _stored_limits_of(order: Orderable | ExtensionJob, home: Path, given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the home's stored limits for this kind of job. A request has its own already."""
+    if isinstance(order, JobRequest):
+        return {}
     if isinstance(order, ExtensionJob):
-        return order._request(terms_of({"budget": budget}), identity, is_estimate=True)
+        return stored_limits(home, order._COMMAND, given)
+    from ...prepare.jobs.predictions import PredictJob  # It imports torch, as capturing the job will.
+
+    return stored_limits(home, PREDICT if isinstance(order, PredictJob) else TRAIN, given)
+
+
+def _estimated_request(order: Orderable | ExtensionJob, identity: Path, budget: str | float | None) -> JobRequest:
+    limits = _stored_limits_of(order, identity.parent, {"budget": budget})
+    if isinstance(order, ExtensionJob):
+        return order._request(terms_of({"budget": budget} | limits), identity, is_estimate=True)
     with datasets_in(identity.parent):
-        return prepare_request(order, budget=budget)
+        request = prepare_request(order, budget=budget)
+    return replace(request, terms=under_stored_limits(request.terms, limits))
 
 
 def _request_for(order: Orderable | ExtensionJob, identity: Path, **terms: object) -> JobRequest:
+    limits = _stored_limits_of(order, identity.parent, terms)
     if isinstance(order, ExtensionJob):
-        return order._request(terms_of(terms), identity)
+        return order._request(terms_of(terms | limits), identity)
     with datasets_in(identity.parent):
         request, prepared = capture_request(order, **terms)
+        request = replace(request, terms=under_stored_limits(request.terms, limits))
         if isinstance(order, str | PathLike) and request.terms.report_to not in (None, (), ("none",)):
             message = "report_to has no effect in Client.submit: use cyxnode job watch --report-to"
             warnings.warn_explicit(message, UserWarning, "cyxnode", 0)
@@ -190,8 +207,9 @@ class Client(BaseClient):
 
         `budget` limits the total price of the job's contracts and `max_cost` its total cost with fees, both in CYX.
         `instalment`, such as "10m", is the work between two payments and checkpoints. `node` limits the workers to the
-        nodes with these names or ids, and with `no_jury` nobody else gets the data. If no juror is online, the job is
-        sold unverified with a warning, unless `min_jurors` is given. Raises LocalError if it cannot be announced.
+        nodes with these names or ids, and with `no_jury` nobody else gets the data. If the network has no juror for
+        it, the job is sold unverified, unless `min_jurors` is given. Limits that you leave out come from the table of
+        the same command in `config.toml`. Raises LocalError if the job cannot be announced.
 
         The call returns once a worker's contract is on the chain, or the job has ended without one. The process may
         then exit: the job runs in its turn, and `result` downloads it later. With `wait=False` the call returns as soon

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from pathlib import Path
-from typing import Protocol
+from typing import ClassVar, Protocol
 
 from ...protocol.ports.machine import Journal
 from ...scheduler.buyer.log.job_log import JobLog
@@ -21,6 +21,7 @@ class ExtensionJob(ABC):
     """The base class of an extension's job objects, which `Client.submit` takes beside the core's own."""
 
     __slots__ = ()
+    _COMMAND: ClassVar[tuple[str, ...]]  # The command that submits such a job, and whose stored limits apply to it.
 
     @abstractmethod
     def _request(self, terms: JobTerms, identity: Path, *, is_estimate: bool = False) -> JobRequest:
@@ -32,7 +33,7 @@ class KindClient(ABC):
 
     @abstractmethod
     def on_priced(self, buyer: Pricing, request: JobRequest) -> None:
-        """Warn of what the buyer should know before the job is announced."""
+        """Raise LocalError if the job must not be announced."""
 
     @abstractmethod
     def on_placed(self, journal: Journal, number: int, request: JobRequest) -> None:

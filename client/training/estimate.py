@@ -15,6 +15,7 @@ from ...scheduler.buyer.terms import terms_of
 from ..requester.client import Client, check_reachable, home_of, in_session
 from ..requester.estimate import Estimate, no_fit
 from ..requester.session import JobSession
+from ..requester.stored_limits import TRAIN, spec_with_stored_limits, with_stored_limits
 from .preflight import check_data, check_finetuning, check_settings
 
 if TYPE_CHECKING:
@@ -55,6 +56,7 @@ def _prepare(
     if not isinstance(model, str | PathLike):
         return _prepare_module(model, data, settings, client), None
     spec, objects = FinetuneSpec.from_keywords({"model": model, "data": data, **settings})
+    spec = spec_with_stored_limits(home_of(client), spec)
     check_finetuning(spec)
     check_reachable(client)
     begin_phase("loading PyTorch and transformers")
@@ -75,4 +77,4 @@ def _prepare_module(module: nn.Module, data: Any, settings: dict[str, Any], clie
     job, rest = job_and_rest({**settings, "model": module} | ({} if data is None else {"data": data}), OTHER_NAMES)
     check_data(data)
     check_reachable(client)
-    return Training(prepare(job), terms_of(rest))
+    return Training(prepare(job), terms_of(with_stored_limits(home_of(client), TRAIN, rest)))

@@ -20,6 +20,7 @@ from ...scheduler.buyer.terms import terms_of
 from ..requester.adapter import prepare_adapter_folder
 from ..requester.client import Client, check_reachable, home_of
 from ..requester.progress import loss_lines
+from ..requester.stored_limits import spec_with_stored_limits
 from .early_download import hinting_download
 from .preflight import check_finetuning
 from .reporters import check_reporters
@@ -96,6 +97,7 @@ def finetune(
     folder = str(prepare_adapter_folder(Path(spec.output))) if spec.output else ""
     with showing_phases(), datasets_in(home_of(client)):
         network = client or Client()
+        spec = spec_with_stored_limits(home_of(network), spec)
         check_reporters(spec.terms().report_to, tensorboard)
         check_reachable(network)
         begin_phase("loading PyTorch and transformers")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Unpack
@@ -27,11 +28,15 @@ from ...prepare.readers.chats import ChatTokenizer
 from ...prepare.request import capture_job
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
+from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.buyer.request import JobUpdate
 from ...scheduler.buyer.terms import JobTerms, TermKeywords
 from ..requester.client import Client, check_reachable, home_of
 from ..requester.finishing import warn_if_worse, warn_of_errors
-from ..requester.results import ensure_writable
+from ..requester.locations import RESULTS_FOLDER
+from ..requester.results import ensure_writable, save_combined
+from ..requester.stored_limits import TRAIN, with_stored_limits
+from ..runs.driver import RunOutcome
 from ..runs.hosts import ClientHost
 from .following import follow, tracking
 from .preflight import check_data, check_settings
@@ -132,7 +137,7 @@ def train(
     `client` selects the identity and network; by default a new `Client` is used.
 
     Ctrl-C cancels the job: completed work is paid and returned. A second Ctrl-C detaches from it. Raises LocalError for
-    invalid input, and ExecutionFailed if the job produced no result.
+    invalid input, and ExecutionFailed if the job has failed or produced no result.
     """
     settings = only_given(epochs=epochs, batch_size=batch_size, optimizer=optimizer, learning_rate=learning_rate)
     optional: dict[str, Any] = {
@@ -150,7 +155,7 @@ def train(
             check_settings(resolve_aliases({**settings, **more}))
             job, rest = job_and_rest({**settings, **more}, (*OTHER_NAMES, "output"))
             check_data(data)
-            terms = checked_terms(rest)
+            terms = checked_terms(with_stored_limits(home_of(client or Client()), TRAIN, rest))
             output = str(ensure_writable(Path(rest["output"]))) if rest.get("output") else ""
             check_reachable(client or Client())
             training = Training(capture_job(job), terms)
@@ -181,6 +186,8 @@ def run_training(
         network = client or stack.enter_context(Client())
         tracker = stack.enter_context(tracking(training.request, record, watch))
         outcome = follow(network, training.plan_for(ClientHost(network).folder), tracker, pin=pin)
+        if outcome.result.outcome is Outcome.FAILED:
+            _with_saved_weights(outcome, ClientHost(network).folder).check()
     result = outcome.result
     if training.request.adapter and "adapter" not in result.files:
         raise result.errors[0]
@@ -199,3 +206,12 @@ def run_training(
         shows_prices=tracker.progress.display.shows_prices,
         preprocessing=prepared.preprocessing,
     )
+
+
+def _with_saved_weights(outcome: RunOutcome, folder: Path | None) -> RunOutcome:
+    """Save the combined weights of a multi-node run that has failed, since no `Run` will hold them."""
+    result = outcome.result
+    if folder is None or result.weights is None:
+        return outcome
+    path, _ = save_combined(result.job, result.weights, {}, folder / RESULTS_FOLDER)
+    return replace(outcome, result=replace(result, files={**result.files, "weights": path}))

@@ -12,6 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from ...client.record.store import RunRecord
+from ...client.requester.stored_limits import spec_with_stored_limits
 from ...prepare.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.units import JobId
@@ -42,11 +43,17 @@ class Runner:
         record = RunRecord.open(self.orders.session.folder, run.record)
         return record if run.record and record.folder.is_dir() else None
 
+    def limited(self, spec: JobSpec) -> JobSpec:
+        """Return `spec` with the home's stored limits. Raises LocalError if the gateway does not allow its nodes."""
+        spec = spec_with_stored_limits(self.orders.session.folder.parent, spec)
+        spec.terms().restricted_to(self.market.only)
+        return spec
+
     def create(self, key: Key, spec: JobSpec, **details: Any) -> ActiveRun:
         """Store and start a run. `details` are fields of `StoredRun`. Raises LocalError if the key may not order it."""
         runs = self.runs_of(key)
         files = check_spec(spec, runs)
-        spec.terms().restricted_to(self.market.only)
+        spec = self.limited(spec)
         details.setdefault("given", list(spec.given()))
         run = StoredRun(
             id=f"{'ftjob' if isinstance(spec, FinetuneSpec) else 'run'}-{secrets.token_hex(12)}",

@@ -171,7 +171,7 @@ class JobTerms:
         "min_jurors",
         partial(_parse_int, 0, JURORS_MAX),
         "Buy the job only if at least this many jurors can verify it. Without this option the network's minimum "
-        "applies, which on a new private network allows unverified work when no jury is online.",
+        "applies, which on a new private network allows unverified work if the network has no juror for the job.",
         int,
         metavar="N",
     )
@@ -272,6 +272,8 @@ class JobTerms:
 _DECLARED: dict[str, Term] = {spec.name: spec.metadata["term"] for spec in fields(JobTerms) if spec.metadata}
 TERMS = {name: term for term in _DECLARED.values() for name in (term.name, term.former) if name}
 """The terms by every name that users may give, including former names."""
+LIMITS = TERMS.keys() - {"nodes", "rounds", "patience", "run_name", "report_to"}
+"""The terms that decide what a job may cost, how long it waits and who gets its data."""
 
 
 def terms_of(options: Mapping[str, Any]) -> JobTerms:

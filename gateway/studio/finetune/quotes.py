@@ -102,7 +102,7 @@ class Quotes:
     async def poll(self, runs: KeyRuns, form: str, spec: JobSpec) -> QuoteState:
         """Return the state of a quote at current prices. It has an `id` if it can be started. Raises LocalError."""
         files = check_spec(spec, runs)
-        spec.terms().restricted_to(self._runner.market.only)
+        spec = self._runner.limited(spec)
         job_spec = _without_market_terms(spec)
         inputs = job_spec.given()
         self._advice.abandon(runs, form, but=inputs)

@@ -11,8 +11,9 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import UNSET, Meta
 
-from .....client.requester.client import Client, in_session
+from .....client.requester.client import Client, home_of, in_session
 from .....client.requester.session import JobSession
+from .....client.requester.stored_limits import with_stored_limits
 from .....common.screen import print_notes
 from .....protocol.contract.money import earned
 from .....protocol.errors import LocalError
@@ -101,9 +102,10 @@ def chat(
         problem, _, path = str(error).partition(" - at `$.")
         raise LocalError(problem, field=path.rstrip("`"), fix="see help(cyxnode.chat)") from None
     task = _task(arguments, [images] if isinstance(images, str | os.PathLike) else images)
-    terms = terms_of({"node": node, "budget": budget})
+    client = client or Client()
+    terms = terms_of(with_stored_limits(home_of(client), ("chat",), {"node": node, "budget": budget}))
     source = read_folder(arguments.model) if is_path(arguments.model) else arguments.model
-    response = in_session(client or Client(), _respond, source, task, terms, on_text)
+    response = in_session(client, _respond, source, task, terms, on_text)
     if max_tokens is None and response.stop_reason == "length":
         message = f"the response was cut off after {response.generated_tokens} tokens to limit its cost"
         warnings.warn(f"{message} (fix: give a higher budget)", stacklevel=2)

@@ -9,7 +9,8 @@ from typing import Any
 
 import msgspec
 
-from .....client.requester.client import Client, in_session
+from .....client.requester.client import Client, home_of, in_session
+from .....client.requester.stored_limits import with_stored_limits
 from .....prepare.datasets.eval_cases import CASES_DEFAULT
 from .....prepare.finetuning.eval_data import read_pool
 from .....protocol.errors import LocalError
@@ -39,7 +40,8 @@ def evaluate(
     the adapter was trained on are left out, unless there are no others. Jurors do not verify the responses.
     Raises LocalError for invalid input, and TransientError if the nodes are busy or fail.
     """
-    terms = terms_of({"node": node, "budget": budget})
+    client = client or Client()
+    terms = terms_of(with_stored_limits(home_of(client), ("eval",), {"node": node, "budget": budget}))
     evaluator = evaluator_for(
         data, columns=columns, skip_invalid=skip_invalid, metric=metric, limit=limit, max_tokens=max_tokens
     )
@@ -47,7 +49,7 @@ def evaluate(
     if not isinstance(name, str) or not name:
         raise LocalError("is not a name", field="adapter", fix="give a folder, or a fine-tuning's id or run name")
     source = read_folder(name) if is_path(name) else name
-    return in_session(client or Client(), buy_evaluation, source, evaluator, terms)
+    return in_session(client, buy_evaluation, source, evaluator, terms)
 
 
 def evaluator_for(data: Any, **fields: object) -> Evaluator:
