@@ -14,7 +14,7 @@ import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ..common.files import write_atomically
+from ..common.files import make_home, write_atomically
 from ..protocol.envelope.identity import KeyPair
 from ..protocol.errors import LocalError, file_errors
 from ..protocol.units import parse_id
@@ -60,7 +60,8 @@ def identity(home: Path, name: str, key: Path | None) -> tuple[KeyPair, Path]:
     """Return an identity's key and folder. A missing default key is created, but an explicit `key` file never is."""
     folder = identity_folder(home, name)
     with file_errors(folder, field="home", fix="choose a writable --home"):
-        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_home(home)
+        folder.mkdir(exist_ok=True, mode=0o700)
     path = key or folder / "key.json"
     if key is None and not path.exists():
         try:

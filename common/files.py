@@ -6,6 +6,7 @@ import mmap
 import os
 import secrets
 import shutil
+import stat
 import sys
 import time
 from collections.abc import Iterator
@@ -23,6 +24,26 @@ def default_home() -> Path:
     """Return the folder that CYXNODE_HOME names, or ~/.cyxnode."""
     configured_home = os.environ.get("CYXNODE_HOME")
     return Path(configured_home) if configured_home else Path.home() / ".cyxnode"
+
+
+def make_home(home: Path) -> None:
+    """Create a home that only its owner can enter, or make an existing one so. Raises OSError."""
+    home.mkdir(mode=0o700, parents=True, exist_ok=True)
+    protect_home(home)
+
+
+def protect_home(home: Path) -> None:
+    """Take other accounts' permissions from a home, if it exists and belongs to this account.
+
+    A folder with the sticky bit, such as /tmp, is meant for everybody and stays so. Windows has no modes, and neither
+    have its drives under WSL.
+    """
+    if sys.platform != "win32":
+        with suppress(OSError):
+            status = home.stat()
+            is_shared = status.st_mode & stat.S_ISVTX or home.resolve() == Path("/")
+            if status.st_mode & 0o077 and status.st_uid == os.getuid() and home.is_dir() and not is_shared:
+                home.chmod(stat.S_IMODE(status.st_mode) & ~0o077)
 
 
 def read_or_map(path: Path) -> bytes | memoryview:

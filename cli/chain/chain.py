@@ -11,8 +11,10 @@ import trio
 
 from ...client.json_keys import with_standard_keys
 from ...client.profile import identity
+from ...common.files import make_home
 from ...common.options import unlisted
 from ...protocol.contract.accounts import Waits
+from ...protocol.errors import file_errors
 from ...protocol.limits.shared import SLOT_MS
 from ...protocol.units import MicroCyx, base58, format_cyx, parse_id
 from ..options.endpoint import endpoint_option
@@ -82,6 +84,10 @@ def run_chain(
     behavior = None if endpoint is None else parse_behavior(endpoint)
     # A chain keeps the program address that it was created with. --program accepts both addresses.
     addresses = [LOCAL_PROGRAM_ID]
+
+    if not in_memory:
+        with file_errors(home, field="home", fix="choose a writable --home"):
+            make_home(home)
 
     async def serve(_: trio.Event) -> None:
         async with trio.open_nursery() as nursery:

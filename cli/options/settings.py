@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from ...client.profile import DEFAULT_RPC, Profile
-from ...common.files import default_home
+from ...common.files import default_home, protect_home
 from ...common.options import Command, Decorator, Heading, bundled, option, stacked
 from ...protocol.units import parse_cyx
 from .configured import select_settings
@@ -19,13 +19,23 @@ __all__ = ["Command", "bundled"]
 CHAIN_PORT = 8899
 BOOTSTRAP_PORT = 4001
 
+
+def _open_home(ctx: click.Context, parameter: click.Parameter, home: Path) -> Path:
+    """Make an existing home private, and select its settings."""
+    if not ctx.resilient_parsing:
+        protect_home(home)
+        ctx.call_on_close(partial(protect_home, home))  # The command may create it as the parent of a file.
+    select_settings(ctx, parameter, home)
+    return home
+
+
 home_option = option(
     "--home",
     type=click.Path(path_type=Path, file_okay=False),
     default=default_home,
     env=True,
     is_eager=True,
-    callback=select_settings,
+    callback=_open_home,
     show_default="~/.cyxnode",
     help="Directory for settings, keys, journals and job data.",
     group=Heading.IDENTITY,

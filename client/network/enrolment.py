@@ -7,6 +7,7 @@ import socket
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from ...common.files import make_home
 from ...ledger.client.routes import redirect, token_of
 from ...p2p.members.gate import GatedTransport
 from ...protocol.envelope import codec
@@ -53,7 +54,7 @@ def home_key(home: Path) -> KeyPair:
     if (home / FOUNDER_KEY_FILE).exists():
         return load_key(home / FOUNDER_KEY_FILE)
     try:
-        home.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_home(home)
         return make_key(path)
     except OSError as error:
         raise LocalError(f"{home}: {error.strerror}", field="home", fix="choose a writable --home") from None

@@ -17,7 +17,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from ...common.commands import cyxnode_command
-from ...common.files import write_atomically
+from ...common.files import make_home, write_atomically
 from ...common.records import read_stored, reporting_damage
 from ...ledger.client.routes import token_of, with_token
 from ...protocol.contract.draw import JURORS_MIN
@@ -195,7 +195,7 @@ def _sequence(record: AddressRecord | None) -> int:
 
 def _write(home: Path, name: str, content: bytes) -> None:
     with file_errors(home, field="home", fix="choose a writable --home"):
-        home.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_home(home)
         path = home / name
         if not path.exists() or path.read_bytes() != content:
             write_atomically(path, content, mode=0o600)

@@ -17,7 +17,7 @@ from ...client.network.enrolment import HOME_KEY_FILE, home_key
 from ...client.network.invite import Invite
 from ...client.network.membership import MEMBERSHIP_FILES, forget_membership, joined_invite
 from ...client.profile import MODELS_FOLDER, save_key
-from ...common.files import write_atomically
+from ...common.files import make_home, write_atomically
 from ...ledger.locks import FileLock
 from ...protocol.errors import LocalError
 from . import local_market
@@ -70,7 +70,8 @@ async def start_local_chain(stack: AsyncExitStack, home: Path) -> tuple[str, str
 async def open_local_network(home: Path, juror_options: Sequence[str]) -> AsyncIterator[dict[str, Any]]:
     """Run the home's local network while the context is open, and yield the settings that its commands now use."""
     network_home = (home / FOLDER).absolute()
-    network_home.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_home(home)
+    make_home(network_home)
     async with AsyncExitStack() as stack:
         lock = FileLock(network_home / _LOCK_FILE)
         if not lock.acquire():

@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 
 from ...client.profile import load_key, make_key
-from ...common.files import write_atomically
+from ...common.files import make_home, write_atomically
 from ...ledger.client.endpoint import PRIVATE_CHAIN_PATH
 from ...ledger.client.routes import private_chain_url, with_token
 from ...ledger.locks import FileLock, acquire_past_probes
@@ -144,7 +144,8 @@ class NetworkFolder:
     def locked(self) -> Iterator[None]:
         """Create the folder, and keep a second process from running the same network."""
         with file_errors(self.path, field="home", fix="choose a writable --home"):
-            self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
+            make_home(self.path.parent)
+            self.path.mkdir(exist_ok=True, mode=0o700)
         lock = FileLock(self.path / _LOCK_FILE)
         if not acquire_past_probes(lock):
             fix = "stop it first (a service: `cyxnode network stop`), or give another --home for a second network"

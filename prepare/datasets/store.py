@@ -8,10 +8,11 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+from ...common.files import make_home
 from ...executor.data.columns import Columns
 from ...executor.limits import DATASET_NAME_MAX_CHARS, DATASETS_STORED_MAX
 from ...protocol.causes import shortened
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, file_errors
 from ..ipfs.uri import is_ipfs, parse_uri
 from .dataset import MANIFEST, Dataset, write_dataset
 from .homes import dataset_homes
@@ -74,6 +75,8 @@ def keep(home: Path, name: str, pieces: Iterable[Columns]) -> Dataset:
         raise LocalError(
             f"the dataset store is full: it has {DATASETS_STORED_MAX} datasets", field="name", fix="cyxnode data rm"
         )
+    with file_errors(home, field="home", fix="choose a writable --home"):
+        make_home(home)
     write_dataset(folder, pieces)
     return Dataset(folder)
 

@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from ...common.files import default_home, write_atomically
+from ...common.files import default_home, make_home, write_atomically
 from ...protocol.errors import LocalError
 from ..readers.prompting import PROMPTING_FILE
 from .settings import CONFIG, LIMITATIONS_FILE, QUANTIZATION_FILE, TEMPLATE, WEIGHTS
@@ -65,7 +65,7 @@ def store_tokenizer(files: Mapping[str, bytes]) -> Path:
         digest.update(name.encode() + hashlib.sha256(content).digest())
     folder = tokenizer_folder(default_home().absolute(), digest.hexdigest()[:32])
     try:
-        default_home().mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_home(default_home())
         write_files(files, folder)
     except OSError as error:
         fix = "free some disk space, or set CYXNODE_HOME to a writable folder"
