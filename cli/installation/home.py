@@ -13,7 +13,7 @@ from ...ledger.locks import FileLock
 # What any release puts into a home, besides the folders of identities.
 HOME_ENTRIES = re.compile(
     r"(home|members|program)\.json|config\.toml|bootstrap\.addresses|.*\.log|\.nodes|chain(\.\w+)?|datasets|gguf|models|"
-    r"local-network|network(\.(addresses|invite|members|peers|token|toml|replaced-\d+))?|results|tokenizers"
+    r"local-(homes|network)|network(\.(addresses|invite|members|peers|token|toml|replaced-\d+))?|results|tokenizers"
 )
 KEY_TEXT = re.compile(rb"\s*\[(\s*\d+\s*,){63}\s*\d+\s*\]\s*")
 

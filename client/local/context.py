@@ -6,11 +6,10 @@ when the context exits or the parent process ends, even if it is killed.
 
 from __future__ import annotations
 
-import shutil
 import sys
-import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 from ...common.screen import is_watched
@@ -20,6 +19,7 @@ from ..loop import OpenContext, call, call_async, close_shared, keep_open
 from ..profile import Profile
 from ..seeds import SeedSources
 from .network import NODES_MAX, DemoNetwork, open_network
+from .temporary_home import temporary_home
 
 
 class LocalNetwork:
@@ -33,7 +33,7 @@ class LocalNetwork:
 
     @property
     def home(self) -> Path:
-        """The folder of the network's identities and logs. It is deleted when the network stops."""
+        """The folder of the network's identities and logs. Only its results stay when the network stops."""
         return self._running_network.home
 
     @property
@@ -76,12 +76,7 @@ class LocalNetwork:
     async def _start(self) -> None:
         if self._network is not None:
             raise LocalError("is already running", field="network", fix="make another one")
-        home = Path(tempfile.mkdtemp(prefix="cyxnode-"))
-        try:
-            self._network = await keep_open(open_network(home, self._count, self._log_line, self._endpoint))
-        except BaseException:
-            shutil.rmtree(home, ignore_errors=True)
-            raise
+        self._network = await keep_open(self._open())
         network = self._network.value
         profile = Profile(network.home, NAME, None, network.rpc, None)
         local_network_accounts.append(Account(profile, SeedSources(network.bootstrap), faucet=True))
@@ -96,16 +91,20 @@ class LocalNetwork:
             account for account in local_network_accounts if account.profile.home != network.value.home
         ]
         await close_shared(network.value.home)
-        try:
-            await network.close()
-        finally:
-            shutil.rmtree(network.value.home, ignore_errors=True)
+        await network.close()
+
+    @asynccontextmanager
+    async def _open(self) -> AsyncIterator[DemoNetwork]:
+        with temporary_home(self._log_line) as home:
+            async with open_network(home, self._count, self._log_line, self._endpoint) as network:
+                yield network
 
 
 def local_network(nodes: int = 5, *, endpoint: str | None = None) -> LocalNetwork:
     """Run a complete network with test funds on this machine, as a context manager for `with` or `async with`.
 
     One of the `nodes` works on a job and the others verify it. With a single node, work is not verified.
+    Results and adapters stay at their paths afterwards, in `local-homes/` of your cyxnode home.
     With `endpoint="public"` its chain behaves like a public RPC endpoint; see `cyxnode chain run --endpoint`.
 
     >>> with cyxnode.local_network() as network:

@@ -66,10 +66,11 @@ def test_concurrent_jobs_settle_with_separate_results(program: dict[str, Any]) -
     assert first.job != second.job and first.weights != second.weights
 
 
-def test_the_local_network_leaves_no_process_or_file(program: dict[str, Any]) -> None:
+def test_the_local_network_leaves_no_process_and_only_its_results(program: dict[str, Any]) -> None:
     assert local_network_accounts == []
     until(lambda: not left_over(program["home"]), "all ended")
     assert not list(program["home"].glob("cyxnode*"))
+    assert {"/".join(path.parts[-2:]) for path in program["home"].glob("local-homes/*/*/*")} == {"requester/results"}
 
 
 BROKEN_OFF = """

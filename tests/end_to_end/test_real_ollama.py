@@ -156,7 +156,7 @@ def test_ollamas_command_uses_a_gateway_whose_nodes_use_ollama(ollama: str, tmp_
                 body = {"model": "smol:latest", "messages": [{"role": "user", "content": content}], "max_tokens": 1}
                 return client.post("/v1/chat/completions", content=json.dumps(body))
 
-            (network_home,) = tmp_path.glob("cyxnode-gateway-*")
+            (network_home,) = tmp_path.glob("local-homes/*/")
             rpc = re.search(r"chain +(http://\S+)", (tmp_path / "gateway.log").read_text())[1]
             check_jobs(network_home, rpc, client)
             assert chat("Hi \ud83d").status_code == 200

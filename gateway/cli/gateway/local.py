@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
-import tempfile
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -13,6 +11,7 @@ import click
 
 from ....cli.demo.demo import timed_printer
 from ....client.local.network import open_network
+from ....client.local.temporary_home import temporary_home
 from ....client.profile import Profile
 from ....client.seeds import SeedSources
 from ....common.installer import shell_line
@@ -38,25 +37,22 @@ class LocalModel:
 async def open_local(models: Iterable[LocalModel]) -> AsyncIterator[tuple[Profile, SeedSources]]:
     """Start a temporary network that serves `models`, and yield a buyer's profile and the bootstrap addresses.
 
-    Everything except the model files is deleted on exit.
+    Its keys and its chain are deleted on exit.
     """
-    home = Path(tempfile.mkdtemp(prefix="cyxnode-gateway-"))
     report = timed_printer()
-    try:
+    with temporary_home(report) as home:
         for model in models:
             report(f"measuring the throughput of {model.name} on this machine")
             await register_model(home, model.name, model.source, model.context)
         async with open_network(home, NODES, report) as network:
             click.echo(_home_notes(home), err=True)
             yield Profile(home, "requester", None, network.rpc, None), SeedSources(network.bootstrap)
-    finally:
-        shutil.rmtree(home, ignore_errors=True)
 
 
 def _home_notes(home: Path) -> str:
     add_key = shell_line("cyxnode", "gateway", "keys", "add", "NAME", "--home", str(home))
     return (
-        f"note: the home {home} is temporary: its keys, files and fine-tuned models are deleted when the gateway "
-        "stops; `cyxnode studio --local` keeps its runs\n"
+        f"note: the home {home} is temporary: only its files and adapters stay when the gateway stops; "
+        "`cyxnode studio --local` also keeps its keys and runs\n"
         f"note: add a key to this gateway with: {add_key}"
     )

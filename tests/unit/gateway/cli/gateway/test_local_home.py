@@ -12,6 +12,7 @@ async def test_the_printed_command_adds_a_key_to_the_temporary_home(command, cap
     network = SimpleNamespace(rpc="", bootstrap=())
     monkeypatch.setattr(local, "open_network", lambda *_: nullcontext(network))
     async with local.open_local([]) as (profile, _):
+        profile.identity()
         out, err = capsys.readouterr()
         assert not out and f"{profile.home} is temporary" in err and "cyxnode studio --local" in err
         assert command(*shlex.split(err.partition("with: cyxnode ")[2])).code == 0
