@@ -747,6 +747,7 @@ def parse_arguments(arguments: Sequence[str] | None = None) -> argparse.Namespac
     add("--llama-index", default=LLAMA_INDEX, metavar="URL", help="a mirror of xllamacpp's index of GPU builds")
     add("--editable", action="store_true", help="run the checkout's files in place")
     add("--exact", action="store_true", help="also move packages that are already installed to the tested versions")
+    add("--force", action="store_true", help="with --update or --uninstall: even if that stops a member's script")
     add("--update", action="store_true", help="update from SOURCE, or from where the installation came")
     add(
         "--uninstall", action="store_true", help="remove cyxnode, its services, and an environment that was made for it"
@@ -757,6 +758,8 @@ def parse_arguments(arguments: Sequence[str] | None = None) -> argparse.Namespac
     options = parser.parse_args(arguments)
     if options.purge and not options.uninstall:
         parser.error("--purge needs --uninstall")
+    if options.force and not (options.update or options.uninstall):
+        parser.error("--force needs --update or --uninstall")
     if options.uninstall and (options.update or options.source or options.extras):
         parser.error("--uninstall removes all of cyxnode, and takes no SOURCE, --extras or --update")
     if (options.update or options.uninstall) and (options.python or options.editable):

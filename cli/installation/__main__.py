@@ -21,7 +21,7 @@ def main() -> None:
         if options.update:
             update(options)
         else:
-            uninstall(purge=options.purge, confirmed=options.yes)
+            uninstall(purge=options.purge, confirmed=options.yes, is_forced=options.force)
     except (InstallError, LocalError, OSError) as error:
         print(f"error: {error}", file=sys.stderr)
         sys.exit(2)

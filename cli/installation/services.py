@@ -99,20 +99,19 @@ def commands_outside(services: Sequence[Service]) -> list[str]:
     return [text for pid, text in running_commands().items() if str(pid) not in service_pids]
 
 
-def warn_of_scripts(services: Sequence[Service]) -> None:
-    """Name the services whose stop would end a script."""
+def refuse_while_scripts_run(services: Sequence[Service], option: str) -> None:
+    """Raise InstallError if stopping a service would end a script. `option` names the command."""
     for service in services:
         if (pid := int(service.show("MainPID") or 0)) and (count := count_scripts(pid)):
             identity = [
                 word for flag in ("--home", "--name") if (value := service.option(flag)) for word in (flag, value)
             ]
             pause = shell_line("cyxnode", "pause", "--after-job", *identity)
-            print(
-                f"warning: {service.unit} is running {count} script{'s' * (count > 1)}. The update stops a script, "
-                f"which then ends for good unless its buyer chose --restart. To let it finish, press Ctrl-C, run "
-                f"`{pause}`, update when the node is idle, and then resume it.",
-                file=sys.stderr,
+            message = (
+                f"{option}: {service.unit} is running {count} script{'s' * (count > 1)}, and a script that is stopped "
+                "ends for good unless its buyer chose --restart"
             )
+            raise InstallError(message, fix=f"run `{pause}`, and try again when the node is idle; or add --force")
 
 
 @contextmanager

@@ -19,18 +19,19 @@ from ...common.systemd import POLKIT_RULE_PATH
 from .environment import holds_program, is_made_by_installer, is_uv_tool
 from .home import confirm_purge, delete_home, require_home
 from .origin import Origin, read_origin
-from .services import Service, commands_outside, find_services, require_permission
+from .services import Service, commands_outside, find_services, refuse_while_scripts_run, require_permission
 
 # What venv, pip and make put into an environment. Anything else in its folder is the user's.
 ENVIRONMENT_ENTRIES = ("bin", "etc", "include", "lib64", "lib", "share", ".*ready", ".gitignore", "pyvenv.cfg")
 TEST_ENTRIES = ("cuda", "gguf", "programs", "vulkan")  # what the test targets of make download or build there
 
 
-def uninstall(*, purge: bool, confirmed: bool) -> None:
+def uninstall(*, purge: bool, confirmed: bool, is_forced: bool) -> None:
     home = default_home().absolute()
     origin = read_origin()
     services = find_services()
     require_permission(services)
+    refuse_while_scripts_run([] if is_forced else services, "--uninstall")
     if commands := commands_outside(services):
         raise InstallError(f"--uninstall: still running: {', '.join(commands)}", fix="stop that, then run this again")
     if deletes_home := purge and home.exists():

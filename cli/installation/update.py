@@ -25,7 +25,7 @@ from . import clone
 from .environment import installed_extras, is_made_by_installer, is_uv_tool
 from .origin import Origin, read_origin, write_origin
 from .release import StagedRelease, stage_release
-from .services import Service, commands_outside, find_services, require_permission, stopped, warn_of_scripts
+from .services import Service, commands_outside, find_services, refuse_while_scripts_run, require_permission, stopped
 
 UPDATER_FOLDERS = ("cli/installation", "installation")  # Release 0.6.0 has the second, and earlier ones have neither.
 
@@ -35,7 +35,8 @@ def update(options: argparse.Namespace) -> None:
     if old_version is None:
         raise InstallError(f"--update: cyxnode is not installed in {sys.prefix}", fix="run this without --update")
     services = [service for service in find_services() if service.is_running()]
-    warn_of_scripts(services)
+    guarded_services = [] if options.force else services
+    refuse_while_scripts_run(guarded_services, "--update")
     if is_uv_tool():
         raise InstallError("--update: uv manages this installation", fix=_uv_fix(services))
     if not os.access(sysconfig.get_path("purelib"), os.W_OK):
@@ -57,6 +58,7 @@ def update(options: argparse.Namespace) -> None:
             if options.torch == "auto" and (build := installer.installed_torch_build()):
                 release.download_torch(build, options.torch_index.rstrip("/"))
         if not stops_first:
+            refuse_while_scripts_run(guarded_services, "--update")  # One may have started during the downloads.
             pause.enter_context(stopped(services))
         release.install_dependencies(installer_arguments(options, release.extras, exact=exact))
         if fast_forward:

@@ -52,15 +52,19 @@ def test_a_clone_is_followed_and_only_its_running_services_are_restarted(install
 
 @needs_bubblewrap
 @pytest.mark.slow
-async def test_a_running_script_is_named(installation):
+async def test_a_running_script_is_stopped_only_by_force(installation):
     job = await ScriptNode(installation.folder).job("import time; print('ready'); time.sleep(3_600)")
     (installation.folder / "running/cyxnode.service").write_text(str(os.getpid()))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(job.run)
         await job.wait_for("ready")
-        output = installation.run("--update", installation.release("2.0"))
+        release = installation.release("2.0")
+        output = installation.run("--update", release, code=2)
+        assert "is running 1 script" in installation.run("--uninstall", code=2)
+        assert installation.service_log() == [] and installation.versions()["cyxnode"] == "1.0"
+        installation.run("--update", release, "--force")
         nursery.cancel_scope.cancel()
-    assert output.count("is running 1 script.") == 1
+    assert output.count("is running 1 script,") == 1
     assert f"cyxnode pause --after-job --home {installation.home} --name node" in output
     assert installation.service_log() == restarts_into("2.0")
 
