@@ -135,11 +135,14 @@ def install_on(
     try:
         shutil.rmtree(environment, ignore_errors=True)
         uv("venv", "--quiet", "--no-project", environment)
+        arguments = [f"--requirements={file}" for file in files]
         if project is not None and project.get("project"):
-            uv("sync", folder=project.folder)
+            if arguments and (project.workspace().folder / "uv.lock").is_file():  # The lock comes later, and wins.
+                uv("pip", "install", *arguments)
+                arguments = []
+            uv("sync", "--inexact", folder=project.folder)
         elif project is not None:
             packages = [f"{project.folder}/", *packages]
-        arguments = [f"--requirements={file}" for file in files]
         for line in packages:
             local = local_project(line)
             arguments.append(f"--editable={local[0]}[{','.join(local[1])}]".removesuffix("[]") if local else line)

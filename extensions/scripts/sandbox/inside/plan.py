@@ -23,7 +23,7 @@ from .environment import SetupFailed, say
 from .imports import WELL_KNOWN_PACKAGES, provided_modules
 from .packages import installed_packages, metadata_folders, name_of, parse_requirements
 from .project import Project, Selection, read_project, shown
-from .project_bounds import project_bounds
+from .project_bounds import following_lock, project_bounds
 from .pytorch import TORCH_FAMILY
 from .requirements import Requirements, UnbuildableFile, install_requirements, read_requirements
 from .uv import find_uv
@@ -46,8 +46,10 @@ def install_layers(
     `kept_names` are packages in `node_folders` that must not be hidden.
     """
     named_projects = requirements.local_projects()
-    if _has_lock(project):
+    if project is not None and _has_lock(project):
         requirements = replace(requirements, may_be_dated=False)
+        with suppress(*_PROJECT_ERRORS):  # The project's own installation reports an unreadable lock.
+            requirements = following_lock(requirements, project)
     installer = _Installer(node_folders)
     try:
         installer.install_within_project(requirements.without_local_projects(), project)
@@ -111,9 +113,9 @@ def add_undeclared(
     return layers
 
 
-def _has_lock(project: Project | None) -> bool:
+def _has_lock(project: Project) -> bool:
     with suppress(*_PROJECT_ERRORS):
-        return project is not None and find_lock(project.workspace()) is not None
+        return find_lock(project.workspace()) is not None
     return False
 
 

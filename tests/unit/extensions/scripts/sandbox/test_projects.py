@@ -115,12 +115,28 @@ async def test_a_lock_adds_no_libraries_of_its_pytorch_to_the_one_that_requireme
     assert await node.versions("torch torchvision extra tool", files=files) == "2.0 2.0 None 2.0"
 
 
-async def test_what_a_stale_lock_lacks_is_added_and_other_requirements_win(node) -> None:
+async def test_what_a_stale_lock_lacks_is_added_and_an_added_package_wins(node) -> None:
     files = locked(node, {"pyproject.toml": pyproject("tool", "numbers2<2")})
     files["pyproject.toml"] = pyproject("tool", "numbers2<2", "extra")
-    files["requirements.txt"] = "tool==1.0"
-    log = await node.output(VERSIONS, files, command=("main.py", "tool", "numbers2", "extra", "tables"))
-    assert "follow requirements.txt, and otherwise uv.lock" in log and log.endswith("\n1.0 1.0 1.0 None\n")
+    command = ("main.py", "tool", "numbers2", "extra", "tables")
+    log = await node.output(VERSIONS, files, command=command, packages=("tool==1.0",))
+    assert "follow --with, and otherwise uv.lock" in log and log.endswith("\n1.0 1.0 1.0 None\n")
+
+
+@pytest.mark.parametrize(
+    ("dependency", "text", "versions"),
+    [
+        ("tool", "tool==1.0\nextra==1.0", "2.0 1.0 2.0"),
+        ("tool", "Tool<2\ntorch==1.0", "2.0 None 2.0"),
+        ("tool", f"tool==1.0 \\\n    --hash=sha256:{'0' * 64}", "2.0 None 2.0"),
+        ("tool<2", "tool==1.0", "1.0 None 2.0"),
+    ],
+    ids=["pin", "range", "exported", "stale lock"],
+)
+async def test_a_lock_wins_over_a_stale_requirements_txt(node, dependency, text, versions) -> None:
+    files = locked(node, {"pyproject.toml": pyproject("tool", "torch")})
+    files |= {"pyproject.toml": pyproject(dependency, "torch"), "requirements.txt": text}
+    assert await node.versions("tool extra torch", files=files) == versions
 
 
 @pytest.mark.parametrize("edit", [("/tool/tool-", "/gone/tool-"), (">=3.", ">=4.")], ids=["index", "python"])
@@ -149,7 +165,7 @@ async def test_an_edit_installs_nothing_again(node, files, packages) -> None:
 
 @pytest.mark.parametrize(
     ("dependency", "has_lock", "line", "version"),
-    [("tool<2", False, "tool>=0.5", "1.0"), ("tool", True, "tool>=0.5", "1.0"), ("tool<2", True, "tool>=2", "2.0")],
+    [("tool<2", False, "tool>=0.5", "1.0"), ("tool", True, "tool>=0.5", "1.0"), ("tool<2", False, "tool>=2", "2.0")],
     ids=["range", "lock", "conflict"],
 )
 async def test_a_range_of_requirements_txt_stays_within_the_project(node, dependency, has_lock, line, version) -> None:
