@@ -40,7 +40,7 @@ class JobLog:
         self._growth = trio.Event()
 
     def note(self, line: str) -> None:
-        """Append a line of the node's own. There is room for these after the script's output has reached its limit."""
+        """Append a line of the node's own. The script's output always leaves room for these."""
         size = self.size
         separator = "\n" if size and self.read(size - 1, 1) != b"\n" else ""
         data = f"{separator}cyxnode: {plain(line)}\n".encode()

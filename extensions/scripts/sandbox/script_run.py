@@ -29,6 +29,7 @@ from . import limits
 from .disk_growth import DiskUse, GrowthJudge
 from .disk_room import DiskRoom
 from .job_log import JobLog
+from .log_thinning import LogThinner
 from .mounts import bubblewrap, inside_command, package_folders, script_mounts
 from .process import SandboxProcess, memory_file, open_sandbox
 from .proxy import Proxy
@@ -60,6 +61,7 @@ class ScriptRun:
         self._storage = storage
         self._room = room
         self._log = job_log
+        self._output = LogThinner(job_log)
         self._settings = settings
         self._folder = storage.job_folder(launch.job)
         self._cores = sorted({core for slot in launch.slots for core in slot.cores} or os.sched_getaffinity(0))
@@ -83,11 +85,13 @@ class ScriptRun:
             cache = resources.enter_context(self._storage.using_cache(self._launch.home))
             seccomp = resources.enter_context(memory_file(script_program()))
             terminal = Terminal(resources)
+            resources.callback(self._output.close)
             command = await trio.to_thread.run_sync(self._command, cache, seccomp, terminal)
             request = resources.enter_context(memory_file(self._request(secrets)))
             async with open_sandbox(command, terminal.script_end, [seccomp]) as sandbox, trio.open_nursery() as nursery:
                 sandbox.send("start", [request])
                 nursery.start_soon(self._copy_output, terminal.node_end)
+                nursery.start_soon(self._flush_output)
                 nursery.start_soon(_end_waiting_reads, terminal)
                 nursery.start_soon(self._stop_on_request, wait_for_stop)
                 with self._lifetime:
@@ -186,17 +190,18 @@ class ScriptRun:
             await trio.lowlevel.wait_readable(terminal)
             self._read_output(terminal)
 
+    async def _flush_output(self) -> None:
+        while True:
+            await trio.sleep(script_limits.LOG_REDRAW_S)
+            self._output.tick()
+
     def _read_output(self, terminal: int) -> bool:
         """Move the waiting output to the log, and return whether there was any."""
         output = b""
         with suppress(BlockingIOError):
             while len(output) < limits.PIECE_BYTES and (piece := os.read(terminal, limits.PIECE_BYTES)):
                 output += piece
-        room_bytes = max(0, script_limits.LOG_MAX_BYTES - self._log.size)
-        self._log.append(output[:room_bytes])
-        if len(output) > room_bytes:
-            limit = size_text(script_limits.LOG_MAX_BYTES)
-            self.kill("output", f"the script printed more than {limit}; print less, or write to a file")
+        self._output.write(output)
         return bool(output)
 
     async def _watch_time_and_processes(self, meter: UsageMeter) -> None:

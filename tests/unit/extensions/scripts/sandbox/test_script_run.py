@@ -266,14 +266,12 @@ def test_the_reserve_of_the_disk_is_not_offered(tmp_path, monkeypatch) -> None:
     assert Storage(tmp_path).free_bytes() < 0
 
 
-async def test_endless_output_ends_the_job(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(script_limits, "LOG_MAX_BYTES", 100_000)
-    node = ScriptNode(tmp_path)
-    job = await node.job("for _ in range(10_000): print('x' * 998)" + WAIT)
-    script_exit = await job.run()
-    assert (script_exit.cause, len(job.log)) == ("output", 100_000)
-    node.sandbox.note(job.id, script_exit.detail)
-    assert job.log.endswith("x\ncyxnode: the script printed more than 100 kB; print less, or write to a file\n")
+async def test_long_output_is_thinned_and_the_script_goes_on(tmp_path, monkeypatch) -> None:
+    for name, size in {"LOG_VERBATIM_BYTES": 10_000, "LOG_MAX_BYTES": 2 * MB, "LOG_END_BYTES": 10_000}.items():
+        monkeypatch.setattr(script_limits, name, size)
+    log = await ScriptNode(tmp_path).output("for number in range(10_000): print('x' * 994, number)")
+    assert log.startswith("x" * 994 + " 0\n") and log.endswith("x 9999\n") and len(log) <= 4 * MB
+    assert "cyxnode: The middle of the output is left out" in log
 
 
 async def test_a_systemd_scope_gets_the_limits(tmp_path, monkeypatch) -> None:
