@@ -5,11 +5,8 @@ owner. A result's blobs are hard links to its files, so a result needs no room b
 
 A result leaves these out:
 
-- `__pycache__`, the generated `.git`, and the folders of pip, uv, PyTorch and Ray in `/tmp`, without a mention.
-- A hidden or temporary file or folder directly in `~` or `/tmp`, where logins lie, without a mention. One that holds a
-  file above 10 MB, or with a model's suffix such as `.pt`, is delivered whole, except for `~/.config`, `~/.ssh`,
-  Hugging Face's token and their like.
-- Environments, links and pipes, which it names. A continued job gets the links.
+- The logins, caches and environments of `inside/not_delivered.py`, the uploaded `.git`, links and pipes. It names
+  them, and a continued job gets the links.
 - Unreadable files, and sparse files or hard links beyond 1 GiB of apparent size. The result names them and is no
   success, and the job's folder stays, so that `job sync` can read them.
 - The large files written last, if the script itself has left less than 256 MiB of the disk. The result names them and

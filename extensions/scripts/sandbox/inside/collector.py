@@ -20,27 +20,21 @@ from itertools import islice
 from typing import Any, BinaryIO, NamedTuple
 
 from . import MESSAGE_MAX_BYTES
+from .not_delivered import CACHE, ENVIRONMENT_MARKERS, ENVIRONMENT_PART, LOGIN, NODE_FOLDERS
 
 FOLDERS = "/data"  # holds the job's `files`, `home` and `tmp`
 _ARCHIVE = "more-files.tar"
-_NAMES_SHOWN = 5  # per reason for leaving files out
 _NAMES_MAX_CHARS = 360  # With its reason, a line must fit the 512 characters of a message's text.
-_ENVIRONMENT_MARKERS = {"pyvenv.cfg", "conda-meta"}
 _TAR_ENTRY_BYTES = 8_192  # at most, for a header with a long name and for padding
-_TOOL_FOLDER = re.compile(
-    r"tmp/((pip|pymp|uv)-.*|(torchinductor|torchelastic|hsperfdata)_.*|ray)|home/\.(venv|environments)"
-)
-_LOGIN = re.compile(
-    r"home/(\.(config|ssh|aws|kaggle|gnupg|kube|docker|local/share/python_keyring)"
-    r"|\.(cache/)?huggingface/(token|stored_tokens))"
-)
-_HIDDEN = re.compile(r"(home|tmp)/\.[^/]*")
 _RANDOM_NAME = re.compile(r"tmp/(tmp[a-z0-9_]{8}(\.[^/]*)?|tmp\.\w{10})")  # as from `tempfile` and `mktemp`
-_MODEL_SUFFIXES = (".pt", ".pth", ".ckpt", ".safetensors", ".gguf", ".onnx", ".h5", ".keras", ".msgpack")
+_GIT_INDEX = "files/.git/index"  # Even `git status` writes it.
+_LOGIN = "a login"
+_CACHE = "a cache"
+_UPLOADED_GIT = "the uploaded repository"
 _ENVIRONMENT = "a Python environment"
 _LINK = "a link, or not a regular file"
 _SPARSE_SCRATCH = "a sparse temporary file"
-_HARMLESS_REASONS = (_ENVIRONMENT, _LINK, _SPARSE_SCRATCH)
+_HARMLESS_REASONS = (_LOGIN, _CACHE, _UPLOADED_GIT, _ENVIRONMENT, _LINK, _SPARSE_SCRATCH)
 
 
 class _File(NamedTuple):
@@ -109,9 +103,7 @@ class Collector:
             with self._noting_errors(folder):
                 _allow(folder, stat.S_IRUSR | stat.S_IXUSR)
                 names = os.listdir(folder)
-            if "/" in folder and _ENVIRONMENT_MARKERS.intersection(names):
-                self._leave_out(folder, _ENVIRONMENT)
-                continue
+            is_environment = "/" in folder and not ENVIRONMENT_MARKERS.isdisjoint(names)
             listed_count += len(names)
             if listed_count > self._request["listed_max"]:
                 for unlisted_folder in (folder, *folders):
@@ -119,14 +111,12 @@ class Collector:
                 return
             for name in names:
                 source = f"{folder}/{name}"
-                if name == "__pycache__" or _TOOL_FOLDER.fullmatch(source) or _LOGIN.fullmatch(source):
-                    continue
                 with self._noting_errors(source):
-                    status = os.lstat(source)
-                    if _is_aside(source, status) and not self._holds_model(source):
+                    if self._is_withheld(source, is_environment):
                         continue
+                    status = os.lstat(source)
                     if stat.S_ISDIR(status.st_mode):
-                        folders += [] if source == "files/.git" and self._has_uploaded_git else [source]
+                        folders.append(source)
                     elif not stat.S_ISREG(status.st_mode):
                         self._note_link(source, status)
                     elif self._belongs(source, status):
@@ -136,18 +126,36 @@ class Collector:
                         file = _File(source, status.st_size, modified_ns, is_executable, status.st_ino)
                         yield self._path_of(source), file
 
-    def _holds_model(self, source: str) -> bool:
-        """Return whether a file, or one in a folder, has a model's size or suffix."""
-        paths = [source]
-        for path in islice(paths, self._request["listed_max"]):  # The list grows meanwhile.
-            with suppress(OSError):
-                status = os.lstat(path)
-                if stat.S_ISDIR(status.st_mode):
-                    paths += (f"{path}/{name}" for name in os.listdir(path))
-                elif "/site-packages/" not in path and (
-                    path.endswith(_MODEL_SUFFIXES) or status.st_size > self._request["large_bytes"]
-                ):
-                    return True
+    def _is_withheld(self, source: str, is_in_environment: bool) -> bool:
+        """Return whether an entry is a known login or cache, and name it unless the script has left it untouched."""
+        folder, name = os.path.split(source)
+        if source in NODE_FOLDERS:
+            return True
+        if is_in_environment and ENVIRONMENT_PART.fullmatch(name):
+            if _shown(folder) not in self._left_out[_ENVIRONMENT]:
+                self._leave_out(folder, _ENVIRONMENT)
+            return True
+        if source == "files/.git" and self._has_uploaded_git:
+            reason = _UPLOADED_GIT
+        elif LOGIN.fullmatch(source):
+            reason = _LOGIN
+        elif CACHE.fullmatch(source) or name == "__pycache__":
+            reason = _CACHE
+        else:
+            return False
+        if self._has_written_file(source):
+            self._leave_out(source, reason)
+        return True
+
+    def _has_written_file(self, source: str) -> bool:
+        sources = [source]
+        for path in islice(sources, self._request["listed_max"]):  # The list grows meanwhile.
+            status = os.lstat(path)
+            if stat.S_ISDIR(status.st_mode):
+                _allow(path, stat.S_IRUSR | stat.S_IXUSR)
+                sources += (f"{path}/{name}" for name in os.listdir(path))
+            elif status.st_size and path != _GIT_INDEX and not self._is_unchanged(path, status):
+                return True
         return False
 
     def _belongs(self, source: str, status: os.stat_result) -> bool:
@@ -229,8 +237,7 @@ class Collector:
         return {"archive": name, "archive_bytes": archive.tell(), "archived_count": archived_count}
 
     def _leave_out(self, source: str, reason: str) -> None:
-        root, _, rest = source.partition("/")
-        self._left_out[reason].append({"files": rest or ".", "home": f"~/{rest}", "tmp": f"/tmp/{rest}"}[root])
+        self._left_out[reason].append(_shown(source))
 
     @contextmanager
     def _noting_errors(self, source: str) -> Iterator[None]:
@@ -246,7 +253,7 @@ def _first_names(names: list[str]) -> str:
     """List as many whole names as fit a line of the result, and count the others."""
     shown_names = list[str]()
     for name in map(repr, sorted(names)):
-        if len(shown_names) < _NAMES_SHOWN and len(", ".join([*shown_names, name])) <= _NAMES_MAX_CHARS:
+        if len(", ".join([*shown_names, name])) <= _NAMES_MAX_CHARS:
             shown_names.append(name)
     if not shown_names:
         return f"{len(names)} with {'paths' if len(names) > 1 else 'a path'} too long to show"
@@ -254,12 +261,10 @@ def _first_names(names: list[str]) -> str:
     return ", ".join(shown_names) + (f" and {other_count} more" if other_count else "")
 
 
-def _is_aside(source: str, status: os.stat_result) -> bool:
-    """Return whether an entry of ~ or /tmp is where logins, settings and scratch files lie.
-
-    A name that a person has chosen, such as /tmp/tmp_results, lacks the private mode of a temporary file.
-    """
-    return bool(_HIDDEN.fullmatch(source) or (_RANDOM_NAME.fullmatch(source) and not status.st_mode & 0o077))
+def _shown(source: str) -> str:
+    """Return a path as the script knows it."""
+    root, _, rest = source.partition("/")
+    return {"files": rest or ".", "home": f"~/{rest}", "tmp": f"/tmp/{rest}"}[root]
 
 
 def _allow(path: str, permissions: int) -> None:
