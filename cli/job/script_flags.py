@@ -56,6 +56,6 @@ def script_flags(command: Command) -> Command:
         flag("--timeout", metavar="DURATION", text="a new time limit."),
         flag("--restart/--no-restart", default=None, text="start it again after a pause, a crash or a reboot."),
         flag("--vram", metavar="SIZE", text="require a GPU with this much memory."),
-        flag("--yes", "-y", is_flag=True, text="do not ask before a large upload or a member's first secret."),
+        flag("--yes", "-y", is_flag=True, text="allow a large upload, a new reader of the secrets, or missing files."),
         bundled("script_flags", ScriptFlags),
     )(command)

@@ -70,10 +70,18 @@ class ScriptSandbox(Protocol):
     def keep_secrets(self, job: JobId, secrets: Mapping[str, str]) -> None:
         """Store a job's secrets for all its starts, readable only by this account."""
 
-    async def unpack(self, job: JobId, manifest: Manifest, blobs: Blobs, earlier: ScriptResult | None = None) -> None:
+    async def unpack(
+        self,
+        job: JobId,
+        manifest: Manifest,
+        blobs: Blobs,
+        earlier: ScriptResult | None = None,
+        edited_paths: Collection[str] = (),
+    ) -> None:
         """Create a job's folder, unless an earlier call has completed. Raises RemoteError if it never can be.
 
-        The files of an `earlier` job are added where the manifest has none, and count as written by the script.
+        The files of an `earlier` job are added where the manifest has none, and count as written by the script. Those
+        in its archive also replace uploaded files, except for `edited_paths`.
         """
 
     def crowding_folders(self, jobs: Collection[JobId], needed_bytes: int) -> dict[JobId, int]:

@@ -68,12 +68,16 @@ def files_with(text, *homes):
 
 def test_the_first_command_of_the_guide_gives_output_files_and_a_receipt(group, monkeypatch):
     words = shlex.split(re.search(r"```sh\n(.*)", GUIDE.read_text())[1], comments=True)
-    ended = cyxnode(group.laptop, *words[1:4], "-e", "MODE=fast", "-s", "HF_TOKEN", "--output", "results", *words[4:])
+    refused = cyxnode(group.laptop, *words[1:4], "-e", "HF_TOKEN")
+    assert refused.returncode == 2 and "have not allowed them to read HF_TOKEN" in refused.stderr
+    node = re.search(r"--node (\S+),", refused.stderr)[1]
+    options = "-e", "MODE=fast", "-e", "HF_TOKEN", "--node", node, "--output", "results"
+    ended = cyxnode(group.laptop, *words[1:4], *options, *words[4:])
     assert ended.returncode == 0, ended.stderr
     assert ended.stdout == f"arguments ['--lr', '1e-4'] fast {SECRET[::-1]}\n\x1b[32mgreen\x1b[0m\n"
     (folder,) = Path("results").absolute().glob("*.files")
     assert file_names(folder) == {"out/adapter_config.json", "out/adapter_model.safetensors"}
-    for text in ("sending", "not verified", "--restart", "--checkpoints", f"cyxnode chat --model {folder}/out"):
+    for text in ("sending", "not verified", "--checkpoints", f"cyxnode chat --model {folder}/out"):
         assert text in ended.stderr
     until(lambda: not files_with(SECRET, group.laptop, group.desktop, "results"), "the secret is in no file")
 
@@ -120,6 +124,7 @@ def test_the_python_program_of_the_guide_runs_a_script_and_a_notebook(group, pro
     notebook = {"cells": [cell], "metadata": {}, "nbformat": 4, "nbformat_minor": 5}
     (project / "notebook.ipynb").write_text(json.dumps(notebook))
     program = re.search(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)[1]
+    program = program.replace('"mia"', repr(answer(group.desktop, "network", "show")["home"]["name"]))
     program += "import sys; assert 'torch' not in sys.modules"
     ended = subprocess.run(
         [sys.executable, "-c", program], env=environment(group.laptop), capture_output=True, text=True, timeout=HANG_S

@@ -10,11 +10,12 @@ from dataclasses import KW_ONLY, dataclass, field, replace
 from datetime import timedelta
 from os import PathLike
 from pathlib import Path
+from typing import ClassVar
 
 from msgspec import UNSET, structs
 
 from ....client.requester.extension import ExtensionJob
-from ....common.files import default_home
+from ....common.files import default_home, make_home
 from ....common.screen import print_notes
 from ....common.text import plain, size_text
 from ....protocol import stored
@@ -29,26 +30,29 @@ from ....protocol.scripts import Continuation, UploadDetails
 from ....scheduler.buyer.request import JobRequest, in_mb
 from ....scheduler.buyer.terms import JobTerms, parse_duration
 from .dependencies import add_lock_files, check_dependencies, dependency_files, requirement_lines
+from .edits import times_by_content
 from .entry_point import entry_point
 from .git_snapshot import git_snapshot
 from .hosts import host_warnings
 from .ignoring import parse_patterns
 from .keys import has_home_key, is_identity
-from .packing import pack_folder
+from .leaks import check_command, check_files
+from .packing import PackedFolder, pack_folder
 from .preflight import check_program, input_values, missing_files
 from .program import Program, find_program
 from .project import is_personal, named_paths, project_need
 from .recipe import EarlierJob, Recipe, working_directory
 from .request import script_request
 from .script_command import COMMIT_VARIABLE
-from .selection import IGNORED, LINKS, SECRETS, UNNAMED, Selection
+from .selection import IGNORED, SECRETS, UNNAMED, Selection
 from .sources import read_sources
 from .start_folder import subfolder_reason, typed_subfolder
-from .variables import Variables, check_text, read_variables
+from .tokens import is_secret
+from .variables import Variables, check_text, read_variables, separate_secrets
 
 PATHS_SHOWN_MAX = 5
 _HOW_TO_SEND = {
-    **dict.fromkeys((IGNORED, LINKS, SECRETS), "; --include PATH sends one"),
+    **dict.fromkeys((IGNORED, SECRETS), "; --include PATH sends one"),
     UNNAMED: "; --include PATH sends one, and --folder the whole folder",
 }
 _SIZE = re.compile(r"(?i)([0-9]{1,6}(?:\.[0-9]{1,3})?) ?([MG])(I?)B?")
@@ -61,10 +65,13 @@ class ScriptJob(ExtensionJob):
     `script` is a path or a program's name, and `args` are its arguments. `folder` is uploaded, by default the script's
     own, or the current project if the script needs it; `include` adds ignored paths and `exclude` takes patterns as in
     .gitignore. `packages` are installed first. `env` and `secrets` are a dict, or a list of names whose values come
-    from this process's environment. `timeout` is a duration such as "2h", and `vram` a size such as "12G". With
-    `restart`, the script is started again after a pause or a crash of the node. An upload above 1 GB or 20,000 files
-    needs `allow_large_upload`.
+    from this process's environment. A variable that holds a token is a secret too, and a job with secrets runs only at
+    a member whom you have accepted or name with `node`. `timeout` is a duration such as "2h", and `vram` a size such as
+    "12G". With `restart`, the script is started again after a pause or a crash of the node. An upload above 1 GB or
+    20,000 files needs `allow_large_upload`.
     """
+
+    _COMMAND: ClassVar[tuple[str, ...]] = ("submit", "script")
 
     script: str | PathLike[str]
     args: Sequence[str | PathLike[str]] = ()
@@ -73,7 +80,7 @@ class ScriptJob(ExtensionJob):
     include: Sequence[str] = ()
     exclude: Sequence[str] = ()
     packages: Sequence[str] = ()
-    env: Variables = ()
+    env: Variables = field(default=(), repr=False)
     env_file: str | PathLike[str] | None = None
     secrets: Variables = field(default=(), repr=False)
     secrets_file: str | PathLike[str] | None = None
@@ -133,7 +140,7 @@ class CheckedScript:
     def notes(self) -> list[str]:
         """Say why the folder was chosen, what is left out, and what may fail on the worker."""
         paths_by_reason = dict[str, list[str]]()
-        sent_folders = {path[: slash.start()] for path in self.selection.sizes for slash in re.finditer("/", path)}
+        sent_folders = self.selection.sent_folders()
         for path, reason in self.selection.left_out.items():
             is_partly_sent = path in sent_folders
             paths_by_reason.setdefault(reason, []).append(f"the rest of {path}" if is_partly_sent else path)
@@ -152,13 +159,14 @@ class CheckedScript:
     def request(self, identity: Path) -> JobRequest:
         """Read the files, and return the job's request. `identity` is the buyer's folder. Raises LocalError."""
         with file_errors(identity, field="home", fix="make it writable"):
-            identity.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_home(identity.parent)
+            identity.mkdir(mode=0o700, exist_ok=True)
         executables = [self.program.executable] if self.program.executable else []
-        recipe = self.recipe and structs.replace(self.recipe, submitted_ns=time.time_ns())
+        submitted_ns = time.time_ns()
         packed = pack_folder(self.selection, identity, executables)
-        earlier = self.continues
-        continuation = Continuation(job=earlier.job, submitted_ns=earlier.submitted_ns) if earlier else None
-        details = codec.encode(UploadDetails(modified_ns=packed.modified_ns, continues=continuation))
+        digests = b"".join(packed.digests)
+        recipe = self.recipe and structs.replace(self.recipe, submitted_ns=submitted_ns, file_digests=digests)
+        details = codec.encode(_upload_details(packed, self.continues))
         blobs = {**packed.blobs, cid_of(details): details}
         contents = tuple(cid for cid in blobs if cid != packed.manifest)
         order = structs.replace(self.order, manifest=packed.manifest, contents=contents)
@@ -168,28 +176,44 @@ class CheckedScript:
         return replace(request, recipe=stored.encode(recipe) if recipe else b"")
 
 
+def _upload_details(packed: PackedFolder, earlier: EarlierJob | None) -> UploadDetails:
+    if earlier is None:
+        return UploadDetails(modified_ns=packed.modified_ns)
+    times = packed.modified_ns
+    if earlier.file_digests is not None:
+        times = times_by_content(times, packed.digests, earlier.file_digests, earlier.submitted_ns)
+    return UploadDetails(modified_ns=times, continues=Continuation(job=earlier.job, submitted_ns=earlier.submitted_ns))
+
+
 def shortened_list(texts: Sequence[str]) -> str:
     more = f" and {len(texts) - PATHS_SHOWN_MAX:,} more" if len(texts) > PATHS_SHOWN_MAX else ""
     return ", ".join(texts[:PATHS_SHOWN_MAX]) + more
 
 
-def check_script(job: ScriptJob, terms: JobTerms, home: Path) -> CheckedScript:
-    """Check a job's settings, and choose its files. `home` is the cyxnode home. Raises LocalError."""
-    program = find_program(os.fspath(job.script), _path_of(job.folder))
+def check_script(job: ScriptJob, terms: JobTerms, home: Path, *, secret_env_file: Path | None = None) -> CheckedScript:
+    """Check a job's settings, and choose its files. `home` is the cyxnode home. Raises LocalError.
+
+    `secret_env_file` is the file of variables from which a rerun has read secrets.
+    """
     if isinstance(job.args, str):
         raise LocalError("is one string", field="args", fix='give a list, such as ["--lr", "1e-4"]')
-    arguments = _texts(job.args, "args", limits.ARGUMENTS_MAX - len(program.words))
+    arguments = _texts(job.args, "args")
+    packages = _texts(job.packages, "packages", limits.VARIABLES_MAX)
+    file_variables = read_variables((), _path_of(job.env_file), "env")
+    if any(map(is_secret, file_variables, file_variables.values())):
+        secret_env_file = _path_of(job.env_file)
+    variables, secrets = separate_secrets(
+        read_variables(file_variables | read_variables(job.env, None, "env"), None, "env"),
+        read_variables(job.secrets, _path_of(job.secrets_file), "secret"),
+    )
+    check_command((os.fspath(job.script), *arguments), packages, secrets)  # before any error quotes one of them
+    program = find_program(os.fspath(job.script), _path_of(job.folder))
     if arguments and program.runs == "notebook":
         raise LocalError("a notebook takes none", field="args", fix="pass values with --env, and read os.environ")
-    packages = _texts(job.packages, "packages", limits.VARIABLES_MAX)
     for package in packages:
         if not package.strip() or package.lstrip().startswith("-") or not package.isprintable():
             fix = "give one requirement, such as trl or 'transformers<5'; options belong in requirements.txt"
             raise LocalError(f"{package!r:.80} is not a package", field="packages", fix=fix)
-    variables = read_variables(job.env, _path_of(job.env_file), "env")
-    secrets = read_variables(job.secrets, _path_of(job.secrets_file), "secret")
-    if shared_names := sorted(variables.keys() & secrets.keys()):
-        raise LocalError(f"{shared_names[0]} is also a plain variable", field="secret", fix="give it only as a secret")
     if job.gpus is not None and not (type(job.gpus) is int and 1 <= job.gpus <= GPUS_MAX):
         raise LocalError(f"{job.gpus!r:.60} is not allowed", field="gpus", fix=f"a whole number from 1 to {GPUS_MAX}")
     time_limit_s = limits.TIME_LIMIT_DEFAULT_S
@@ -207,6 +231,7 @@ def check_script(job: ScriptJob, terms: JobTerms, home: Path) -> CheckedScript:
         variables=dict(variables),
         secret_names=tuple(secrets),
         secrets_file=None if job.secrets_file is None else os.fsencode(job.secrets_file),
+        secret_env_file=None if secret_env_file is None else os.fsencode(secret_env_file),
         timeout_s=None if job.timeout is None else time_limit_s,
         restart=bool(job.restart),
         vram=None if job.vram is None else str(job.vram),
@@ -215,6 +240,10 @@ def check_script(job: ScriptJob, terms: JobTerms, home: Path) -> CheckedScript:
     )
     terms = _with_device(terms, job)
     program, selection, folder_note = _choose_folder(job, program, arguments, home)
+    if secret_env_file is not None:
+        selection.withhold(secret_env_file)
+    selection.check_whole()
+    check_files(selection)
     _texts(arguments, "args", limits.ARGUMENTS_MAX - len(program.words))
     warnings = _find_mistakes(program, arguments, packages, variables | secrets, selection)
     commit = _add_git_snapshot(selection)
@@ -246,15 +275,6 @@ def script_job_request(job: ScriptJob, terms: JobTerms, identity: Path, *, is_es
     return checked.request(identity)
 
 
-def interruption_text(request: JobRequest) -> str:
-    """Say what happens to a script if its node is paused, by its owner or by a rule such as --hours."""
-    assert isinstance(request.order, ScriptOrder)
-    cause = "a pause of the node, by its owner or its rules,"
-    if request.order.restart:
-        return f"{cause} stops the script, which is then started again up to {limits.RESTARTS_MAX} times"
-    return f"{cause} ends the job; with --restart the script is started again"
-
-
 def _choose_folder(
     job: ScriptJob, program: Program, arguments: Sequence[str], home: Path
 ) -> tuple[Program, Selection, str]:
@@ -272,6 +292,8 @@ def _choose_folder(
                     return project_program, selection, note
                 obstacle = "it is large"
             except LocalError as error:
+                if need.is_certain:
+                    raise
                 obstacle = error.message
             note = f"the project is not sent, although {need.reason}: {obstacle}; --folder . asks for it"
         elif os.path.exists(os.curdir) and Path(os.path.realpath(os.curdir)) in program.folder.parents:

@@ -1,4 +1,4 @@
-"""Recognizes key files and cyxnode homes, which an upload leaves out."""
+"""Recognizes key files and cyxnode homes, which an upload leaves out. `tokens.py` finds a key inside another file."""
 
 from __future__ import annotations
 
@@ -17,15 +17,13 @@ _KEY_FILE_NAME = re.compile(
     r"|\.(npmrc|pgpass|s3cfg|boto|vault-token|comet\.config|modal\.toml)|\.?secrets\.(toml|ya?ml|json)"
     r"|(kaggle|credentials|application_default_credentials|client_secret[\w.-]*)\.json"
 )
-# Source code may quote a key and is still needed. Samples of a data set are too many to open.
+# Source code is needed even if it holds a key. Samples of a data set are too many to open.
 _NEVER_A_KEY = frozenset(
     {".py", ".ipynb", ".sh", ".md", ".rst", ".jpg", ".jpeg", ".png", ".webp", ".wav", ".flac", ".npy", ".npz", ".pt"}
 )
 _KEY_CONTENT = re.compile(
-    rb"^-----BEGIN [A-Z0-9 ]*PRIVATE KEY( BLOCK)?-----\r?$"
-    rb"|^PuTTY-User-Key-File-\d|^AGE-SECRET-KEY-1|^aws_secret_access_key *= *[\w/+]{40}"
-    rb'|"private_key": *"-----BEGIN|^ +client-key-data: *[\w/+]{40}',
-    re.MULTILINE,
+    rb"-----BEGIN (?s:.*?)PRIVATE KEY( BLOCK)?-----\r?\n|PuTTY-User-Key-File-\d|(#.*\n)*AGE-SECRET-KEY-1"
+    rb'|\{\s*"type": *"service_account"(?s:.*?)"private_key": *"-----BEGIN'
 )
 _TOKEN = re.compile(rb"(\w+ ?= ?)?[\"']?(hf_[A-Za-z]{34}|gh[pousr]_\w{36}|github_pat_\w{60,}|sk-[\w-]{40,})[\"']?")
 _KEYPAIR = re.compile(rb"\[(\s*\d{1,3}\s*,){63}\s*\d{1,3}\s*\]")
@@ -40,7 +38,7 @@ def holds_key(path: Path, *, is_folder: bool) -> bool:
     if _KEY_FILE_NAME.fullmatch(path.name):
         return True
     content = b"" if path.suffix.lower() in _NEVER_A_KEY else _small_content(path)
-    return bool(content and (_KEY_CONTENT.search(content) or _TOKEN.fullmatch(content) or _is_keypair(content)))
+    return bool(content and (_KEY_CONTENT.match(content) or _TOKEN.fullmatch(content) or _is_keypair(content)))
 
 
 def is_identity(folder: Path) -> bool:

@@ -12,11 +12,12 @@ import mmap
 import os
 import stat
 import tempfile
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
-from typing import IO
+from typing import IO, TypeVar
 
 from ....common.text import plain
 from ....protocol.envelope import codec
@@ -25,8 +26,10 @@ from ....protocol.errors import LocalError, file_errors
 from ....protocol.limits.scripts import INPUT_BLOBS_MAX, MANIFEST_MAX_BYTES
 from ....protocol.scripts import FileEntry, Manifest
 from ..ports import EMPTY_FOLDER_FILE
+from .edits import file_digest
 from .selection import READ_FIX, Selection
 
+T = TypeVar("T")
 OWN_BLOB_MIN_BYTES = 512 * 1024
 SHARED_BLOBS_MAX = 512  # Each blob costs a request, and a flush to disk on both machines.
 OWN_BLOBS_MAX = (
@@ -35,6 +38,7 @@ OWN_BLOBS_MAX = (
 SPLIT_MIN_BYTES = 32 * 1024
 MAPPED_MIN_BYTES = 32 * 1024**2  # A smaller file is copied, so that the user may edit it while the job waits.
 MAPPED_FILES_MAX = 100  # Each holds a file descriptor.
+READ_TRIES = 3  # of a file that changes while it is read
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +48,7 @@ class PackedFolder:
     manifest: str
     blobs: Mapping[str, bytes | memoryview]
     modified_ns: tuple[int, ...]  # of each file in the manifest, or 0 for a generated one
+    digests: tuple[bytes, ...]  # of each file in the manifest, as in `edits.py`
 
 
 def blob_groups(sizes: Mapping[str, int]) -> list[list[str]]:
@@ -71,6 +76,7 @@ def pack_folder(selection: Selection, scratch: Path, executables: Collection[str
     spans = dict[str, slice]()  # of the copies
     entries = list[FileEntry]()
     modified_ns = dict[str, int]()
+    digests = dict[str, bytes]()
     with (
         file_errors(scratch, field="disk", fix="free some disk space"),
         tempfile.TemporaryFile(dir=scratch) as copies,
@@ -79,19 +85,20 @@ def pack_folder(selection: Selection, scratch: Path, executables: Collection[str
             start = copies.tell()
             is_mapped = len(paths) == 1 and selection.sizes[paths[0]] >= MAPPED_MIN_BYTES
             if is_mapped and len(blobs) < MAPPED_FILES_MAX:
-                source = selection.folder / paths[0]
-                with file_errors(plain(str(source)), field="folder", fix=READ_FIX), source.open("rb") as file:
-                    view = _mapped(file)
-                    cid = _cid_of_range(file, 0, len(view))
+                view, cid = _read_unchanged(selection.folder / paths[0], _map_and_hash)
                 blobs[cid] = view
                 sizes = [len(view)]
             else:
-                sizes = [sum(map(copies.write, _read_chunks(selection.folder / path))) for path in paths]
+                sizes = [
+                    _read_unchanged(selection.folder / path, partial(_copy, copies, copies.tell())) for path in paths
+                ]
                 cid = _cid_of_range(copies, start, sum(sizes))
                 spans[cid] = slice(start, copies.tell())
             offset = 0
             for path, size in zip(paths, sizes, strict=True):
-                status = os.stat(selection.folder / path)
+                status = _status(selection.folder / path)
+                content_cid = cid if len(paths) == 1 else _cid_of_range(copies, start + offset, size)
+                digests[path] = file_digest(path, content_cid)
                 modified_ns[path] = min(max(1, status.st_mtime_ns), 2**63 - 1)
                 is_executable = path in executables or bool(status.st_mode & stat.S_IXUSR)
                 entries.append(FileEntry(path=path, size=size, cid=cid, offset=offset, is_executable=is_executable))
@@ -115,13 +122,43 @@ def pack_folder(selection: Selection, scratch: Path, executables: Collection[str
     if len(manifest) > MANIFEST_MAX_BYTES:
         raise LocalError("the list of its files is too long", field="folder", fix="pack some into an archive")
     times = tuple(modified_ns.get(entry.path, 0) for entry in entries)
-    return PackedFolder(cid_of(manifest), {cid_of(manifest): manifest, **blobs}, times)
+    file_digests = tuple(digests.get(entry.path, b"") for entry in entries)
+    return PackedFolder(cid_of(manifest), {cid_of(manifest): manifest, **blobs}, times, file_digests)
 
 
 def _generated_groups(paths: Collection[str]) -> list[list[str]]:
     """Keep git's objects apart from its index and refs, which change with the set of edited files."""
     objects = {path for path in paths if path.startswith(".git/objects/")}
     return [sorted(group) for group in (objects, set(paths) - objects) if group]
+
+
+def _read_unchanged(path: Path, read: Callable[[Path], T]) -> T:
+    """Read a file again until nothing has written to it meanwhile, since half of two versions is neither."""
+    for _ in range(READ_TRIES):
+        before = _status(path)
+        value = read(path)
+        after = _status(path)
+        if all(getattr(before, name) == getattr(after, name) for name in ("st_size", "st_mtime_ns", "st_ctime_ns")):
+            return value
+    fix = "wait until it is complete, or leave it out with --exclude"
+    raise LocalError(plain(f"{path} keeps changing while it is read"), field="folder", fix=fix)
+
+
+def _status(path: Path) -> os.stat_result:
+    with file_errors(plain(str(path)), field="folder", fix=READ_FIX):
+        return path.stat()
+
+
+def _map_and_hash(path: Path) -> tuple[memoryview, str]:
+    with file_errors(plain(str(path)), field="folder", fix=READ_FIX), path.open("rb") as file:
+        view = _mapped(file)
+        return view, _cid_of_range(file, 0, len(view))
+
+
+def _copy(copies: IO[bytes], start: int, path: Path) -> int:
+    """Write a file's content at `start`, over that of an earlier try, and return its size."""
+    copies.seek(start)
+    return sum(map(copies.write, _read_chunks(path)))
 
 
 def _read_chunks(path: Path) -> Iterator[bytes]:

@@ -29,12 +29,14 @@ class Recipe(msgspec.Struct, frozen=True, kw_only=True):
     variables: dict[str, str] = {}
     secret_names: tuple[str, ...] = ()
     secrets_file: bytes | None = None
+    secret_env_file: bytes | None = None  # the file of variables, if it holds a secret
     timeout_s: int | None = None
     restart: bool = False
     vram: str | None = None
     gpus: int | None = None
     terms: JobTerms = JobTerms()
     submitted_ns: int = 0
+    file_digests: bytes | None = None  # of the upload, as in `edits.py`. Without them, the files' times tell the edits.
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +47,7 @@ class EarlierJob:
     worker: NodeId
     job: JobId
     submitted_ns: int
+    file_digests: bytes | None
 
 
 def working_directory() -> bytes:

@@ -46,7 +46,9 @@ def check_rerun(recipe: Recipe, changes: ScriptChanges, terms: JobTerms, home: P
         raise LocalError(plain(f"was submitted in {directory}, which is gone"), field="job_id", fix=fix)
     home = home.absolute()
     with chdir(directory):
-        return check_script(_changed_job(recipe, changes), terms, home)
+        return check_script(
+            _changed_job(recipe, changes), terms, home, secret_env_file=_path_of(recipe.secret_env_file)
+        )
 
 
 def _changed_job(recipe: Recipe, changes: ScriptChanges) -> ScriptJob:
@@ -54,12 +56,16 @@ def _changed_job(recipe: Recipe, changes: ScriptChanges) -> ScriptJob:
     args = (*recipe.args, *changes.words)
     if changes.words and os.path.normpath(changes.words[0]) == os.path.normpath(script):
         args = tuple(changes.words[1:])
-    secrets_file = None if recipe.secrets_file is None else Path(os.fsdecode(recipe.secrets_file))
+    secrets_file = _path_of(recipe.secrets_file)
+    env_file = _path_of(recipe.secret_env_file)
     new_variables = read_variables(changes.env, None, "env")
     secrets = read_variables(changes.secrets, secrets_file, "secret")
+    file_variables = read_variables((), env_file, "env") if env_file and env_file.exists() else {}
     for name in recipe.secret_names:
-        if name not in secrets:
-            secrets |= _secret_from_environment(name)
+        if name in new_variables:
+            secrets[name] = new_variables.pop(name)
+        elif name not in secrets:
+            secrets |= {name: file_variables[name]} if name in file_variables else _secret_from_environment(name)
     return ScriptJob(
         script,
         args,
@@ -75,6 +81,10 @@ def _changed_job(recipe: Recipe, changes: ScriptChanges) -> ScriptJob:
         vram=changes.vram or recipe.vram,
         gpus=changes.gpus or recipe.gpus,
     )
+
+
+def _path_of(path: bytes | None) -> Path | None:
+    return None if path is None else Path(os.fsdecode(path))
 
 
 def _with_packages(earlier: Sequence[str], added: Sequence[str]) -> tuple[str, ...]:
@@ -105,13 +115,13 @@ def continuing(checked: CheckedScript, script: StoredScript, recipe: Recipe) -> 
     name = script.job_log.name
     if script.contract is None:
         raise LocalError("has never run, so it has no files", field="job_id", fix="leave out --continue")
-    earlier = EarlierJob(name, *script.contract, recipe.submitted_ns)
+    earlier = EarlierJob(name, *script.contract, recipe.submitted_ns, recipe.file_digests)
     sellers = replace(checked.terms.sellers, only=frozenset([earlier.worker]), names=())
     return replace(checked, terms=replace(checked.terms, sellers=sellers), continues=earlier)
 
 
-async def check_earlier_files(data: DataService, earlier: EarlierJob) -> str:
-    """Raise CyxError unless a job has ended, and its worker can start another with its files. Return a warning."""
+async def check_earlier_files(data: DataService, earlier: EarlierJob, *, may_lack_files: bool) -> None:
+    """Raise CyxError unless a job has ended, and its worker can start another with all its files."""
     result = await fetch_script_result(data, earlier.worker, earlier.job)
     if result is None:
         fix = f"wait for its end, or stop it with cyxnode job cancel {earlier.name}"
@@ -120,4 +130,6 @@ async def check_earlier_files(data: DataService, earlier: EarlierJob) -> str:
         fix = "its owner can run cyxnode update; for this job, copy its files into your folder, and use --include"
         raise LocalError("ran on release 0.7.0, which cannot continue a job", field="job_id", fix=fix)
     _, is_lacking, lacking = result.exit.detail.partition(LACKS)
-    return plain(f"warning: the job starts without{lacking}") if is_lacking else ""
+    if is_lacking and not may_lack_files:
+        fix = "add --yes to continue with its other files"
+        raise LocalError(plain(f"would be continued without{lacking}"), field="job_id", fix=fix)

@@ -11,10 +11,11 @@ from typing import TypedDict, Unpack
 
 import trio
 
-from ....client.requester.client import Client, check_reachable, connected, in_session
+from ....client.requester.client import Client, check_reachable, connected, home_of, in_session
 from ....client.requester.progress import JobProgress
 from ....client.requester.result import Result
 from ....client.requester.session import JobSession
+from ....client.requester.stored_limits import with_stored_limits
 from ....common.screen import print_notes
 from ....common.text import plain
 from ....protocol.errors import ExecutionFailed
@@ -22,7 +23,7 @@ from ....protocol.problems import Problem
 from ....scheduler.buyer.request import JobRequest, Stage
 from ....scheduler.buyer.terms import terms_of
 from .following import wait_with_output
-from .job import ScriptJob, interruption_text, script_job_request
+from .job import ScriptJob, script_job_request
 from .logs import LogReader
 from .variables import Variables
 
@@ -64,8 +65,9 @@ def run_script(
     A script that fails is returned too, with its `exit_code` and `reason`; ExecutionFailed is raised only if it has not
     run. Ctrl-C cancels the job and returns what it has written, and a second one detaches from it.
     """
-    terms = terms_of({"budget": budget, "max_cost": max_cost, "node": node, "wait": wait})
     network = client or Client()
+    given_terms = {"budget": budget, "max_cost": max_cost, "node": node, "wait": wait}
+    terms = terms_of(with_stored_limits(home_of(network), ScriptJob._COMMAND, given_terms))
     check_reachable(network)
     request = script_job_request(ScriptJob(script, args, **options), terms, network.account.folder)
     with connected(network):
@@ -85,7 +87,7 @@ def run_script(
 
 async def _submit(session: JobSession, request: JobRequest, output: Path | None) -> str:
     job = await session.submit(request, output)
-    print_notes([f"job {job} is not verified; {interruption_text(request)}"])
+    print_notes([f"job {job} is not verified"])
     return job
 
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from pathspec import GitIgnoreSpec
 
 from ....client.limits import LARGE_UPLOAD_BYTES, LARGE_UPLOAD_FILES
+from ....common.installer import shell_line
 from ....common.text import plain
 from ....protocol.errors import LocalError, file_errors
 from ....protocol.limits.scripts import INPUT_FILES_MAX
@@ -22,6 +23,8 @@ from .keys import holds_key, is_home, is_identity
 IGNORED = "ignored by .gitignore"
 EXCLUDED = "excluded"
 LINKS = "links"
+DEAD_LINKS = "links to nothing that is sent"
+LOOPS = "links that lead in a circle"
 SECRETS = "secrets"
 TOOLS = "environments and caches"
 RESULTS = "results of earlier jobs"
@@ -30,11 +33,11 @@ HOMES = "cyxnode homes"
 UNNAMED = "not named by the script"
 BAD_NAMES = "names that are too long, or have a backslash or an unprintable character"
 DOWNLOAD_MARKER = ".cyxnode-download"  # It lies in each folder into which a job's files have been downloaded.
-LINK_DEPTH_MAX = 4  # links to folders that hold further links
+LINK_DEPTH_MAX = 8  # links to folders that hold further links
 _NAMES = {
     TOOLS: re.compile(
         r"\.git|\.hg|\.svn|\.venv|\.tox|\.nox|\.pixi|\.cache|\.(mypy|pytest|ruff)_cache|\.ipynb_checkpoints"
-        r"|__pycache__|node_modules"
+        r"|__pycache__|node_modules|Icon\r|debug-core\.log"  # The last two are of macOS and of Weights & Biases.
     ),
     RESULTS: re.compile(r"[1-9A-HJ-NP-Za-km-z]{43,44}\.(files|log|manifest|exit-code|receipt\.json)(\..*)?"),
 }
@@ -59,6 +62,7 @@ class Selection:
     left_out: dict[str, str] = field(default_factory=dict)  # the reason for each path
     generated: dict[str, bytes] = field(default_factory=dict)
     named_inputs: list[str] = field(default_factory=list)  # the paths that `add_input` has added
+    included_files: set[str] = field(default_factory=set)  # the real paths of those that --include names one by one
 
     @property
     def is_large(self) -> bool:
@@ -77,34 +81,31 @@ class Selection:
         self._walk(self.folder, rules)
 
     def add_inner_links(self) -> None:
-        """Add a copy for each link whose target is uploaded, since a manifest has no links.
-
-        A link stays out if it leads to a folder that holds it, or if its copy would make the upload a large one.
-        """
-        real_paths = {
-            link: Path(os.path.realpath(self.folder / link)) for link, why in self.left_out.items() if why == LINKS
-        }
-        targets = {
-            link: self._relative(path)
-            for link, path in real_paths.items()
-            if path.is_relative_to(self.folder) and not (self.folder / link).is_relative_to(path)
-        }
-        spare_bytes = LARGE_UPLOAD_BYTES - sum(self.sizes.values())
-        spare_files = LARGE_UPLOAD_FILES - len(self.sizes)
-        if spare_bytes < 0 or spare_files < 0:  # It needs a confirmation anyway.
-            spare_bytes = LARGE_UPLOAD_BYTES
-            spare_files = INPUT_FILES_MAX - len(self.sizes) - len(self.empty_folders)
+        """Add a copy for each link whose target is uploaded, since a manifest has no links."""
+        targets = dict[str, str]()
+        for link in [path for path, why in self.left_out.items() if why == LINKS]:
+            real_path = Path(os.path.realpath(self.folder / link))
+            if real_path in (self.folder / link).parents and real_path.is_relative_to(self.folder):
+                self.left_out[link] = LOOPS
+            elif real_path.is_relative_to(self.folder) or not os.path.exists(real_path):
+                self.left_out[link] = DEAD_LINKS
+                targets |= {link: self._relative(real_path)} if real_path.is_relative_to(self.folder) else {}
+        for link, target in targets.items():
+            if target in self.empty_folders:
+                self.empty_folders.append(self._checked(self.folder / link))
+                del self.left_out[link]
+        growing_links = list[str]()
         for _ in range(LINK_DEPTH_MAX):
-            file_count = len(self.sizes)
+            growing_links = []
             for link, target in targets.items():
-                copies = self._missing_copies(link, target)
-                if copies and sum(copies.values()) <= spare_bytes and len(copies) <= spare_files:
-                    spare_bytes -= sum(copies.values())
-                    spare_files -= len(copies)
+                if copies := self._missing_copies(link, target):
+                    growing_links.append(link)
                     self.sizes |= copies
                     self.left_out.pop(link, None)
-            if len(self.sizes) == file_count:
-                return
+                    self._check_count()
+            if not growing_links:
+                break
+        self.left_out |= dict.fromkeys(growing_links, LOOPS)
 
     def _missing_copies(self, link: str, target: str) -> dict[str, int]:
         if os.path.isdir(self.folder / target):
@@ -113,9 +114,9 @@ class Selection:
             sources = [target] if target in self.sizes else []
         copies = {link + source.removeprefix(target): self.sizes[source] for source in sources}
         return {
-            path: size
+            self._checked(self.folder / path): size
             for path, size in copies.items()
-            if not (path in self.sizes or path_problem(path) or self.excluded.match_file(path))
+            if not (path in self.sizes or self.excluded.match_file(path))
         }
 
     def include(self, pattern: str) -> None:
@@ -125,14 +126,48 @@ class Selection:
         if not path.is_relative_to(self.folder):
             raise LocalError(f"{plain(pattern)} is outside the script's folder", field="include", fix=fix)
         if path.exists():
+            self.included_files.add(os.path.realpath(path))
             return self.add_named(path)
         matches = sorted(self.folder.glob(path.relative_to(self.folder).as_posix()))
         if not matches:
             raise LocalError(f"nothing matches {plain(pattern)}", field="include", fix=fix)
         for match in matches:
             parts = [part for part in (match, *match.parents) if self.folder in part.parents]
-            if not any(self._why_left_out(part, None) for part in parts):
+            reasons = {part: self._why_left_out(part, None) for part in reversed(parts)}
+            obstacles = [part for part, why in reasons.items() if why and not (why == LINKS and part in path.parents)]
+            if not obstacles:
                 self.add_named(match)
+            else:
+                self.left_out[self._relative(obstacles[0])] = reasons[obstacles[0]]
+
+    def withhold(self, path: Path) -> None:
+        """Leave out a file of secrets and its copies, unless --include has named it."""
+        real_path = os.path.realpath(path)
+        if real_path in self.included_files or not os.path.isfile(real_path):
+            return
+        size = os.path.getsize(real_path)
+        for name in [name for name, other_size in self.sizes.items() if other_size == size]:
+            if os.path.realpath(self.folder / name) == real_path:
+                del self.sizes[name]
+                self.left_out[name] = SECRETS
+
+    def check_whole(self) -> None:
+        """Raise LocalError if the upload lacks content that neither the user nor git has excluded."""
+        sent_folders = self.sent_folders()
+        for path, reason in sorted(self.left_out.items()):
+            exclusion = f"leave it out with {shell_line('--exclude', path)}"
+            if reason == BAD_NAMES:
+                self._checked(self.folder / path)
+            elif reason == LINKS and path not in sent_folders:
+                problem = f"the link {path} leads out of the upload, to {os.path.realpath(self.folder / path)}"
+                fix = f"send its content with {shell_line('--include', path)}, or {exclusion}"
+                raise LocalError(plain(problem), field="folder", fix=plain(fix))
+            elif reason == LOOPS:
+                problem = f"the link {path} leads in a circle, so it cannot be sent as a copy"
+                raise LocalError(plain(problem), field="folder", fix=plain(exclusion))
+
+    def sent_folders(self) -> set[str]:
+        return {path[: slash.start()] for path in self.sizes for slash in re.finditer("/", path)}
 
     def add_input(self, text: str) -> None:
         """Add a path that the command names, if only global patterns ignore it or it is part of an earlier download.
@@ -232,6 +267,9 @@ class Selection:
         relative_path = self._checked(path)
         self.left_out.pop(relative_path, None)
         self.sizes[relative_path] = status.st_size
+        self._check_count()
+
+    def _check_count(self) -> None:
         if len(self.sizes) + len(self.empty_folders) > INPUT_FILES_MAX:
             fix = "leave some out with --exclude or .gitignore, or pack them into an archive"
             raise LocalError(f"{self.folder} has more than {INPUT_FILES_MAX:,} files", field="folder", fix=fix)

@@ -1,4 +1,4 @@
-"""Gives a script's auction the credentials for its winner, and the warnings about that node."""
+"""Gives a script's auction the credentials for its winner, and limits one with secrets to the chosen homes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from ....scheduler.buyer.extension import KindSelling
 from ....scheduler.buyer.providers import Providers
 from ....scheduler.buyer.recorder import JobRecorder
 from ....scheduler.buyer.request import JobRequest
-from .secret_homes import SecretHomes
+from .secret_consent import chosen_sellers
 
 
 class ScriptSelling(KindSelling):
@@ -17,7 +17,7 @@ class ScriptSelling(KindSelling):
         party = providers.party
         sale.credentials = ScriptCredentials(job, party.wire.members.own_voucher, tuple(request.secrets.items()))
         if request.secrets:
-            sale.on_credentials = SecretHomes(party.journal, party.wire.members, party.me).add_home_of
+            sale.sellers = chosen_sellers(party, sale.sellers)
         effect = "start the script again afterwards" if request.order.survives_pause else "end the job (see --restart)"
         sale.on_pause_rules = lambda pauses: recorder.warn(f"its node pauses {pauses}, which would {effect}")
-        sale.known_sellers = frozenset(providers.online(request))
+        sale.known_sellers = frozenset(filter(sale.sellers.admit, providers.online(request)))

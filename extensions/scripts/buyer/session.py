@@ -1,4 +1,4 @@
-"""What a buyer's session does for a script: it warns of secrets, records the command, and downloads the files."""
+"""What a buyer's session does for a script: it guards the secrets, records the command, and downloads the files."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 from ....client.requester.extension import KindClient
-from ....client.requester.finishing import warn_of
 from ....client.requester.script_results import StoredScript
 from ....protocol.order import ScriptOrder
 from ....protocol.ports.machine import Journal
@@ -16,13 +15,12 @@ from ....scheduler.buyer.pricing import Pricing
 from ....scheduler.buyer.request import JobRequest
 from ....scheduler.data.service import DataService
 from .download import download_result
-from .secret_consent import secrets_warning
+from .secret_consent import check_consent
 
 
 class ScriptClient(KindClient):
     def on_priced(self, buyer: Pricing, request: JobRequest) -> None:
-        if warning := secrets_warning(buyer, request):
-            warn_of(warning, "name the members who may run the job, with --node or node=")
+        check_consent(buyer, request)
 
     def on_placed(self, journal: Journal, number: int, request: JobRequest) -> None:
         order = request.order

@@ -67,7 +67,11 @@ class FolderSync:
         with file_errors(self.folder, field="output", fix=DISK_FIX):
             places = local_places(self.folder, {*self.copied, *(file.path for file in files)}, is_refilled=True)
             for file in files:
-                if self.copied.get(file.path) != file and await self._copy(file, places[file.path]):
+                # A file can change and keep its size and time, so the last listing compares the digests again.
+                is_due = self.copied.get(file.path) != file or (
+                    listing.is_final and file.size <= limits.APPENDED_FILE_MAX_BYTES
+                )
+                if is_due and await self._copy(file, places[file.path]):
                     self.copied[file.path] = file
         return listing
 

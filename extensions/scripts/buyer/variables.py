@@ -10,6 +10,7 @@ from pathlib import Path
 
 from ....protocol.errors import LocalError, file_errors
 from ....protocol.limits.scripts import VALUE_MAX_CHARS, VARIABLES_MAX
+from .tokens import is_secret
 
 Variables = Mapping[str, str] | Iterable[str]
 """Values by name, or a list in which NAME=VALUE gives a value and NAME takes it from this process's environment."""
@@ -39,6 +40,17 @@ def read_variables(settings: Variables, file: Path | None, field: str) -> dict[s
     if len(variables) > VARIABLES_MAX:
         raise LocalError(f"there are more than {VARIABLES_MAX}", field=field, fix="pass only those that it needs")
     return variables
+
+
+def separate_secrets(variables: Mapping[str, str], secrets: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the plain variables, and the secrets with each variable that holds a token. Raises LocalError."""
+    plain_variables = {name: value for name, value in variables.items() if not is_secret(name, value)}
+    if shared_names := sorted(plain_variables.keys() & secrets.keys()):
+        raise LocalError(f"{shared_names[0]} is also a plain variable", field="secret", fix="give it only as a secret")
+    all_secrets = {name: value for name, value in variables.items() if name not in plain_variables} | dict(secrets)
+    if len(all_secrets) > VARIABLES_MAX:
+        raise LocalError(f"there are more than {VARIABLES_MAX}", field="secret", fix="pass only those that it needs")
+    return plain_variables, all_secrets
 
 
 def check_text(value: object, field: str, subject: str) -> None:

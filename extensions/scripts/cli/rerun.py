@@ -38,6 +38,8 @@ def rerun_script(
     show_phases()
     with pausing_collector():
         from ....client.record.repeating import unused_name
+        from ....client.requester.stored_limits import stored_limits
+        from ..buyer.job import ScriptJob
         from ..buyer.rerun import ScriptChanges, check_rerun, continuing
         from ..buyer.script_command import shell_word
 
@@ -48,6 +50,10 @@ def rerun_script(
         raise LocalError("conflicts with --continue", field="node", fix="leave it out: the files are on one node")
     new_terms = {name: value for name, value in changes.items() if name in SCRIPT_TERMS}
     terms = _changed_terms(recipe.terms, new_terms)
+    given_terms = {name: True for name in SCRIPT_TERMS if _changed_terms(terms, {name: UNSET}) != terms} | new_terms
+    if flags.continues:  # Only the earlier job's node has its files.
+        given_terms["node"] = True
+    terms = terms.updated(stored_limits(options.profile.home, ScriptJob._COMMAND, given_terms))
     if terms.name and "run_name" not in changes:
         terms = replace(terms, name=unused_name(terms.name, names))
     settings: dict[str, Any] = {field.name: getattr(flags, field.name, None) for field in fields(ScriptChanges)}

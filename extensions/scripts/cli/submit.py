@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from ....client.requester.result import Result
     from ....scheduler.buyer.request import JobRequest
     from ..buyer.job import CheckedScript
-    from ..buyer.recipe import EarlierJob
 
 SCRIPT_TERMS = ("run_name", "budget", "max_cost", "memory_mb", "region", "required_device", "node", "wait")
 DETAILS = """
@@ -63,7 +62,7 @@ class _CommandWithArguments(click.Command):
     "-e",
     multiple=True,
     metavar="NAME[=VALUE]",
-    help="Set a variable, without VALUE from your environment; repeatable.",
+    help="Set a variable, without VALUE from your environment; repeatable. One that holds a token is a secret.",
 )
 @click.option("--env-file", type=click.Path(path_type=Path), help="File of variables, with lines of NAME=VALUE.")
 @click.option(
@@ -72,7 +71,7 @@ class _CommandWithArguments(click.Command):
     "secrets",
     multiple=True,
     metavar="NAME[=VALUE]",
-    help="Like --env, but no record or receipt has the value, and the worker deletes it when the job ends.",
+    help="Like --env, but the value is in no record, and goes only to members whom you accept or name with --node.",
 )
 @click.option("--secrets-file", type=click.Path(path_type=Path), help="File of secrets, like --env-file.")
 @option(
@@ -86,7 +85,7 @@ class _CommandWithArguments(click.Command):
     "--include",
     multiple=True,
     metavar="PATH",
-    help="Also upload this ignored path, link or glob, relative to the folder; repeatable.",
+    help="Also upload this ignored path, link, glob or file with a token, relative to the folder; repeatable.",
     group=Heading.DATA,
 )
 @option(
@@ -100,7 +99,7 @@ class _CommandWithArguments(click.Command):
     "--yes",
     "-y",
     is_flag=True,
-    help="Do not ask before an upload of over 1 GB or 20,000 files, or before a member's first secret.",
+    help="Allow an upload of over 1 GB or 20,000 files, and this job's secrets for any member who can run it now.",
     group=Heading.DATA,
 )
 @option("--vram", metavar="SIZE", help="Require a GPU with this much memory, such as 12G.", group=Heading.HARDWARE)
@@ -150,8 +149,6 @@ def submit_script(options: ScriptOptions, **settings: Any) -> int:
 
 def submit_checked(checked: CheckedScript, options: ScriptOptions) -> int:
     """Send a job, or only describe it if the options say so. Returns the command's exit code."""
-    from ..buyer.job import interruption_text
-
     if options.dry_run:
         return _print_dry_run(checked, as_json=options.as_json)
     log_line(elapsed_s(), "folder" if options.estimate else "sending", checked.upload_text())
@@ -166,9 +163,8 @@ def submit_checked(checked: CheckedScript, options: ScriptOptions) -> int:
     options = options.check_network()
     request = checked.request(options.account.folder).with_terms(**options.waiting_terms)
     if options.estimate:
-        log_line(elapsed_s(), "note", interruption_text(request))
         return estimate_job(options, request)
-    return _conclude(_run(options, request, checked.continues), options, checked.terms)
+    return _conclude(_run(options, request, checked), options, checked.terms)
 
 
 def _print_dry_run(checked: CheckedScript, *, as_json: bool) -> int:
@@ -203,23 +199,24 @@ def _print_dry_run(checked: CheckedScript, *, as_json: bool) -> int:
     return 0
 
 
-def _run(options: ScriptOptions, request: JobRequest, continues: EarlierJob | None) -> Result:
+def _run(options: ScriptOptions, request: JobRequest, checked: CheckedScript) -> Result:
     """Submit the job, and show its events and its output until it ends or is handed over."""
     from ....cli.submit.cancelling import cancelling
     from ....client.requester.estimate import estimate_of
     from ....client.requester.session import open_session
     from ....client.runs.driver import Driver
-    from ....client.runs.events import Estimated, Note
+    from ....client.runs.events import Estimated
     from ....client.runs.hosts import SessionHost
     from ....client.runs.plan import RunPlan
     from ....scheduler.buyer.draft import RunCancelled
     from ..buyer.following import wait_with_output
-    from ..buyer.job import interruption_text
     from ..buyer.logs import LogReader
     from ..buyer.rerun import check_earlier_files
     from ..buyer.secret_consent import with_consent
     from .view import OutputStream, ScriptView
 
+    continues = checked.continues
+    are_nodes_named = bool(checked.recipe and checked.recipe.terms.sellers.as_given)
     results = options.results_folder()
     reader = LogReader(follows=True)
     output = OutputStream(sys.stderr if options.as_json else sys.stdout, reader.filter)
@@ -227,21 +224,19 @@ def _run(options: ScriptOptions, request: JobRequest, continues: EarlierJob | No
 
     question = trio.CancelScope()
 
-    async def ask(text: str) -> bool:
-        return options.yes or await confirm(text)
+    ask = confirm if is_at_terminal() else None
 
     async def run() -> Result:
         async with view.live_display(), open_session(options.account, view.observe) as session:
-            if continues and (warning := await check_earlier_files(session.service.purchases.records.data, continues)):
-                view.observe_run(Note(warning))
+            if continues:
+                await check_earlier_files(session.service.purchases.records.data, continues, may_lack_files=options.yes)
 
             async def place(request: JobRequest) -> str:
                 quote = await session.service.priced(request)  # `session.estimate` would wait for further nodes.
                 view.observe_run(Estimated(estimate_of(session.service, quote), request))
-                view.observe_run(Note(interruption_text(request)))
-                if options.yes or is_at_terminal():
+                if not are_nodes_named:
                     with question:
-                        quote = await with_consent(session.service, quote, ask)
+                        quote = await with_consent(session.service, quote, ask, accepts_all=options.yes)
                     if question.cancelled_caught:
                         raise RunCancelled
                 reader.name = await session.submit(quote, results, detach=options.detach)

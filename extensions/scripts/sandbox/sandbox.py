@@ -82,7 +82,14 @@ class BubblewrapScripts:
         with _disk_errors():
             write_atomically(self._storage.create(job) / _SECRETS, json.dumps(dict(secrets)).encode(), mode=0o600)
 
-    async def unpack(self, job: JobId, manifest: Manifest, blobs: Blobs, earlier: ScriptResult | None = None) -> None:
+    async def unpack(
+        self,
+        job: JobId,
+        manifest: Manifest,
+        blobs: Blobs,
+        earlier: ScriptResult | None = None,
+        edited_paths: Collection[str] = (),
+    ) -> None:
         with _disk_errors():
             folder = self._storage.create(job)
             if (folder / "files").exists():
@@ -101,7 +108,7 @@ class BubblewrapScripts:
                     self._room_deadlines_s.setdefault(job, trio.current_time() + limits.ROOM_WAIT_S)
                     raise error_type(f"the node has no room for the script's folder of {size_text(size)}")
                 self._room_deadlines_s.pop(job, None)
-                await unpack_files(folder, manifest, blobs, earlier)
+                await unpack_files(folder, manifest, blobs, earlier, edited_paths)
 
     def crowding_folders(self, jobs: Collection[JobId], needed_bytes: int) -> dict[JobId, int]:
         sizes = {job: self._storage.last_sizes.get(self._storage.job_folder(job)) or 0 for job in jobs}

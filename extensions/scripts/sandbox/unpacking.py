@@ -9,6 +9,7 @@ import json
 import os
 import shutil
 import tarfile
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -29,7 +30,9 @@ _PARTIAL = "files.partial"
 _NAME_ERRORS = (errno.ENAMETOOLONG, errno.EEXIST, errno.EINVAL, errno.EILSEQ)
 
 
-async def unpack_files(job_folder: Path, manifest: Manifest, blobs: Blobs, earlier: ScriptResult | None) -> None:
+async def unpack_files(
+    job_folder: Path, manifest: Manifest, blobs: Blobs, earlier: ScriptResult | None, edited_paths: Collection[str]
+) -> None:
     """Create the folder `files`, which appears only when it is complete. No script has seen it yet."""
     partial = job_folder / _PARTIAL
     for name in (_PARTIAL, *OUTSIDE_PREFIXES):
@@ -49,7 +52,7 @@ async def unpack_files(job_folder: Path, manifest: Manifest, blobs: Blobs, earli
             raise
         inputs[entry.path] = entry.size, path.stat().st_ctime_ns, digest
     if earlier is not None:
-        await _restore(job_folder, earlier, blobs)
+        await _restore(job_folder, earlier, blobs, edited_paths)
 
     def finish() -> None:
         write_atomically(job_folder / INPUTS, json.dumps(inputs).encode())
@@ -67,7 +70,7 @@ def _marks_empty_folder(entry: FileEntry) -> bool:
     return entry.modified_ns == 0 and not entry.size and entry.path.endswith(f"/{EMPTY_FOLDER_FILE}")
 
 
-async def _restore(job_folder: Path, earlier: ScriptResult, blobs: Blobs) -> None:
+async def _restore(job_folder: Path, earlier: ScriptResult, blobs: Blobs, edited_paths: Collection[str]) -> None:
     """Put an earlier job's files back where it has written them, unless an uploaded file is in the way."""
     for entry in earlier.files:
         if entry.path != earlier.archive:
@@ -76,7 +79,7 @@ async def _restore(job_folder: Path, earlier: ScriptResult, blobs: Blobs) -> Non
         elif (archive := await blobs.lend(entry.cid)) is None:
             raise RemoteError(f"the earlier job's {entry.path} is damaged")
         else:
-            await trio.to_thread.run_sync(_extract, job_folder, archive)
+            await trio.to_thread.run_sync(_extract, job_folder, archive, edited_paths)
     for path, target in (earlier.links or {}).items():  # They come last, so that nothing is written through one.
         with suppress(FileExistsError, NotADirectoryError):
             _place_of(job_folder, path).parent.mkdir(parents=True, exist_ok=True)
@@ -89,8 +92,8 @@ def _place_of(job_folder: Path, path: str) -> Path:
     return job_folder / roots[0] / rest if roots else job_folder / _PARTIAL / path
 
 
-def _extract(job_folder: Path, archive: bytes | memoryview | BlobFile) -> None:
-    """Extract an archive that this node's collector has written. A member replaces an older uploaded file."""
+def _extract(job_folder: Path, archive: bytes | memoryview | BlobFile, edited_paths: Collection[str]) -> None:
+    """Extract an archive that this node's collector has written. A member replaces an unedited uploaded file."""
     with (
         archive.path.open("rb") if isinstance(archive, BlobFile) else io.BytesIO(archive) as stream,
         tarfile.open(fileobj=stream, mode="r:") as tar,
@@ -100,7 +103,7 @@ def _extract(job_folder: Path, archive: bytes | memoryview | BlobFile) -> None:
             if is_plain and (content := tar.extractfile(member)) is not None:
                 path = _place_of(job_folder, member.name)
                 with suppress(FileExistsError, NotADirectoryError):
-                    if path.is_file() and int(path.stat().st_mtime) < member.mtime:
+                    if path.is_file() and member.name not in edited_paths:
                         path.unlink()
                     with _new_file(path, is_executable=bool(member.mode & 0o100)) as file:
                         shutil.copyfileobj(content, file)

@@ -29,17 +29,25 @@ class Upload:
     manifest: Manifest
     details: UploadDetails | None
 
+    @property
+    def edited_paths(self) -> frozenset[str]:
+        """The files that differ from the continued job's upload. The buyer marks them by their times."""
+        if self.details is None or self.details.continues is None:
+            return frozenset()
+        times = zip(self.manifest.files, self.details.modified_ns, strict=True)
+        return frozenset(entry.path for entry, time_ns in times if time_ns > self.details.continues.submitted_ns)
+
     def beside(self, earlier: ScriptResult | None) -> Manifest:
-        """Return the files with their times, without those of which an earlier job has written a later version."""
+        """Return the files with their times, without the unedited ones that an earlier job has written."""
         if self.details is None:
             return self.manifest
         written_paths = {entry.path for entry in earlier.files} if earlier else set()
-        submitted_ns = self.details.continues.submitted_ns if self.details.continues else 0
+        replaced_paths = written_paths - self.edited_paths
         return Manifest(
             files=tuple(
                 replace(entry, modified_ns=modified_ns)
                 for entry, modified_ns in zip(self.manifest.files, self.details.modified_ns, strict=True)
-                if entry.path not in written_paths or modified_ns > submitted_ns
+                if entry.path not in replaced_paths
             )
         )
 

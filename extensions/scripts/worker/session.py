@@ -123,7 +123,7 @@ class ScriptSession:
                 nursery.start_soon(self._cancel_at_stop, preparation)
                 upload = await read_upload(self.order, self._blobs)
                 earlier = await read_earlier_result(self._stored.earlier_result, self._blobs)
-                await sandbox.unpack(self.job, upload.beside(earlier), self._blobs, earlier)
+                await sandbox.unpack(self.job, upload.beside(earlier), self._blobs, earlier, upload.edited_paths)
                 await self.make_room()
                 nursery.cancel_scope.cancel()
         if self._stopping.is_set():

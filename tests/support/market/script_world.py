@@ -80,7 +80,7 @@ class SleepingSandbox:
     def keep_secrets(self, job, secrets):
         self.secrets[job] = dict(secrets)
 
-    async def unpack(self, job, manifest, blobs, earlier=None):
+    async def unpack(self, job, manifest, blobs, earlier=None, edited_paths=()):
         assert await blobs.read(manifest.files[0].cid) == SOURCE
         earlier_files = {entry.path: await blobs.read(entry.cid) for entry in earlier.files} if earlier else {}
         self.folders.setdefault(job, earlier_files)

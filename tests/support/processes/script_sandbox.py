@@ -97,6 +97,7 @@ class ScriptNode:
         *,
         home: bytes = HOME,
         earlier: ScriptResult | None = None,
+        edited_paths: tuple[str, ...] = (),
         **order_fields,
     ) -> Job:
         """Upload `files`, with `script` as main.py, in one shared blob."""
@@ -114,7 +115,7 @@ class ScriptNode:
         job_id = JobId(os.urandom(32))
         launch = ScriptLaunch(job=job_id, home=home, order=order, slots=(SLOT,), time_limit_s=3_600, restarts=0)
         job = Job(self, launch, Manifest(files=tuple(entries)))
-        await self.sandbox.unpack(job_id, job.manifest, self.blobs, earlier)
+        await self.sandbox.unpack(job_id, job.manifest, self.blobs, earlier, edited_paths)
         return job
 
     async def output(self, script: str = "", files: Mapping[str, str | bytes] = {}, **options) -> str:

@@ -24,21 +24,18 @@ def checked(folder, *args, **settings):
     return check_script(ScriptJob(folder / "train.py", args, **settings), JobTerms(), folder / "state")
 
 
-def test_secrets_environments_links_and_earlier_results_stay_here(tmp_path):
+def test_secrets_environments_and_earlier_results_stay_here(tmp_path):
     private_names = [
         ".env", ".env.local", ".git/config", "env/pyvenv.cfg", "__pycache__/a.pyc", "state/home.json", "tokens.txt",
         "old/key.json", "old/journal/1", f"out/{JOB}.files/model.bin", f"out/{JOB}.log",
     ]  # fmt: skip
     folder = write_files(tmp_path / "project", dict.fromkeys([*private_names, "src/model.py"], "A=1"))
-    (folder / "link").symlink_to(write_files(tmp_path, {"outside": "private"}) / "outside")
-    (folder / "loop").symlink_to(folder)
     os.mkfifo(folder / "pipe")
     script = checked(folder, secrets_file=folder / "tokens.txt")
     assert set(script.selection.sizes) == {"train.py", "src/model.py"}
-    assert "not sent (links): link, loop; --include PATH sends one" in script.notes()
     assert "not sent (special files): pipe" in script.notes()
     with_all = checked(folder, include=["**/*"], secrets_file=folder / "tokens.txt")
-    assert set(with_all.selection.sizes) == {"train.py", "src/model.py", "link"}
+    assert set(with_all.selection.sizes) == {"train.py", "src/model.py"}
     with pytest.raises(LocalError, match="holds keys or secrets"):
         checked(folder, include=["state/home.json"])
 
@@ -107,7 +104,7 @@ ORDINARY_FILES = {
     "ca.pem": pem("CERTIFICATE"),
     "public.key": pem("PUBLIC KEY"),
     "digit.json": json.dumps(list(range(64))),
-    "parse.py": f'EXAMPLE = """\n{pem("PRIVATE KEY")}"""',
+    "parse.py": f'TOO_SHORT = """\n{pem("PRIVATE KEY")}"""',
     "grid.env/maze.txt": "",
     "pages/home.json": "{}",
 }
@@ -147,7 +144,7 @@ def test_a_link_to_something_uploaded_arrives_as_a_copy(tmp_path):
     folder = write_files(tmp_path / "project", files)
     links = {
         "all": "configs", "default.yaml": "configs/a.yaml", "chain": "default.yaml", "configs/more": "../common",
-        "configs/up": "..", "key": "configs/prod.env", "x": "data/x", "old": "common", "gone": "no", "self": "self",
+        "key": "configs/prod.env", "x": "data/x", "old": "common", "gone": "no", "self": "self",
     }  # fmt: skip
     for name, target in links.items():
         (folder / name).symlink_to(target)
@@ -157,19 +154,62 @@ def test_a_link_to_something_uploaded_arrives_as_a_copy(tmp_path):
     assert sent == {name: (folder / name).read_bytes() for name in names}
 
 
-def test_a_copy_for_a_link_never_makes_an_upload_large(tmp_path):
+def test_a_copy_for_a_link_may_make_an_upload_large(tmp_path):
     with (tmp_path / "step-9.pt").open("wb") as file:
         file.truncate(600 * 10**6)
     (tmp_path / "last.pt").symlink_to("step-9.pt")
-    assert checked(tmp_path).selection.left_out == {"last.pt": "links"}
+    script = checked(tmp_path)
+    assert "last.pt" in script.selection.sizes and script.is_large
 
 
-def test_names_arrive_as_they_are_spelled_or_are_named(tmp_path):
+@pytest.mark.parametrize(("target", "pattern"), [("a.csv", "data"), (".", "data"), (".", "data/*.csv")])
+def test_a_link_out_of_the_folder_is_sent_or_excluded_or_refuses_the_job(tmp_path, target, pattern):
+    folder = write_files(tmp_path / "project", {"train.py": ""})
+    (folder / "data").symlink_to(write_files(tmp_path / "outside", {"a.csv": "1"}) / target)
+    with pytest.raises(LocalError, match=r"the link data leads out of the upload.*--include data.*--exclude data"):
+        checked(folder)
+    assert len(checked(folder, include=[pattern]).selection.sizes) == 2
+    assert checked(folder, exclude=["data"]).selection.left_out == {"data": "excluded"}
+    assert checked(write_files(folder, {".gitignore": "data"})).selection.left_out == {"data": "ignored by .gitignore"}
+
+
+@pytest.mark.parametrize("links", [{"a/up": ".."}, {"a/next": "../b", "b/next": "../a"}])
+def test_links_in_a_circle_refuse_the_job(tmp_path, links):
+    folder = write_files(tmp_path, {"a/file": "", "b/file": ""})
+    for name, target in links.items():
+        (folder / name).symlink_to(target)
+    with pytest.raises(LocalError, match="leads in a circle"):
+        checked(folder)
+
+
+@pytest.mark.parametrize("change_count", [packing.READ_TRIES - 1, packing.READ_TRIES])
+def test_a_file_that_changes_while_it_is_read_is_read_again_or_refuses_the_job(tmp_path, monkeypatch, change_count):
+    folder = write_files(tmp_path / "project", {"model": "old" * 9})
+    versions = [b"new" * (1 + count) for count in range(change_count)]
+    read_chunks = packing._read_chunks
+
+    def read_during_a_write(path):
+        yield from read_chunks(path)
+        if path.name == "model" and versions:
+            path.write_bytes(versions.pop())
+
+    monkeypatch.setattr(packing, "_read_chunks", read_during_a_write)
+    if change_count < packing.READ_TRIES:
+        assert unpacked(checked(folder).request(tmp_path / "identity")) == {"model": b"new", "train.py": b"print(1)"}
+    else:
+        with pytest.raises(LocalError, match="model keeps changing"):
+            checked(folder).request(tmp_path / "identity")
+
+
+def test_names_arrive_as_they_are_spelled_or_are_refused(tmp_path):
     names = ["caf\u00e9", "cafe\u0301", " a b ", "-x", "数据/一.txt", "a:b*?", "🙂"]
-    impossible_names = ["Icon\r", "a\\b", "9.41\u202fAM.png"]
-    script = checked(write_files(tmp_path / "project", dict.fromkeys([*names, *impossible_names], "")))
+    script = checked(write_files(tmp_path / "project", dict.fromkeys([*names, "Icon\r"], "")))
     assert set(unpacked(script.request(tmp_path / "identity"))) == {*names, "train.py"}
-    assert set(script.selection.left_out) == set(impossible_names)
+    for number, name in enumerate(["a\\b.png", "9.41\u202fAM.png"]):
+        folder = write_files(tmp_path / str(number), {name: ""})
+        with pytest.raises(LocalError, match="rename it"):
+            checked(folder)
+        assert checked(folder, exclude=["*.png"]).selection.left_out == {name: "excluded"}
 
 
 def test_ignored_data_is_named_and_can_be_included(tmp_path):

@@ -119,10 +119,10 @@ def test_an_unknown_option_may_be_the_scripts_own(command):
     assert ended.code == 2 and "go after `--`" in ended.err
 
 
-def test_an_estimate_says_what_a_pause_does(command, monkeypatch):
+def test_an_ordinary_job_has_no_note(command, monkeypatch):
     monkeypatch.setattr(script_command.ScriptOptions, "check_network", lambda options: options)
     monkeypatch.setattr(script_command, "estimate_job", lambda options, request: 0)
-    assert "ends the job; with --restart" in command("submit", "script", "train.py", "--estimate").err
+    assert " note " not in command("submit", "script", "train.py", "--estimate").err
 
 
 def test_an_argument_of_another_type_is_named_by_its_position(home):

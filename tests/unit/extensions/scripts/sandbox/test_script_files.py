@@ -44,14 +44,21 @@ async def test_the_result_holds_what_is_new_or_changed(tmp_path) -> None:
         shutil.copy("data/large", "out/deep/copy")
         open("empty", "w").close()
         venv.create("env", symlinks=True)
+        open("env/scores", "w").write("1")
     """
     large = os.urandom(2_500_000)
     job = await ScriptNode(tmp_path).job(
         script, {"helper.py": "", "edited": "old", "rewritten": "old", "data/large": large}
     )
     await job.output()
-    assert await job.collect(is_final=True) == {"edited": b"new", "empty": b"", "out/deep/copy": large}
-    assert job.log == "cyxnode: Left out of the result: 'env' (a Python environment)\n"
+    assert await job.collect(is_final=True) == {
+        "edited": b"new",
+        "empty": b"",
+        "out/deep/copy": large,
+        "env/scores": b"1",
+    }
+    assert set(job.collected.left_out) == {"'env' (a Python environment)", "'__pycache__' (a cache)"}
+    assert "cyxnode: Left out of the result: 'env' (a Python environment)\n" in job.log
     assert not job.collected.lacking
 
 
@@ -229,14 +236,13 @@ async def test_an_error_of_the_system_is_a_failure_of_the_job(tmp_path) -> None:
         await job.collect()
 
 
-async def test_what_is_saved_in_the_home_folder_or_in_tmp_arrives_without_logins_and_scratch_files(tmp_path) -> None:
+async def test_what_is_saved_in_the_home_folder_or_in_tmp_arrives_without_logins_and_caches(tmp_path) -> None:
     job = await ScriptNode(tmp_path).job("""
-        import os, socket, tempfile
+        import os, socket
         for path in ("~/model", "~/runs/first/model", "/tmp/test-run/model", "~/.netrc", "/tmp/pip-unpack-x/wheel"):
             os.makedirs(os.path.dirname(os.path.expanduser(path)), exist_ok=True)
             open(os.path.expanduser(path), "w").write(path)
-        open(tempfile.mkdtemp() + "/scratch", "w").close()
-        tempfile.mkstemp(suffix=".json")
+        os.mkdir("/tmp/torchinductor_job")
         socket.socket(socket.AF_UNIX).bind("/tmp/socket")
     """)
     await job.output()
@@ -245,7 +251,8 @@ async def test_what_is_saved_in_the_home_folder_or_in_tmp_arrives_without_logins
         "cyxnode-home/runs/first/model": b"~/runs/first/model",
         "cyxnode-tmp/test-run/model": b"/tmp/test-run/model",
     }
-    assert job.collected.left_out == ()
+    assert set(job.collected.left_out) == {"'~/.netrc' (a login)", "'/tmp/pip-unpack-x' (a cache)"}
+    assert not job.collected.lacking
     assert await job.node.sandbox.read_file(job.id, "cyxnode-tmp/test-run/model", 0, 4) == b"/tmp"
 
 
@@ -253,10 +260,12 @@ async def test_what_is_saved_in_the_home_folder_or_in_tmp_arrives_without_logins
     ("folder", "name", "size"),
     [
         ("'/tmp/tmp_results'", "scores.csv", 1),
-        ("tempfile.mkdtemp()", "weights", 11_000_000),
-        ("'/home/job/.cache/trainer'", "model_000020.pt", 1),
+        ("tempfile.mkdtemp()", "model.pkl", 1),
+        ("'/home/job/.cache/trainer'", "model.joblib", 1),
+        ("'/home/job/.config/trainer'", "best.yaml", 1),
         ("'/home/job/.local/share/trainer/runs/first'", "weights", 11_000_000),
-        ("'/tmp/.output'", "model.safetensors", 1),
+        ("'/tmp/.output'", "scores", 1),
+        ("'/tmp/uv-maps'", "first.png", 1),
     ],
 )
 async def test_work_in_a_hidden_or_temporary_folder_arrives(tmp_path, folder, name, size) -> None:
@@ -275,14 +284,21 @@ async def test_no_login_comes_with_a_model_and_a_sparse_scratch_file_is_no_loss(
     job = await ScriptNode(tmp_path).job("""
         import os, tempfile
         os.chdir(os.environ["HOME"])
-        for path in (".huggingface/model.pt", ".huggingface/token", ".config/a/model.pt", ".local/site-packages/a.pth"):
+        for path in (".huggingface/model.pt", ".huggingface/token", ".config/gh/hosts.yml"):
             os.makedirs(os.path.dirname(path), exist_ok=True)
-            open(path, "w").close()
+            open(path, "w").write(path)
         open(tempfile.mkdtemp() + "/buffer", "w").truncate(10**12)
     """)
     await job.output()
     assert list(await job.collect(is_final=True)) == ["cyxnode-home/.huggingface/model.pt"]
     assert job.collected.left_out and not job.collected.lacking
+
+
+async def test_a_change_of_the_uploaded_repository_is_named(tmp_path) -> None:
+    for path, left_out in ((".git/index", ()), (".git/HEAD", ("'.git' (the uploaded repository)",))):
+        job = await ScriptNode(tmp_path).job(f"open({path!r}, 'w').write('new')", {".git/HEAD": "old"})
+        await job.output()
+        assert (await job.collect(is_final=True), job.collected.left_out) == ({}, left_out)
 
 
 async def test_files_that_release_0_7_0_has_moved_into_the_store_stay_in_the_result(tmp_path) -> None:
@@ -346,19 +362,21 @@ async def test_a_job_continues_with_the_files_links_and_times_of_an_earlier_one(
     )
     script = """
         import os
-        print(*(open(path).read() for path in ("last", "edited", "/tmp/state", "data/7")), len(os.listdir("data")))
+        paths = "last", "edited", "/tmp/state", "data/6", "data/7"
+        print(*(open(path).read() for path in paths), len(os.listdir("data")))
         print(*(os.path.getmtime(path) for path in ("last", "data/8")), sorted(os.listdir()))
     """
-    job = await node.job(script, {"edited": "later", "data/7": "older than the archive's"}, earlier=earlier)
+    files = {"edited": "later", "data/6": "unedited", "data/7": "edited"}
+    job = await node.job(script, files, earlier=earlier, edited_paths=("edited", "data/7"))
     assert await job.output() == (
-        "earlier later earlier earlier 9\n1000.0 1000.0 ['data', 'edited', 'epoch3', 'last', 'main.py']\n"
+        "earlier later earlier earlier edited 9\n1000.0 1000.0 ['data', 'edited', 'epoch3', 'last', 'main.py']\n"
     )
     assert {"epoch3", "cyxnode-tmp/state", "more-files.tar"} < set(await job.collect(is_final=True))
 
 
 @pytest.mark.parametrize(
     ("folder_chars", "shown_count", "ending"),
-    [(1, 5, " and 2 more"), (100, 3, " and 4 more"), (400, 0, "7 with paths too long to show")],
+    [(1, 7, ""), (100, 3, " and 4 more"), (400, 0, "7 with paths too long to show")],
 )
 async def test_what_is_left_out_is_named_by_whole_paths_and_counted(
     tmp_path, folder_chars, shown_count, ending

@@ -17,9 +17,11 @@ from cyxnode.protocol.limits.scripts import RESTARTS_MAX
 from cyxnode.protocol.messages.queue import QueueList, QueueRequest
 from cyxnode.protocol.messages.scripts import OutputRequest, ScriptOutput
 from cyxnode.protocol.scripts import read_script_result
+from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.buyer.log.phases import JobPhase, Outcome
 from cyxnode.scheduler.buyer.queues import ask_queue
 from cyxnode.scheduler.buyer.request import Stage
+from cyxnode.scheduler.buyer.terms import JobTerms
 from cyxnode.scheduler.data.source import NotFetched
 from cyxnode.scheduler.wire.protocols import QUEUE, SCRIPT_OUTPUT
 from support.market.group_world import until
@@ -28,6 +30,7 @@ from support.market.script_world import OUTPUT, open_script_group, sleeping_scri
 
 pytestmark = pytest.mark.slow
 SECRET = "hf_0123456789abcdef"
+ON_PC0 = JobTerms(sellers=Sellers(names=("pc0",)))
 
 
 async def submit(group, request):
@@ -53,7 +56,7 @@ def pause(peer, reason="a game runs"):
 
 async def test_a_script_is_paid_for_its_seconds_and_gets_a_receipt_of_version_7(autojump_clock):
     async with open_script_group() as (group, peer):
-        result = await submit(group, sleeping_script(30, secrets={"HF_TOKEN": SECRET}))
+        result = await submit(group, sleeping_script(30, secrets={"HF_TOKEN": SECRET}, terms=ON_PC0))
         script_result = read_script_result(result.result)
         assert (result.reason, script_result.exit.has_succeeded, script_result.seconds) == ("", True, 30)
         assert [entry.path for entry in script_result.files] == ["out/model.bin"]
@@ -121,7 +124,7 @@ async def test_the_owners_time_limit_caps_the_default_and_declines_a_longer_time
 async def test_withdrawn_consent_ends_the_running_and_the_queued_job(autojump_clock):
     async with open_script_group() as (group, peer):
         running_job = await start(group, sleeping_script(500))
-        queued_job = await group.detach(sleeping_script(501, secrets={"HF_TOKEN": SECRET}))
+        queued_job = await group.detach(sleeping_script(501, secrets={"HF_TOKEN": SECRET}, terms=ON_PC0))
         assert (queued_job.entry.state, queued_job.entry.starts_at_ms) == ("queued", None)
         assert peer.kind_host.sandbox.secrets[queued_job.id] == {"HF_TOKEN": SECRET}
         assert not is_secret_stored(peer, group.buyer)
@@ -292,7 +295,7 @@ async def test_a_script_that_has_succeeded_before_its_cancellation_is_completed(
 
 async def test_a_script_that_is_cancelled_while_its_worker_is_off_keeps_its_files(autojump_clock):
     async with open_script_group() as (group, peer):
-        job = await start(group, sleeping_script(500, secrets={"HF_TOKEN": SECRET}))
+        job = await start(group, sleeping_script(500, secrets={"HF_TOKEN": SECRET}, terms=ON_PC0))
         group.world.kill(peer)
         result = await job.result(cancel=True)
         assert result.result is None and "cyxnode job checkpoint" in result.reason

@@ -1,0 +1,50 @@
+"""Refuses a job whose files or command hold a token, which the node's owner and the job's records would get."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+
+from ....common.installer import shell_line
+from ....common.text import plain
+from ....protocol.errors import LocalError, file_errors
+from .selection import READ_FIX, Selection
+from .tokens import find_in_file, find_in_text
+
+FILES_SHOWN_MAX = 5
+SECRET_MIN_CHARS = 16  # A shorter secret, such as a user's name, may be an argument by chance.
+_ARGUMENT_FIX = (
+    "pass it with --secret NAME, and read it from the environment, as in: sh -c 'python train.py --token $NAME'"
+)
+
+
+def check_command(words: Sequence[str], packages: Sequence[str], secrets: Mapping[str, str]) -> None:
+    """Raise LocalError if a command or a package's URL holds a token, or the value of a secret."""
+    package_fix = "write the package into requirements.txt with ${NAME} for the token, and add --secret NAME"
+    for texts, field, fix in ((words, "args", _ARGUMENT_FIX), (packages, "packages", package_fix)):
+        line = " ".join(texts)
+        names = (name for name, value in secrets.items() if len(value) >= SECRET_MIN_CHARS and value in line)
+        if subject := next((f"the value of {name}" for name in names), find_in_text(line)):
+            raise LocalError(f"they hold {subject}, which the job's records would keep", field=field, fix=fix)
+
+
+def check_files(selection: Selection) -> None:
+    """Raise LocalError if an uploaded file holds a token, unless --include has named that very file."""
+    findings = dict[str, str]()
+    for path in sorted(selection.sizes):
+        file = selection.folder / path
+        with file_errors(plain(str(file)), field="folder", fix=READ_FIX):
+            finding = find_in_file(file)
+        if finding is not None and os.path.realpath(file) not in selection.included_files:
+            findings[path] = f"line {finding[0]} of {path} holds {finding[1]}"
+        if len(findings) > FILES_SHOWN_MAX:
+            break
+    if findings:
+        more = "; further files hold one too" if len(findings) > FILES_SHOWN_MAX else ""
+        path = shell_line(next(iter(findings)))
+        fix = (
+            f"remove it and pass it with --secret, leave the file out with --exclude {path}, "
+            f"or let the node's owner read it with --include {path}"
+        )
+        message = "; ".join(list(findings.values())[:FILES_SHOWN_MAX]) + more
+        raise LocalError(plain(message), field="folder", fix=plain(fix))
