@@ -15,7 +15,7 @@ from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...common.extensions import part_for_kind
 from ...common.text import plain
-from ...protocol.errors import ChainUnreachable, CyxError, LocalError, RpcRefused, with_fix
+from ...protocol.errors import ChainUnreachable, CyxError, LocalError, RpcRefused, TransientError, with_fix
 from ...protocol.job_kinds import traits
 from ..options.display import current_display
 from ..options.seeding import IN_HOME, seed_options
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
     """Cancel JOB_ID. The work done so far is kept and paid. For a detached job, the command saves the
     partial result, or says what that waits for."""
-    from ...client.requester.cancelling import store_cancellation_of
+    from ...client.requester.cancelling import store_cancellation_of, undelivered_text
     from ...client.requester.job_index import open_job_index
 
     with open_job_index(profile.home, profile.name) as job_index:
@@ -58,7 +58,8 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
         if not running and job_log.job is not None:
             return _cancel_detached(account_for(profile, bootstrap, job_log), job_log)
         if job_log.job is not None and not _deliver(account_for(profile, bootstrap, job_log), job_log):
-            _warn_of_undelivered(job_log)
+            message, fix = undelivered_text(job_log.name)
+            raise TransientError(message, fix=fix)
     click.echo(f"{job_log.name} is being cancelled: see cyxnode job explain {job_log.name}")
     return None
 

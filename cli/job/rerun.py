@@ -86,15 +86,13 @@ def rerun(
     plan = replace(plan, spec=plan.spec.updated({name: changes[name] for name in new_terms}))
     modified = plan.modified_sources()
     for name, path in modified.items():
-        message = f"{path} has changed since that run"
-        if not allow_changed:
-            raise LocalError(message, field=name, fix="restore it, or add --allow-changed to use it as it is now")
-        click.echo(f"warning: {plain(message)}", err=True)
+        _check_change(f"{path} has changed since that run", name, is_allowed=allow_changed)
     click.echo(plain(f"repeating {job_log.name} with {_changes_text(plan)}"), err=True)
 
     def on_captured(prepared: PreparedJob) -> PreparedJob:
         if not modified and (names := plan.differing_inputs(prepared.order)):
-            click.echo(f"warning: these inputs have changed since that run: {', '.join(names)}", err=True)
+            message = f"these inputs have changed since that run: {', '.join(names)}"
+            _check_change(message, "job", is_allowed=allow_changed)
         assert prepared.origin is not None
         return replace(prepared, origin=replace(prepared.origin, given=plan.given))
 
@@ -105,6 +103,12 @@ def rerun(
     options = options.check()
     prepared, terms = _capture_module(plan)
     return submit_training(options, terms.name, on_captured(prepared), terms)
+
+
+def _check_change(message: str, field: str, *, is_allowed: bool) -> None:
+    if not is_allowed:
+        raise LocalError(message, field=field, fix="restore it, or add --allow-changed to use it as it is now")
+    click.echo(f"note: {plain(message)}", err=True)
 
 
 def capture_again(plan: Rerun) -> PreparedJob:

@@ -106,3 +106,12 @@ def test_the_list_marks_an_open_job_that_release_0_7_has_cancelled(command, home
         program.follow(1)
         assert ("cancelling" in command("job", "list").out) == is_pending
         assert json.loads(command("job", "list", "--json").out)["cancel_pending"] == is_pending
+
+
+def test_cancelling_a_followed_job_fails_if_it_reaches_nobody(command, home, monkeypatch):
+    join_and_buy(home, "running")
+    monkeypatch.setattr("cyxnode.client.limits.CANCEL_COMMAND_TIMEOUT_S", 0)
+    with ProgramFiles(home / "requester").joined() as programs:
+        assert programs.follow(1)
+        outcome = command("job", "cancel", base58(JOB), "--rpc", RPC, "--bootstrap", BOOTSTRAP)
+    assert outcome.code == 4 and "has not reached its worker or the chain yet" in outcome.err
