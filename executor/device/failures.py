@@ -27,6 +27,8 @@ CUDNN_MISMATCH = "CUDNN_STATUS_SUBLIBRARY_VERSION_MISMATCH"
 MIXED_CUDNN = f"PyTorch's cuDNN is mixed with another version on this machine ({CUDNN_MISMATCH})"
 MIXED_CUDNN_FIX = "uninstall the system's cuDNN, or take its folder out of LD_LIBRARY_PATH and ld.so.conf"
 _NO_MEMORY = re.compile(r"allocate|out of memory|bad_alloc|ALLOC_FAILED")
+# The allocator asks NVML while it words its out-of-memory error, and asserts if NVML refuses, as under MIG.
+_NVML_ASSERTION = re.compile(r"NVML_SUCCESS == .*CUDACachingAllocator\.cpp")
 _LIBRARY = re.compile(
     r"\b(CUDA|HIP|NCCL|NVRTC|NVML|cuDNN|cuFFT)\b|\b(CUDA|CUBLAS|CUDNN|CUFFT|CUSOLVER|CUSPARSE|NVRTC)_[A-Z]"
     r"|NVIDIA driver|deterministic implementation|could not (create|execute) a primitive$"
@@ -34,7 +36,6 @@ _LIBRARY = re.compile(
 )
 """Messages of drivers and libraries. oneDNN cannot "create a primitive" when it has no memory for its code."""
 _DEVICE_ERRORS = (
-    "OutOfMemoryError",
     "AcceleratorError",
     "CudaError",
     "DeferredCudaCallError",
@@ -59,7 +60,14 @@ class AllocationFailed(DeviceFailed):
 
 def reports_no_memory(library_message: str) -> bool:
     """Return whether a message of PyTorch, CUDA or another library reports a failed allocation."""
-    return "out of memory" in library_message or "OutOfMemoryError" in library_message
+    is_plain = "out of memory" in library_message or "OutOfMemoryError" in library_message
+    return is_plain or _NVML_ASSERTION.search(library_message) is not None
+
+
+def lacks_gpu_memory(error: BaseException) -> bool:
+    """Return whether PyTorch's allocator has refused an allocation. Use this instead of `torch.OutOfMemoryError`."""
+    is_plain = any(kind.__name__ == "OutOfMemoryError" for kind in type(error).__mro__)
+    return is_plain or (isinstance(error, RuntimeError) and _NVML_ASSERTION.search(str(error)) is not None)
 
 
 def write_failure(message: str, error: OSError) -> DiskFull | ExecutionFailed:
@@ -72,7 +80,7 @@ def device_failure(error: BaseException) -> DeviceFailed | None:
     """Return a DeviceFailed if the error's type or message shows a failure of the machine, and otherwise None."""
     line = str(error).partition("\n")[0]
     classes = {kind.__name__ for kind in type(error).__mro__}
-    if classes & {"MemoryError", "OutOfMemoryError"} or _NO_MEMORY.search(line):
+    if "MemoryError" in classes or lacks_gpu_memory(error) or _NO_MEMORY.search(line):
         return AllocationFailed(f"out of memory: {headline_of(error)}" if line else "out of memory")
     if CUDNN_MISMATCH in str(error):
         return DeviceFailed(with_fix(f"the device failed: {MIXED_CUDNN}", MIXED_CUDNN_FIX))

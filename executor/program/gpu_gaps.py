@@ -9,6 +9,7 @@ import torch
 from torch import Tensor
 from torch.utils._pytree import tree_map, tree_map_only
 
+from ..device.failures import lacks_gpu_memory
 from .dataflow import Dataflow, family_of, operands, result_specs
 from .document import Graph, GraphNode, ProgramDocument
 
@@ -28,9 +29,9 @@ def with_cpu_fallback(function: Callable[..., Any], device: torch.device) -> Cal
     def run(*args: Any, **kwargs: Any) -> Any:
         try:
             return function(*args, **kwargs)
-        except torch.OutOfMemoryError:
-            raise
-        except RuntimeError:
+        except RuntimeError as error:
+            if lacks_gpu_memory(error):
+                raise
             host_args, host_kwargs = tree_map_only(Tensor, Tensor.cpu, (args, kwargs))
         return tree_map(lambda result: result.to(device), function(*host_args, **host_kwargs))
 

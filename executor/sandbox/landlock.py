@@ -53,7 +53,6 @@ _TCP = 0b11
 _SCOPES_SINCE = 6
 _SCOPES = 0b11
 _SIGNALS = 0b10
-_9P = 0x01021997  # the file system of Windows' drives under WSL2
 _PACKAGE = Path(__file__).resolve().parents[2]
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -99,18 +98,12 @@ def restrict_to_libraries(
 
 
 def _allow(ruleset: int, paths: Iterable[str], rights: int = _READ) -> None:
-    """Grant `rights` beneath each of `paths` that exists."""
+    """Grant `rights` beneath each of `paths` that exists.
+
+    The descriptors stay open. A rule belongs to an inode, and file systems such as procfs and 9p make a new one for a
+    path that nobody has open.
+    """
     for path in filter(os.path.exists, paths):
         descriptor = os.open(path, os.O_PATH | os.O_CLOEXEC)
         path_rights = rights if os.path.isdir(path) else rights & ~_FOLDERS_ONLY
         _libc.syscall(_ADD_RULE, ruleset, _BENEATH, struct.pack("=Qi", path_rights, descriptor), 0)
-        # A rule belongs to an inode, and 9p makes a new one for each lookup of a path that nobody has open.
-        if _file_system(descriptor) != _9P:
-            os.close(descriptor)
-
-
-def _file_system(descriptor: int) -> int:
-    """Return the file system's magic number, the first field of `struct statfs`."""
-    fields = (ctypes.c_long * 32)()
-    _libc.fstatfs(descriptor, fields)
-    return int(fields[0])

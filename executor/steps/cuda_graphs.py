@@ -17,7 +17,7 @@ A worker launches the kernels individually, and logs why, if:
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache
 from typing import Any
@@ -26,6 +26,7 @@ import torch
 from torch import Tensor
 
 from ...protocol.causes import headline_of
+from ..device.failures import lacks_gpu_memory
 from ..device.notices import Notice, Notify, ignore_notice
 from ..device.transfers import transfers_for
 from ..kernels.device import DeviceKernels
@@ -130,7 +131,9 @@ class BatchGraphs:
                 if key not in self._shapes:
                     return self._first_attempt(key, state, batch, rng, share)
                 return self._replay(key, state, batch, rng)
-            except (_EagerFallback, torch.OutOfMemoryError) as reason:
+            except (_EagerFallback, RuntimeError) as reason:
+                if not (isinstance(reason, _EagerFallback) or lacks_gpu_memory(reason)):
+                    raise
                 self._fall_back(str(reason))
             self.close()  # not in the handler: its traceback holds tensors of the pool
             rng.seek(rng_position)
@@ -156,8 +159,11 @@ class BatchGraphs:
         state = self._state
         self.close()
         if shape is not None and not INTERRUPTION.requested:
-            with suppress(torch.OutOfMemoryError):
+            try:
                 self._model.attempt(state, shape.inputs, RandomStream("step"), shape.share)
+            except RuntimeError as error:
+                if not lacks_gpu_memory(error):
+                    raise
 
     def _largest_shape_key(self) -> object:
         return max(self._shapes, key=lambda key: self._shapes[key].size)
@@ -225,7 +231,9 @@ class BatchGraphs:
                 start_event = _recorded_event()
                 result = self._model.attempt(state, batch, rng, share)
                 end_event = _recorded_event()
-        except torch.OutOfMemoryError:
+        except RuntimeError as error:
+            if not lacks_gpu_memory(error):
+                raise
             return None
         eager_run = _EagerRun(self._digest(result), rng.position, start_event.elapsed_time(end_event))
         del result

@@ -24,6 +24,7 @@ from ...protocol.precision import PRECISIONS
 from ...protocol.problems import Problem
 from ...protocol.units import Precision
 from . import checks, models
+from .allocation import check_failed_allocation
 from .comparison import Comparison
 from .cudnn import check_cudnn
 from .extension import GpuChecks
@@ -135,6 +136,7 @@ class GpuExamination:
                 "kernels", not fallback, fallback or "BLAKE3, Philox and dequantization match the host's libraries"
             )
             await self.check("cuDNN", check_cudnn(device))
+            await self.check("a failed allocation", check_failed_allocation(device))
         else:
             self.skip("kernels, cuDNN and CUDA graphs", "they need a GPU")
         for part in parts(GpuChecks):

@@ -30,9 +30,6 @@ def test_an_interpreter_that_was_started_by_a_relative_path_keeps_bubblewrap(tmp
 KEPT_OPEN = """
 import os
 from cyxnode.executor.sandbox import landlock
-folder = os.open(".", os.O_PATH)
-landlock._9P = landlock._file_system(folder) + {other}
-os.close(folder)
 assert landlock.restrict_to_libraries(os.getcwd())
 def is_here(number):
     try:
@@ -44,16 +41,10 @@ print(sum(map(is_here, range(64))))
 
 
 @pytest.mark.skipif(not landlock.version(), reason="this kernel has no Landlock")
-@pytest.mark.parametrize(("other", "open_count"), [(0, 1), (1, 0)], ids=["9p", "another file system"])
-def test_a_folder_that_landlock_allows_stays_open_on_9p_alone(tmp_path, other, open_count):
-    """Mounting 9p takes a server and privileges, so this folder's file system is declared to be it."""
-    assert int(output(sys.executable, KEPT_OPEN.format(other=other), tmp_path)) == open_count
-
-
-def test_file_systems_are_identified_by_their_magic_numbers():
-    folder = os.open("/proc", os.O_PATH)
-    assert landlock._file_system(folder) == 0x9FA0
-    os.close(folder)
+@pytest.mark.parametrize("is_procfs", [False, True])
+def test_a_folder_that_landlock_allows_stays_open(tmp_path, is_procfs):
+    """The kernel then cannot drop its inode, and with it the rule."""
+    assert int(output(sys.executable, KEPT_OPEN, "/proc/sys/vm" if is_procfs else tmp_path)) == 1
 
 
 @pytest.mark.parametrize(("opened", "refuses"), [(3, False), (2, True)])

@@ -1,0 +1,24 @@
+"""The check of `cyxnode doctor --gpu` that a full GPU is recognized as one."""
+
+from __future__ import annotations
+
+import torch
+
+from ...executor.device.failures import lacks_gpu_memory
+from ...protocol.causes import headline_of
+from ...protocol.problems import Problem
+from .checks import Outcome
+
+IMPOSSIBLE_BYTES = 2**50
+
+
+async def check_failed_allocation(device: torch.device) -> Outcome:
+    """Ask for more memory than any GPU has. Jobs wait for memory only if that error is recognized."""
+    try:
+        torch.empty(IMPOSSIBLE_BYTES, dtype=torch.uint8, device=device)
+    except RuntimeError as error:
+        if lacks_gpu_memory(error):
+            return True, "it is recognized as a lack of GPU memory"
+        text = f"it is not recognized, so jobs would fail instead of waiting for memory: {headline_of(error)}"
+        return False, Problem.with_fix(text, "report this result")
+    return True, "the driver has granted more memory than the GPU has, so no allocation fails at once"
