@@ -32,10 +32,12 @@ T = TypeVar("T")
 _METHOD_NOT_FOUND = -32601
 _PREFLIGHT_FAILURE = -32002
 _BEHIND = (-32004, -32014, -32016)
-_UNHEALTHY = (-32603, -32005, -32019)
+_INTERNAL_ERROR = -32603
+_UNHEALTHY = (_INTERNAL_ERROR, -32005, -32019)
 _RATE_LIMITED = (429, -32429)  # some providers say it inside an HTTP 200
 _CYX_FAUCET_METHODS = ("cyx_requestTokens", "cyx_fundPurse")
-_WRITES = ("sendTransaction", "requestAirdrop", *_CYX_FAUCET_METHODS)
+_AIRDROP = "requestAirdrop"
+_WRITES = ("sendTransaction", _AIRDROP, *_CYX_FAUCET_METHODS)
 _HTTP_REFUSALS = (400, 401, 402, 403, 405, 410, 413, 501)
 _HTTP_OUTAGES = (502, 503, 504)
 _HTTP_HINTS = {
@@ -95,6 +97,13 @@ class RpcCaller:
             except _RateLimited:
                 wait_s = _retry_after_s(reply.headers, RETRY_AFTER_DEFAULT_S * 2**tries)
                 tries = tries + 1
+                if request.method == _AIRDROP:
+                    # A faucet has a limit of its own, which must pause no other call. Only a stated, short wait helps.
+                    wait_s = _retry_after_s(reply.headers, math.inf)
+                    if tries == RATE_LIMITED_TRIES or wait_s > RETRY_AFTER_MAX_S:
+                        raise self._faucet_refusal(_message_of(reply)) from None
+                    await trio.sleep(wait_s)
+                    continue
                 await self._limiter.back_off(min(wait_s, RETRY_AFTER_MAX_S))
                 if tries == RATE_LIMITED_TRIES or wait_s > RETRY_AFTER_MAX_S:
                     raise ChainUnreachable(self._http_text(429)) from None
@@ -140,6 +149,8 @@ class RpcCaller:
             return _RateLimited()
         if error.code in _BEHIND:
             return RpcBehind(f"{self._name} is behind: {message}")
+        if error.code == _INTERNAL_ERROR and method == _AIRDROP:  # The faucet has run dry.
+            return self._faucet_refusal(error.message)
         if error.code in _UNHEALTHY:
             return _ServerDown(f"{self._name} is unhealthy: {message}")
         if error.code == _METHOD_NOT_FOUND and method in _CYX_FAUCET_METHODS:
@@ -151,6 +162,10 @@ class RpcCaller:
             outcome = msgspec.convert(error.data, SimulationOutcome)
             return TransactionFault(outcome.err, logs=outcome.logs or ())
         return ChainRejected(message)
+
+    def _faucet_refusal(self, message: str) -> ChainRejected:
+        text = f"the faucet of {self._name} refuses: {shortened(self._redact(message), _MESSAGE_MAX_CHARS)}"
+        return ChainRejected(text, fix="try again later; for devnet and testnet, https://faucet.solana.com has SOL too")
 
     def _http_text(self, status: int) -> str:
         hint = _HTTP_HINTS.get(status, "")
@@ -168,6 +183,14 @@ class _RateLimited(Exception):
 
 class _ServerDown(Exception):
     """The server did not respond, is unhealthy, or is unreachable behind its proxy."""
+
+
+def _message_of(reply: HttpResponse) -> str:
+    """Return the message of a refusal, whose body is a JSON-RPC error or plain text."""
+    with suppress(msgspec.MsgspecError, RecursionError):
+        if (error := msgspec.json.decode(reply.body, type=RpcResponse).error) is not None:
+            return error.message
+    return " ".join(reply.body.decode(errors="replace").split()) or f"HTTP {reply.status}"
 
 
 def _retry_after_s(headers: Mapping[str, str], default_s: float) -> float:

@@ -21,7 +21,7 @@ class EndpointBehavior:
     latency: int = 0
     """Round-trip time of a call in milliseconds. With any latency, a transaction lands one or two slots later."""
     rate_limit: int = 0
-    """Calls in 10 seconds from one address, of which 40% may be of one method."""
+    """Calls in 10 seconds from one address, of which 40% may be of one method, and 10% of a history method."""
     slot_ms: int | None = None
     """The slot time, if it is not the cluster's own."""
     version_1: float = 0.0

@@ -37,7 +37,7 @@ from ..local.history import TransactionRecord
 from ..server.http import answer
 from ..server.methods import RpcMethods
 from .behavior import EndpointBehavior
-from .rate_limit import METHOD_SHARE_PERCENT, WINDOW_S, CallWindow
+from .rate_limit import WINDOW_S, CallWindow
 from .snapshots import FINALIZED_AFTER_SLOTS, SlotArchive, SlotSnapshot
 from .version_1 import send_version_1
 
@@ -214,7 +214,7 @@ class PublicEndpoint:
         now_s = trio.current_time()
         if limit:
             if address not in self._windows:
-                self._windows[address] = CallWindow(limit, math.ceil(limit * METHOD_SHARE_PERCENT / 100))
+                self._windows[address] = CallWindow.public(limit)
             window = self._windows[address]
             refusal = window.admit(methods, now_s)
             headers = window.headers(methods[0])

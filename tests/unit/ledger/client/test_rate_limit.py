@@ -15,7 +15,7 @@ from cyxnode.ledger.client.rate_limit import RateLimiter
 from cyxnode.ledger.client.transport import HttpResponse
 from cyxnode.ledger.endpoint.behavior import parse_behavior
 from cyxnode.ledger.endpoint.endpoint import InMemoryTransport, PublicEndpoint
-from cyxnode.protocol.errors import ChainUnreachable, LocalError, RpcRefused
+from cyxnode.protocol.errors import ChainRejected, ChainUnreachable, LocalError, RpcRefused
 from support.chain.ledger_world import make_cluster
 
 ORIGIN = "https://rpc.example"
@@ -151,6 +151,29 @@ async def test_retry_after_holds_back_every_client_of_the_budget(headers, waited
 async def test_endless_429s_end_in_an_error_that_names_the_setting(autojump_clock):
     with pytest.raises(ChainUnreachable, match="--rpc-rate-limit"):
         await JsonRpc(Scripted(*[HttpResponse(200, b'{"error": {"code": 429}}')] * 9), "rpc").genesis_hash()
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [
+        HttpResponse(429, b'{"error": {"code": 429, "message": "Use the web faucet."}}', {"retry-after": "86400"}),
+        HttpResponse(429, b"Use the web faucet."),
+        HttpResponse(200, b'{"error": {"code": 429, "message": "Use the web faucet."}}'),
+        HttpResponse(200, b'{"error": {"code": -32603, "message": "Use the web faucet."}}'),
+    ],
+)
+async def test_a_faucets_refusal_shows_its_message_and_holds_nobody_back(reply, autojump_clock):
+    rpc = JsonRpc(Scripted(GENESIS, reply), "rpc")
+    await rpc.genesis_hash()
+    with pytest.raises(ChainRejected, match="faucet of rpc refuses: Use the web faucet"):
+        await rpc.request_airdrop(bytes(32), 1)
+    await rpc.genesis_hash()
+    assert trio.current_time() == 0
+
+
+async def test_an_airdrop_waits_for_a_short_limit(autojump_clock):
+    replies = HttpResponse(429, b"", {"retry-after": "2"}), HttpResponse(200, b'{"result": "signature"}')
+    assert await JsonRpc(Scripted(*replies), "rpc").request_airdrop(bytes(32), 1) == "signature"
 
 
 async def test_a_method_with_a_limit_of_zero_is_refused_and_holds_nobody_back(autojump_clock):

@@ -208,6 +208,14 @@ async def test_an_address_gets_100_calls_in_10_s_and_40_of_one_method(autojump_c
     assert (await chain.endpoint.post("10.0.0.1", json.dumps(batch[:40]).encode())).status == 200
 
 
+@pytest.mark.parametrize("method", ["getSignaturesForAddress", "getTransaction", "getProgramAccounts"])
+async def test_an_address_gets_10_calls_of_a_costly_method(autojump_clock, method):
+    chain = Chain("rate-limit")
+    replies = [await chain.post(method) for _ in range(11)]
+    assert [reply.status for reply in replies] == [200] * 10 + [429]
+    assert replies[0].headers["x-ratelimit-method-limit"] == "10"
+
+
 async def test_a_version_1_transaction_is_served_only_to_clients_that_ask_for_it():
     chain = Chain("version-1=1")
     chain.fund()
