@@ -9,6 +9,7 @@ import click
 from ...client.network.invite import Invite
 from ...common import wsl
 from ...ledger.client.endpoint import origin
+from ...node.network.addresses import limited_reach
 from ...node.network.start_report import StartReport
 from ..notices import warn
 from ..options.serving import print_ready
@@ -45,6 +46,7 @@ def _text(report: StartReport, service: str) -> str:
     )
     addresses = ", ".join(f"{address.host} ({address.kind})" for address in report.addresses) or "none"
     router = f"\n  router       {report.forwarding}" if str(report.forwarding) else ""
+    reach = f"\n   {text}" if (text := limited_reach(state, report.addresses)) else ""
     return f"""\
 The network "{invite.name}" {status}. {control}.
   addresses    {addresses}{router}
@@ -54,7 +56,7 @@ The network "{invite.name}" {status}. {control}.
   faucet       {faucet}
   keys         {report.folder.path} (back this folder up, and keep it secret)
 
-1. Open TCP port{"s" * (len(ports) > 1)} {" and ".join(map(str, ports))} in your firewall.
+1. Open TCP port{"s" * (len(ports) > 1)} {" and ".join(map(str, ports))} in your firewall.{reach}
 {_how_to_join(report)}
 {_when_jobs_start(invite.min_jurors)}"""
 

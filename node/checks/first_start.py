@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from ...executor.sandbox.sandbox import choose_sandbox
 from ...ledger.client.policy import SendPolicy
-from ...protocol.hosts import is_on_loopback
 from ..config import ProviderConfig
 from .checkup import Check
 from .examination import Examination
 
-NETWORK_CHECKS = {"port", "rpc", "genesis", "clock", "peers", "reach"}
-SKIPPED_CHECKS = {"key", "program", "wallet", "wsl", "dht", "hosts"}
+NETWORK_CHECKS = {"rpc", "genesis", "clock", "peers"}
+# `up` creates the key and checks the funds itself, prints the settings of WSL2, and looks up the scripts' hosts. The
+# running node reports who can reach it, after it has asked the router for its port.
+SKIPPED_CHECKS = {"key", "program", "wallet", "wsl", "dht", "hosts", "port", "reach"}
 
 
 def first_start_checks(options: ProviderConfig, policy: SendPolicy, *, network: bool) -> list[Check]:
@@ -21,14 +22,10 @@ def first_start_checks(options: ProviderConfig, policy: SendPolicy, *, network: 
         skipped |= {"gpu"}
     if "gpu" in skipped or options.judge_only:  # the check reads the saved options, and these are not saved yet
         skipped |= {"models"}
-    if options.sandbox == "landlock":  # the check would advise bubblewrap
+    if options.sandbox in ("landlock", "none"):  # the check would advise bubblewrap
         choose_sandbox(options.sandbox)
         skipped |= {"sandbox"}
-    if options.public_address:  # the checks know only the local port; the running node tests the mapped one
-        skipped |= {"port", "reach"}
     examination = Examination(
         options.profile, options.bootstrap, f"[{host}]:{port}" if ":" in host else f"{host}:{port}", policy
     )
-    if is_on_loopback(examination.addresses()):  # no other machine could connect, whatever the port
-        skipped |= {"port", "reach"}  # Skip both, because `reach` waits for `port` to finish.
     return [check for check in examination.checks() if check.name not in skipped]

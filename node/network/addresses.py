@@ -128,19 +128,24 @@ def reach_warnings(state: NetworkState, addresses: list[Address]) -> list[str]:
             f", unless Windows forwards the ports of {state.host} to it" if len(kinds) > 1 and state.host else ""
         )
         return [f"{wsl.NAT_PROBLEM}{exception} (fix: {wsl.NAT_FIX})"]
-    warnings = [
+    return [
         f"{address.host} is not an address of this machine; it may have changed (fix: unless a router forwards it "
         f"here, run again with --host {AUTO} or another address)"
         for address in addresses
         if address.kind == "lost"
     ]
+
+
+def limited_reach(state: NetworkState, addresses: list[Address]) -> str:
+    """Say who can join if that is not the whole internet, as behind most routers. Otherwise return an empty string."""
+    kinds = {address.kind for address in addresses}
     scopes = [(address.kind, ":" in address.host) for address in addresses]
-    if not warnings and "DNS name" not in kinds and ("internet", False) not in scopes:
-        conditions = {"LAN": "in the same LAN", "VPN": "on the same VPN", "internet": "with IPv6"}
-        condition = " or ".join(text for kind, text in conditions.items() if kind in kinds)
-        ports = state.peer_port if state.cluster_rpc else f"{state.rpc_port} and {state.peer_port}"
-        warnings.append(
-            f"only machines {condition} can join. For others, use a VPN such as Tailscale, or forward TCP {ports} "
-            "on your router and run again with --host PUBLIC_ADDRESS"
-        )
-    return warnings
+    if reach_warnings(state, addresses) or "DNS name" in kinds or ("internet", False) in scopes:
+        return ""
+    conditions = {"LAN": "in the same LAN", "VPN": "on the same VPN", "internet": "with IPv6"}
+    condition = " or ".join(text for kind, text in conditions.items() if kind in kinds)
+    ports = state.peer_port if state.cluster_rpc else f"{state.rpc_port} and {state.peer_port}"
+    return (
+        f"Only machines {condition} can join. For others, use a VPN such as Tailscale, or forward TCP {ports} "
+        "on your router and run again with --host PUBLIC_ADDRESS."
+    )

@@ -36,7 +36,7 @@ class StartReport:
         warnings = []
         is_remote = any(not is_loopback(address.host) for address in self.addresses)
         fix = "(fix: give members another endpoint with --invite-rpc URL)"
-        if state.cluster_rpc and secrets_in(url):
+        if state.cluster_rpc and not state.invite_rpc and secrets_in(url):
             warnings.append(f"the invite holds your RPC URL, including its API key {fix}")
         if state.cluster_rpc and is_loopback(urlsplit(url).hostname or "") and is_remote:
             warnings.append(f"the invite's RPC URL {origin(url)} works only on this machine {fix}")

@@ -175,6 +175,7 @@ def test_a_member_is_removed_while_the_network_runs_and_returns_with_its_money(t
         (("create", "--funds", "ask me"), "funds: applies only to an open network"),
         (("create", "--open", "--funds", "\x1b[2J"), "funds: is too long or has control characters"),
         (("create", "--open", "--rpc", "http://127.0.0.1:1/?api-key=0123456789"), "gives its URL to anybody"),
+        (("create", "--rpc", "http://127.0.0.1:1/?api-key=0123456789"), "would give to every member"),
         (("create", "--rpc-port", "4001"), "also the chain's port"),
         (("create", "--out", __file__), "is not this network's invite"),
     ],

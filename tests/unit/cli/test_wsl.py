@@ -6,7 +6,7 @@ from cyxnode.cli.network.options import NetworkOptions, next_state
 from cyxnode.cli.provider.startup import Startup
 from cyxnode.common import wsl
 from cyxnode.node.checks.wsl import check_wsl
-from cyxnode.node.network.addresses import advertised_addresses, reach_warnings
+from cyxnode.node.network.addresses import advertised_addresses, limited_reach, reach_warnings
 from cyxnode.node.network.interfaces import Interface, usable_addresses
 from support.harness.command_line import refused
 
@@ -28,8 +28,9 @@ def wslinfo(tmp_path, monkeypatch):
 
 def founder_warning(home, interfaces):
     state = next_state(NetworkOptions(home=home, as_json=False, until_stdin_closes=False), None)
-    (warning,) = reach_warnings(state, advertised_addresses(state, usable_addresses(interfaces), None))
-    return warning
+    addresses = advertised_addresses(state, usable_addresses(interfaces), None)
+    (text,) = reach_warnings(state, addresses) or [limited_reach(state, addresses)]
+    return text
 
 
 def test_the_nat_address_is_not_offered_as_lan(home):
@@ -37,7 +38,7 @@ def test_the_nat_address_is_not_offered_as_lan(home):
     assert "networkingMode=mirrored" in founder_warning(home, INTERFACES)
     assert "networkingMode=mirrored" in check_wsl(4002)[-1].fix
     with_vpn = [*INTERFACES, Interface("tailscale0", ("100.70.0.9",))]
-    assert founder_warning(home, with_vpn).startswith("only machines on the same VPN can join")
+    assert founder_warning(home, with_vpn).startswith("Only machines on the same VPN can join")
 
 
 def test_mirrored_mode_has_a_lan_address_behind_a_firewall(wslinfo):

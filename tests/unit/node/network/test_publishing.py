@@ -18,7 +18,7 @@ from cyxnode.ledger.client import routes
 from cyxnode.ledger.client.routes import current_url, routes_of
 from cyxnode.ledger.identity_journal import open_node_journal
 from cyxnode.ledger.private.tls import load_certificate
-from cyxnode.node.network.addresses import reach_warnings, with_host_noted
+from cyxnode.node.network.addresses import limited_reach, reach_warnings, with_host_noted
 from cyxnode.node.network.interfaces import Interface, usable_addresses
 from cyxnode.node.network.publishing import RECORD_FILE, AddressPublisher, has_only_moved
 from cyxnode.node.network.service import NetworkService
@@ -126,13 +126,14 @@ def test_the_sequence_grows_only_with_a_change(founder):
         ("192.168.1.9", "192.168.1.2", "192.168.1.9 is not an address of this machine"),
         ("11.0.0.1", "11.0.0.11", "11.0.0.1 is not an address of this machine"),
         ("11.0.0.1", "192.168.1.2", ""),
-        ("", "192.168.1.2", "only machines in the same LAN can join"),
+        ("", "192.168.1.2", ""),
     ],
 )
 def test_a_lost_or_private_address_is_named(founder, host, own, message):
     founder.interfaces = [Interface("eth0", (own,))]
     addresses = founder.start(host=host).addresses
     assert [one[: len(message)] for one in reach_warnings(founder.state, addresses)] == [message] * bool(message)
+    assert limited_reach(founder.state, addresses).startswith("Only machines in the same LAN") == (not host)
 
 
 @pytest.mark.parametrize(
