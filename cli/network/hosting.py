@@ -68,7 +68,13 @@ def _open(
 ) -> AbstractAsyncContextManager[StartReport]:
     notify = ignoring_full_disk()(partial(click.echo, err=True))
     return open_network(
-        folder, state, send_policy(), notify, new_invite=bool(options.new_invite), metrics=options.metrics
+        folder,
+        state,
+        send_policy(),
+        notify,
+        new_invite=bool(options.new_invite),
+        founder_name=options.display_name,
+        metrics=options.metrics,
     )
 
 

@@ -76,6 +76,12 @@ class NetworkOptions:
         "this machine's name",
         parse=_checked_by(check_name),
     )
+    display_name: str = setting(
+        "",
+        "Name of this home in the member list of a new network.",
+        env=False,
+        show_default="the machine's name, or that of --home",
+    )
     open: bool | None = _remembered(
         "Create a network without a member list, which anybody can join through the address of any peer.", is_flag=True
     )
@@ -203,6 +209,10 @@ def next_state(options: NetworkOptions, last: NetworkState | None) -> NetworkSta
     state = replace(state, limits=replace(state.limits.migrate(), **limits), **changes)
     _refuse_unused(options, on_cluster=bool(state.cluster_rpc))
     _check_openness(options, state)
+    is_new_url = last is None or last.cluster_rpc != state.cluster_rpc
+    if is_new_url and state.cluster_rpc and not state.invite_rpc and secrets_in(state.cluster_rpc):
+        text = "the URL seems to hold an API key, which the invite would give to every member"
+        raise LocalError(text, field="rpc", fix="add --invite-rpc with the URL for members, which may be the same")
     if state.cluster_rpc and state.min_jurors < JURORS_MIN:
         text = f"a network on a cluster needs at least {JURORS_MIN}"
         raise LocalError(text, field="min-jurors", fix="leave it out, or run a private chain (no --rpc)")

@@ -26,6 +26,7 @@ from ...node.owner.chosen_hours import describe_override, forget_chosen_hours
 from ...node.process import NodeProcess
 from ...node.reachability import reachability_line
 from ...node.status.extension import script_consent, scripts_text
+from ...node.status.page.key import KEY_FILE, dashboard_line
 from ...protocol.contract.footprint import mbit_text
 from ...protocol.limits.deal import LEAVING_S
 from ...protocol.units import base58, format_cyx
@@ -201,6 +202,7 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
     if options.price_rule is not None:
         price = f", at the prices of {plain(str(options.price_rule))}"
     folder = options.profile.home / options.profile.name
+    key_file = str((folder / KEY_FILE).absolute())
     hours_override = describe_override(folder, options.owner.hours)
     script_homes, damaged_consent = script_consent(folder) if node.settings.provider else ((), ())
     lines = [
@@ -224,7 +226,7 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
         *filter(None, [str(provider.forwarding)]),
         reach,
         *(served.report_lines() if served else ()),
-        f"dashboard {url}",
+        dashboard_line(url, key_file),
         *([f"metrics {url}/metrics"] if options.metrics else ()),
     ]
     fields: dict[str, Any] = dict(
@@ -237,6 +239,7 @@ def report_ready(options: NodeConfig, provider: Provider, cannot_sell: str = "")
         slots=[asdict(slot) for slot in node.offers.slot_status()],
         metrics=url if options.metrics else "",
         dashboard=url,
+        dashboard_key_file=key_file,
         reach=reach,
         upnp=str(provider.forwarding),
         models=served.report_json() if served else [],

@@ -18,6 +18,7 @@ from ...node.owner.chosen_hours import choose_hours
 from ...node.process import ProcessRecord
 from ...node.saved_choices import SavedChoices
 from ...node.status.extension import script_consent, scripts_text
+from ...node.status.page.key import dashboard_line
 from ...protocol.errors import LocalError
 from ..node.settings import options_given
 from ..options.configured import JOIN_RESULT, config_for, file_values
@@ -135,6 +136,10 @@ def summary(record: ProcessRecord, state: str) -> list[str]:
         *([f"warning: {status['sleep_warning']}"] if status.get("sleep_warning") else []),
         *([plain(scripts_text(status["scripts_from"]))] if status.get("scripts_from") else []),
         *([price] if current_display().shows_prices else []),
-        *([f"dashboard {status['dashboard']}"] if status.get("dashboard") else []),
+        *(
+            [dashboard_line(status["dashboard"], status.get("dashboard_key_file", ""))]
+            if status.get("dashboard")
+            else []
+        ),
         "`cyxnode status` shows what it does, and `cyxnode down` stops it",
     ]

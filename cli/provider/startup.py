@@ -35,7 +35,7 @@ from ...protocol.hosts import is_on_loopback
 from ...protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ...protocol.slots import main_slot
 from ...protocol.units import MicroCyx, format_cyx
-from ..chain.session import open_wallet
+from ..chain.session import on_terminal, open_wallet
 from ..node.consent import confirm, confirm_replacement
 from ..node.listening import FIRST_PORT, PORTS_TRIED
 from ..node.run import check_machine_settings, serve
@@ -227,7 +227,9 @@ class Startup:
         if not options.faucet:
             staking.check_funds(plan)
         is_play_money = options.local or bool(token_of(options.profile.rpc))  # Only a private chain has a token.
-        if current_display().shows_prices or not is_play_money:
+        display = current_display()
+        # A saved --rate shows prices in a group too, and must not keep the studio from starting the node.
+        if display.policy.shows_prices or not is_play_money or (display.shows_prices and on_terminal()):
             confirm(plan, partial(click.echo, err=True), yes=options.yes)
         if options.faucet:
             staking.check_funds(trio.run(partial(self._plan_stake, top_up=True)))

@@ -54,12 +54,13 @@ class ChildFailed(CyxError):
 
 @asynccontextmanager
 async def open_child(
-    name: str, arguments: list[str], home: Path, *, isolated: bool = False
+    name: str, arguments: list[str], home: Path, *, isolated: bool = False, waits: bool = True
 ) -> AsyncIterator[ChildProcess]:
     """Start `cyxnode ARGUMENTS --json --until-stdin-closes`, yield when it is ready, and stop it on exit.
 
     The child gets its own process group, which can be signalled as a whole. An `isolated` child does not inherit the
-    environment variables that set options, because those are meant for the user's own node and network.
+    environment variables that set options, because those are meant for the user's own node and network. Without
+    `waits`, it is yielded at once and has no facts.
     """
     log = home / f"{name}.log"
     with file_errors(log, field="home", fix="choose a writable --home"):
@@ -70,13 +71,13 @@ async def open_child(
         process = subprocess.Popen(  # noqa: ASYNC220 - must be the main thread: a parent-death signal follows the thread
             [*command, *arguments, "--json", "--until-stdin-closes"],
             stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
+            stdout=subprocess.PIPE if waits else subprocess.DEVNULL,
             stderr=sink,
             env=environment,
             start_new_session=True,
         )
     try:
-        yield ChildProcess(name, process, await _ready_line(name, process, log), log)
+        yield ChildProcess(name, process, await _ready_line(name, process, log) if waits else {}, log)
     finally:
         with trio.CancelScope(shield=True):
             await stop(process)

@@ -61,11 +61,12 @@ class ListedAdmission:
         warn: Callable[[str], None],
         *,
         new_invite: bool,
+        founder_name: str = "",
     ) -> None:
         self._folder = folder
         self._home = folder.path.parent
         self._access = access
-        self._registry = MemberRegistry(folder, state, warn)
+        self._registry = MemberRegistry(folder, state, warn, founder_name)
         self._home_id = home_key(self._home).node_id
         if new_invite:
             self._registry.remove_all()

@@ -80,6 +80,7 @@ async def open_network(
     notify: Callable[[str], None],
     *,
     new_invite: bool = False,
+    founder_name: str = "",
     metrics: tuple[str, int] | None = None,
 ) -> AsyncIterator[StartReport]:
     """Run the chain and the bootstrap node, write the invite, and make this home a member.
@@ -96,7 +97,7 @@ async def open_network(
         if state.is_open:
             admission = OpenAdmission(folder, state, access)
         else:
-            admission = ListedAdmission(folder, state, access, warn, new_invite=new_invite)
+            admission = ListedAdmission(folder, state, access, warn, new_invite=new_invite, founder_name=founder_name)
         state = replace(state, begins_open=False)
         folder.save(state)
         program = folder.key("program").node_id

@@ -45,7 +45,13 @@ class MemberRegistry:
     A network without a stored list gets one with the founder's home: open if it is being upgraded, otherwise closed.
     """
 
-    def __init__(self, folder: NetworkFolder, state: NetworkState, warn: Callable[[str], None] = log_warning) -> None:
+    def __init__(
+        self,
+        folder: NetworkFolder,
+        state: NetworkState,
+        warn: Callable[[str], None] = log_warning,
+        founder_name: str = "",
+    ) -> None:
         self._warn = warn
         self._folder = folder
         self._state = state
@@ -65,7 +71,7 @@ class MemberRegistry:
                 warn(f"the member list is damaged, and is kept as {path} (fix: {fix})")
             salt = b"" if state.begins_open else secrets.token_bytes(_SALT_BYTES)
             self._commit(MemberList(closed=not state.begins_open, invite_salt=salt))
-        self.enrol(self._founder, preferred_name(home))
+        self.enrol(self._founder, preferred_name(home, founder_name))
 
     @property
     def signed(self) -> SignedList:

@@ -21,7 +21,7 @@ from ...protocol.slots import DeviceSlot
 from .chosen_hours import hours_in_force
 from .config import OwnerConfig
 from .hours import Hours
-from .pausing import AFTER_JOB_FILE, PAUSE_FILE
+from .pausing import AFTER_JOB_FILE, PAUSE_FILE, PAUSED_AFTER_JOB, PAUSED_NOW
 
 POLL_INTERVAL_S = 0.5
 COOLING_CELSIUS = 5.0  # Work resumes this far below the temperature limit.
@@ -74,11 +74,9 @@ class PauseRule(Rule):
 
     def check(self, now_s: float) -> list[StopReason]:
         if os.access(f"{self.folder}/{PAUSE_FILE}", os.F_OK):  # This poll costs a fraction of `Path.exists`.
-            return [StopReason("the owner has stopped work until `cyxnode resume`", needs_owner=True)]
+            return [StopReason(PAUSED_NOW, needs_owner=True)]
         if os.access(f"{self.folder}/{AFTER_JOB_FILE}", os.F_OK):
-            return [
-                StopReason("the owner allows no further job until `cyxnode resume`", after_job=True, needs_owner=True)
-            ]
+            return [StopReason(PAUSED_AFTER_JOB, after_job=True, needs_owner=True)]
         return []
 
 
@@ -110,7 +108,8 @@ class HoursRule(Rule):
         if self.hours is None or self.hours.contains(unix_s):
             return []
         begin_s, _ = self.hours.period(int(unix_s // 60))
-        return [StopReason(f"outside its working hours, {self.hours}", until_ms=1_000 * begin_s)]
+        # Buyers see the next start by their own clocks, so the reason has no times in this machine's zone.
+        return [StopReason("outside its working hours", until_ms=1_000 * begin_s)]
 
     def working_period(self, at_ms: int) -> tuple[float, float]:
         """Return the Unix times in ms between which the node works next, from `at_ms` on."""

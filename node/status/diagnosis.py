@@ -12,6 +12,7 @@ from ...protocol.units import format_cyx, format_sol
 from ...scheduler.contract.decline_text import MORE_STAKE, decline_text
 from ...scheduler.worker.bidding.bid_log import BidOutcome
 from ...scheduler.worker.bidding.rule_pricing import SLOW_RULE_FIX
+from ..owner.pausing import PAUSED_AFTER_JOB, PAUSED_NOW
 from .limits import RECENT_MS
 from .status import Balances, Diagnosis, IdentityStatus
 
@@ -158,7 +159,12 @@ def outages(identities: Sequence[IdentityStatus], problems: Sequence[Diagnosis])
     }
     if OTHER_NETWORK.code in codes:
         codes -= {"chain", "bootstrap"}
-    stopped = [identity.name for identity in identities if identity.is_node and identity.running is None]
+    stopped = [
+        identity.name
+        for identity in identities
+        if identity.is_node and identity.running is None
+        if not any(finding.code == "starting" for finding in identity.findings)
+    ]
     nodes = [f"{len(stopped)} nodes are down"] if len(stopped) > 1 else [f"Node {name} is down" for name in stopped]
     nodes = ["Your node is down"] if stopped == ["node"] else nodes  # the default name
     return *(text for code, text in OUTAGES.items() if code in codes), *nodes
@@ -183,9 +189,9 @@ def _blockers(facts: NodeFacts) -> Iterator[Diagnosis]:
     for reason in dict.fromkeys(reason for _, reason in facts.paused):
         slots = [slot for slot, slot_reason in facts.paused if slot_reason == reason]
         slot_list = "" if facts.all_paused and len(slots) == len(facts.paused) else f" ({', '.join(slots)})"
-        yield Diagnosis(
-            "paused", f"Paused{slot_list}: {reason}.", PAUSE_FIX if slots[0] in facts.awaiting_rules else ""
-        )
+        fix = PAUSE_FIX if slots[0] in facts.awaiting_rules else ""
+        fix = "`cyxnode resume` ends the pause." if reason in (PAUSED_NOW, PAUSED_AFTER_JOB) else fix
+        yield Diagnosis("paused", f"Paused{slot_list}: {reason}.", fix)
     if facts.juror_refusal:
         fix = "The node keeps trying."
         yield Diagnosis("not_a_juror", f"The chain refuses this node as a juror: {facts.juror_refusal}.", fix)

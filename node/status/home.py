@@ -203,9 +203,10 @@ class HomeReader:
         """Ask each running node for its report, and return the results by name."""
         reports: dict[str, NodeReport | Diagnosis] = {}
 
-        async def ask(name: str, url: str) -> None:
+        async def ask(folder: Path, url: str) -> None:
+            name = folder.name
             try:
-                reports[name] = await (self.own[name]() if name in self.own else ask_node(url))
+                reports[name] = await (self.own[name]() if name in self.own else ask_node(url, folder))
             except CyxError as error:
                 text = f"The node is running but does not answer: {error}."
                 reports[name] = Diagnosis("no_answer", text, "If this lasts, check its log and restart it.")
@@ -213,7 +214,7 @@ class HomeReader:
         async with plain_nursery() as nursery:
             for identity in identities:
                 if (url := node_url(identity.folder)) or identity.folder.name in self.own:
-                    nursery.start_soon(ask, identity.folder.name, url)
+                    nursery.start_soon(ask, identity.folder, url)
         return reports
 
     def _gather(
@@ -320,7 +321,7 @@ def _between_states(process: ProcessRecord) -> Diagnosis:
     if process.chain_outage:
         return Diagnosis("starting", f"The node is waiting: {process.chain_outage}.", "It starts when that is back.")
     if message := process.facts.get("gpu_missing"):
-        return Diagnosis("starting", f"The node is {message}.", "It starts when the GPU works.")
+        return Diagnosis("gpu_missing", f"The node is {message}.", "It starts when the GPU works.")
     phase = "starting" if process.phase == "starting" else "stopping"
     return Diagnosis(phase, f"The node is {phase}.")
 

@@ -96,6 +96,6 @@ def test_two_jobs_run_at_once_and_a_pause_hands_a_job_over(tmp_path):
         node.terminate()
         assert node.wait(timeout=HANG_S) == 0
         again = ready_line(start("again", *run))
-        assert ["cyxnode resume" in slot["paused"] for slot in again["slots"]] == [True]
+        assert ["the owner has stopped work" in slot["paused"] for slot in again["slots"]] == [True]
         assert in_process(home, "resume").returncode == 0
         until(lambda: any("resumed" in one["line"] for one in events(home / "again.log", "told")), "it resumes")

@@ -9,6 +9,7 @@ from datetime import datetime
 import httpx
 import pytest
 
+from cyxnode.node.status.page.key import key_link, read_key
 from cyxnode.node.status.running import node_url
 from support.harness.patience import HANG_S
 from support.processes.commands import in_process, until
@@ -24,7 +25,11 @@ def wait_for_pause(studio, reason):
     """Wait until the node itself gives this reason for all its slots. An empty reason means that it takes jobs."""
 
     def has_reason():
-        status = httpx.get(f"{node_url(studio.home / 'node')}/dashboard/status", timeout=HANG_S).json()
+        status = httpx.get(
+            f"{node_url(studio.home / 'node')}/dashboard/status",
+            headers={"x-api-key": read_key(studio.home / "node")},
+            timeout=HANG_S,
+        ).json()
         (report,) = [identity["running"] for identity in status["identities"] if identity["name"] == "node"]
         return report and {slot["paused"] for slot in report["slots"]} == {reason}
 
@@ -43,8 +48,8 @@ def node_card(studio, page):
 @pytest.mark.parametrize(
     ("label", "reason"),
     [
-        ("Pause now", "the owner has stopped work until `cyxnode resume`"),
-        ("Pause after the job", "the owner allows no further job until `cyxnode resume`"),
+        ("Pause now", "the owner has stopped work"),
+        ("Pause after the job", "the owner allows no further job"),
     ],
     ids=["now", "after the job"],
 )
@@ -52,7 +57,8 @@ def test_a_node_is_paused_and_resumed_by_keyboard(studio, page, node_card, label
     button(node_card, label).press("Enter")
     wait_for_pause(studio, reason)
     page.wait_for_selector("button:focus:has-text('Resume')")
-    node_card.get_by_text(reason.replace("`", "")).wait_for()
+    node_card.get_by_text(reason).wait_for()
+    assert "cyxnode resume" not in node_card.inner_text(), "the button beside it does that"
     page.keyboard.press("Enter")
     wait_for_pause(studio, "")
 
@@ -69,7 +75,7 @@ def test_a_running_node_follows_its_hours(studio, page, node_card):
     dialog.get_by_label("Until").fill(end)
     button(dialog, "Save").press("Enter")
     dialog.wait_for(state="hidden")
-    wait_for_pause(studio, f"outside its working hours, {start}-{end}")
+    wait_for_pause(studio, "outside its working hours")
 
     page.reload()
     node_card.get_by_role("button", name=f"Hours: {start}").press("Enter")
@@ -132,7 +138,7 @@ def test_the_checks_examine_the_real_node_and_chain_and_show_every_finding_with_
 
 
 def test_a_nodes_port_and_a_guests_key_have_no_controls(studio, page):
-    page.goto(node_url(studio.home / "node"))
+    page.goto(key_link(node_url(studio.home / "node"), read_key(studio.home / "node")))
     page.wait_for_selector(".group-slot")
     assert "This port is read-only." in page.inner_text("main")
     assert page.locator("main button").all_inner_texts() == ["Overview", "Earnings"]

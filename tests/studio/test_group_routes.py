@@ -30,7 +30,7 @@ def test_a_running_node_follows_its_pause_and_its_hours(studio):
         wait_for_pause(studio, "")
         node = studio.http.put(f"{NODE}/hours", json={"hours": f"{(hour + 6) % 24}-{(hour + 8) % 24}"}).json()
         assert node["running"] and not node["notes"]
-        wait_for_pause(studio, f"outside its working hours, {node['hours']}")
+        wait_for_pause(studio, "outside its working hours")
     finally:
         studio.http.post(f"{NODE}/resume")
         studio.http.put(f"{NODE}/hours", json={"hours": None})

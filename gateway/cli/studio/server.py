@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -15,6 +14,7 @@ import trio
 
 from ....cli.browser import has_browser, is_remote_shell, open_in_browser
 from ....cli.options.serving import print_ready
+from ....cli.sign_in import sign_in
 from ....client.account import Account, find_account
 from ....client.compose import check_network
 from ....client.config import load_config
@@ -25,12 +25,14 @@ from ....client.requester.session import JobSession, open_session
 from ....common.http_server import serve_asgi, url_of
 from ....common.text import plain
 from ....ledger.client.routes import means_removed
+from ....node.status.page.key import address_text, key_link
 from ....protocol.errors import LocalError, TransientError
 from ....protocol.units import MicroCyx
 from ....scheduler.wire.supervision import plain_nursery
 from ...auth.keys import Keys
 from ...server import LIMITS
 from ...studio.setup.home_setup import HomeSetup
+from ...studio.setup.removal import confirm_removal, end_open_runs
 from ..gateway.keys import FOLDER
 from ..gateway.server_record import ServerRecord
 from ..gateway.serving import build_app
@@ -38,14 +40,14 @@ from ..gateway.session_keys import revoke_stale_keys
 from .access import HOST, KEY_FILE, listen, owner_key
 from .local import open_local_network
 from .options import StudioOptions
-from .sign_in import sign_in
 
 FIRST_CHECK_TIMEOUT_S = 5.0  # A PC that is switched off does not answer at all, and must not hold the page up.
 RECONNECT_INTERVAL_S = 3.0
 RECONNECT_DELAY_MAX_S = 60.0  # after connections that fail although the network passes its checks
 MEMBERSHIP_POLL_S = 0.5
+REMOVAL_RETRY_S = 30.0  # while the founder's node does not confirm a removal
 OTHER_SERVER_POLL_S = 0.2
-NO_NETWORK = "this home has not joined a network; run `cyxnode network join INVITE`, or `cyxnode studio --local`"
+NO_NETWORK = "this home has not joined a network; choose one on the studio's first screen"
 NO_ANSWER = "the network's chain does not answer"
 REMOVED = "this home was removed from its group; ask for a new invite"
 _report = partial(click.echo, err=True)
@@ -162,6 +164,8 @@ class _Server:
                 await port_released.wait()
                 self.stop_scope = session.nursery.cancel_scope
                 await self._start_gateway(session)
+                if self._setup is not None:
+                    self._setup.forget_removal()
                 self._reported_obstacle = ""
                 self._reconnect_delay_s = 0.0
                 await network_left.wait()
@@ -196,7 +200,20 @@ class _Server:
             _report(f"warning: {obstacle}. The studio shows what is stored, and connects as soon as it can.")
         async with open_offline_session(account, obstacle) as session:
             await self._start_gateway(session)
+            if self._setup is not None:
+                session.nursery.start_soon(self._end_runs_if_removed, session, self._setup)
             yield
+
+    async def _end_runs_if_removed(self, session: JobSession, setup: HomeSetup) -> None:
+        while True:
+            while not setup.is_removed:  # noqa: ASYNC110 -- the checks of the network set it
+                await trio.sleep(MEMBERSHIP_POLL_S)
+            try:
+                if (invite := joined_invite(setup.home)) is not None and await confirm_removal(setup.home, invite):
+                    return end_open_runs(session, Keys(self.folder / FOLDER), invite)
+            except LocalError as error:
+                _report(f"warning: the open runs could not be ended: {plain(str(error))}")
+            await trio.sleep(REMOVAL_RETRY_S)
 
     async def _start_gateway(self, session: JobSession) -> None:
         """Serve for as long as a session lasts. It gets copies of the sockets, so the port stays open for the next."""
@@ -211,18 +228,18 @@ class _Server:
 
     async def _greet(self, url: str) -> None:
         """Print the address and open the browser. Only a terminal gets the key, since other output may be logged."""
-        link = f"{url}/#key={owner_key(self.folder)}"
-        key_file = str((self.folder / KEY_FILE).absolute())
-        lines = [f"studio {link}" if sys.stdout.isatty() else f"studio {url} (sign in with the key in {key_file})"]
+        key = owner_key(self.folder)
+        key_file = (self.folder / KEY_FILE).absolute()
+        lines = [f"studio {address_text(url, key, key_file)}"]
         if is_remote_shell():
             port = urlsplit(url).port
             lines.append(f"to open it on your own computer, run there: ssh -N -L {port}:{HOST}:{port} USER@THIS_HOST")
         if self._listeners:
             lines.append("Ctrl-C stops it; runs, chats and drafts are kept")
         home = str(self.folder.parent.absolute())
-        print_ready(self.options.as_json, "\n  ".join(lines), url=url, key_file=key_file, home=home)
+        print_ready(self.options.as_json, "\n  ".join(lines), url=url, key_file=str(key_file), home=home)
         if self.options.browser and not self.options.as_json and has_browser():
-            await sign_in(link, open_in_browser)
+            await sign_in(key_link(url, key), open_in_browser)
 
 
 class _HomeAccount:

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Literal
@@ -15,7 +16,7 @@ import trio
 
 from ....client.local.processes import ChildFailed, ChildProcess, isolated_environment, last_error, open_child
 from ....client.network.joining import join_network
-from ....client.network.membership import joined_invite
+from ....client.network.membership import forget_membership, joined_invite
 from ....common.command_failure import logged_failure
 from ....common.files import move_durably, write_atomically
 from ....node.network import local
@@ -60,7 +61,8 @@ class HomeSetup:
         self.home = self.folder.parent
         self.activity = ""
         self.has_network = True
-        self.is_removed = False
+        self.was_removed = False  # It stays set until the home is in a network again.
+        self._is_removed = False
         self.network_left = trio.Event()
         self.roles = set[Role]()
         self._failure = ""
@@ -71,8 +73,19 @@ class HomeSetup:
         self._children: dict[Role, tuple[ChildProcess, AsyncExitStack]] = {}
 
     @property
+    def is_removed(self) -> bool:
+        return self._is_removed
+
+    @is_removed.setter
+    def is_removed(self, is_removed: bool) -> None:
+        self._is_removed = is_removed
+        self.was_removed |= is_removed
+
+    @property
     def failure(self) -> str:
         """Why the last change failed or a process has crashed, or an empty text."""
+        if self.was_removed and not self._failure:  # That has stopped the node, and the page says it already.
+            return ""
         for child, _ in self._children.values():
             if child.process.poll() and not (self._failure or self.activity):
                 return last_error(child.log).after(f"the {child.name} has stopped").text
@@ -99,6 +112,17 @@ class HomeSetup:
         if role == "node":
             return NodeProcess(self.home / "node").find() is not None
         return local.is_running(self.home) if role == "trial" else NetworkFolder.of(self.home).is_running()
+
+    @property
+    def is_sharing(self) -> bool:
+        """Whether the home's node runs, or is on its way."""
+        return self._is_alive("node") or self.is_running("node")
+
+    @property
+    def node_waits(self) -> str:
+        """Why the home's node waits for its chain, or an empty text."""
+        record = NodeProcess(self.home / "node").find()
+        return "" if record is None else record.chain_outage
 
     def begin(self, activity: str, change: Callable[[], Awaitable[None]]) -> None:
         """Start a change in the background. Raises LocalError while another is in progress."""
@@ -132,7 +156,7 @@ class HomeSetup:
         async def start_all() -> None:
             for role in _COMMANDS:
                 if role in self.roles:
-                    await self.start(role)
+                    await (self._launch(role) if role == "node" else self.start(role))
 
         try:
             self.roles = msgspec.json.decode((self.folder / _ROLES_FILE).read_bytes(), type=set[Role])
@@ -146,16 +170,65 @@ class HomeSetup:
             self.begin("Starting what ran here before", start_all)
 
     async def start(self, role: Role, *options: str) -> None:
-        if not self.is_running(role):
-            await self._end_child(role)
-            if role == "trial" and self._idle_trial_node.exists():
-                move_durably(self._idle_trial_node, self.home / _TRIAL_NODE)
-            stack = AsyncExitStack()
-            child = await stack.enter_async_context(open_child(role, [*_COMMANDS[role], *options], self.home))
-            self._children[role] = (child, stack)
+        """Start a process unless it runs, and remember its role once it has started. Raises ChildFailed."""
+        if role == "trial":
+            await self._leave_if_removed()
+        await self._launch(role, *options)
+        if role == "node":
+            await self._wait_for_node()
         self._save(self.roles | {role})
 
+    async def _launch(self, role: Role, *options: str) -> None:
+        """Start a process unless it runs. A node is not waited for, since it may wait for the founder for days."""
+        if self._is_alive(role) or self.is_running(role):
+            return
+        await self._end_child(role)
+        if role == "trial" and self._idle_trial_node.exists():
+            move_durably(self._idle_trial_node, self.home / _TRIAL_NODE)
+        stack = AsyncExitStack()
+        context = open_child(role, [*_COMMANDS[role], *options], self.home, waits=role != "node")
+        self._children[role] = (await stack.enter_async_context(context), stack)
+
+    async def _wait_for_node(self) -> None:
+        """Wait until the node is ready, or waits for its chain or its GPU. Raises ChildFailed if it exits."""
+        process = NodeProcess(self.home / "node")
+        while self._is_alive("node"):
+            if (record := process.find()) is not None and record.facts:
+                return
+            await trio.sleep(POLL_INTERVAL_S)
+        if "node" in self._children and not self.is_running("node"):
+            problem = last_error(self._children["node"][0].log).after("the node did not start")
+            await self._end_child("node")
+            raise problem.as_error(ChildFailed)
+
+    def _is_alive(self, role: Role) -> bool:
+        return role in self._children and self._children[role][0].process.poll() is None
+
+    def forget_removal(self) -> None:
+        """Drop what a removal has left, once the home is a member again. A node that it has stopped starts again."""
+        if not self.was_removed:
+            return
+        self.was_removed = False
+        self._failure = ""
+        if "node" in self.roles and not self.activity:
+            self.begin("Starting the node again", partial(self._launch, "node"))
+
+    async def _end_removed_node(self) -> None:
+        """Stop sharing with the group that has removed this home. The next network needs a new choice."""
+        await self._end_child("node")
+        self._save(self.roles - {"node"})
+        write_atomically(self.folder / _STOPPED_FILE, b"")
+        self.was_removed = False
+
+    async def _leave_if_removed(self) -> None:
+        if self.is_removed:
+            await self._end_removed_node()
+            forget_membership(self.home)
+            self.is_removed = False
+            self.has_network = False
+
     async def create_group(self, *options: str) -> None:
+        await self._leave_if_removed()
         await self.start("network", *options)
         if joined_invite(self.home) is None:  # The history of another network, such as a trial, has kept the home out.
             await self._end_child("network")
@@ -183,11 +256,14 @@ class HomeSetup:
             move_durably(self.home / _TRIAL_NODE, self._idle_trial_node)
 
     async def join(self, invite: bytes, display_name: str, *, share: bool) -> None:
+        was_removed = self.was_removed
         with TemporaryDirectory(dir=self.folder) as folder:
             path = Path(folder, "pasted.invite")
             write_atomically(path, invite, mode=0o600)
             switch = ["--switch"] if self.is_removed or self.has_ended_trial else []
             await self._run("network", "join", str(path), f"--display-name={display_name}", *switch)
+        if was_removed:
+            await self._end_removed_node()
         self.is_removed = False
         if share:
             await self.start("node")

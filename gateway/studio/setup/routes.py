@@ -35,6 +35,7 @@ class SetupState(Struct, kw_only=True):
     failure: str = ""
     is_linux: bool = False
     is_sharing: bool = False
+    node_waits: str = ""  # why the shared node waits for its chain
     is_in_menu: bool = False
     has_test_money: bool = False
 
@@ -51,9 +52,13 @@ class JoinFields(Struct, kw_only=True):
 
 
 class NewGroupFields(Struct, kw_only=True):
-    """`host` is the address at which members reach this machine. It is detected if it is empty."""
+    """`host` is the address at which members reach this machine. It is detected if it is empty.
+
+    `display_name` is the founder's name in the member list.
+    """
 
     name: str
+    display_name: str = ""
     host: str = ""
 
 
@@ -78,7 +83,8 @@ async def show_setup(setup: HomeSetup | None) -> SetupState:
         activity=setup.activity,
         failure=setup.failure,
         is_linux=is_linux(),
-        is_sharing=is_linux() and setup.is_running("node"),
+        is_sharing=is_linux() and setup.is_sharing,
+        node_waits=setup.node_waits if is_linux() else "",
         is_in_menu=await trio.to_thread.run_sync(os.path.exists, entry_path()),
         has_test_money=bool(rpc and token_of(rpc)),  # Only a private chain has a token.
     )
@@ -108,7 +114,9 @@ async def create_group(setup: HomeSetup | None, request: Request) -> None:
     check_name(fields.name)
     _check_printable(fields.host, "host")
     options = [f"--name={fields.name}", *([f"--host={fields.host}"] if fields.host else [])]
-    setup = _require(setup, "new")
+    _check_printable(fields.display_name, "display_name")
+    options += [f"--display-name={fields.display_name}"] if fields.display_name else []
+    setup = _require(setup, "new", "removed")
     setup.begin("Starting the group", partial(setup.create_group, *options))
 
 
@@ -116,7 +124,7 @@ async def create_group(setup: HomeSetup | None, request: Request) -> None:
 async def switch_trial(setup: HomeSetup | None, request: Request) -> None:
     """Begin to start or stop a network that consists of this machine."""
     if (await _SWITCH.read(request)).enabled:
-        setup = _require(setup, "new")
+        setup = _require(setup, "new", "removed")
         setup.begin("Starting a network on this machine", partial(setup.start, "trial"))
     else:
         setup = _require(setup, "trial")

@@ -71,7 +71,8 @@ export function Banners({ setup, showsFirstScreen }: { setup?: Schemas["SetupSta
   if (setup?.stage === "removed")
     setupNotice = (
       <Notice tone="warn" title="You were removed from the group" actions={setupLink}>
-        Your runs and chats are still here. To train again, ask for a new invite.
+        Your runs and chats are still here. To train again, ask for a new invite, try it on this machine, or start a
+        group.
       </Notice>
     );
   if (setup?.stage === "new")

@@ -16,6 +16,8 @@ function numberFormat(options: Intl.NumberFormatOptions): (value: number) => str
 }
 
 const whole = numberFormat({ maximumFractionDigits: 0 });
+// The server words some shares in sentences, and Python rounds a half to the even neighbour.
+const wholeAsInPython = numberFormat({ maximumFractionDigits: 0, roundingMode: "halfEven" });
 const oneDecimal = numberFormat({ maximumFractionDigits: 1 });
 const twoDecimals = numberFormat({ maximumFractionDigits: 2 });
 const fourDigits = numberFormat({ maximumSignificantDigits: 4 });
@@ -25,7 +27,7 @@ const money = (amount: number) => (Math.abs(amount) < 10 ? fourDigits(amount) : 
 export const formatCyxAmount = orUnknown((micro) => money(micro / 1e6));
 export const formatCyx = orUnknown((micro) => `${formatCyxAmount(micro)} CYX`);
 export const formatSol = orUnknown((lamports) => `${money(lamports / 1e9)} SOL`);
-export const formatPercent = orUnknown((fraction) => `${whole(100 * fraction)}%`);
+export const formatPercent = orUnknown((fraction) => `${wholeAsInPython(100 * fraction)}%`);
 
 export const formatNumber = orUnknown((value) => {
   const size = Math.abs(value);

@@ -5,6 +5,7 @@ import shlex
 import textwrap
 from contextlib import asynccontextmanager
 from functools import partial
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -40,9 +41,9 @@ async def test_choices_are_restored_in_order_until_they_are_ended(tmp_path, monk
     running = []
 
     @asynccontextmanager
-    async def open_child(name, *_):
+    async def open_child(name, *_, waits):
         running.append(name)
-        yield
+        yield SimpleNamespace(process=SimpleNamespace(poll=lambda: None))
         running.remove(name)
 
     async def restart(previous):
@@ -54,6 +55,7 @@ async def test_choices_are_restored_in_order_until_they_are_ended(tmp_path, monk
         return setup
 
     monkeypatch.setattr(home_setup, "open_child", open_child)
+    monkeypatch.setattr(home_setup.HomeSetup, "_wait_for_node", AsyncMock())
     (tmp_path / "buyer").mkdir()
     setup = home_setup.HomeSetup(tmp_path / "buyer", nursery, trio.Event())
     setup.begin("Starting", partial(setup.start, "trial"))

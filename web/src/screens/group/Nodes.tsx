@@ -18,7 +18,8 @@ interface Props {
 /** Shows the home's own nodes: their state, why they have no work, their slots and their controls. */
 export function Nodes({ status, controls }: Props) {
   const nodes = status.identities.filter((identity) => identity.is_node);
-  const advice = useSetup() ? "“Share this GPU” starts one." : "`cyxnode up` starts one.";
+  const canShare = useSetup() !== null;
+  const advice = canShare ? "“Share this GPU” starts one." : "`cyxnode up` starts one.";
   const reason =
     controls?.group.can.control === false
       ? "Nodes run only on Linux and in WSL2, so there is nothing to pause here."
@@ -27,7 +28,13 @@ export function Nodes({ status, controls }: Props) {
     <Card title="Your nodes" flush>
       <ul className="group-list">
         {nodes.map((node) => (
-          <OwnNode key={node.name} node={node} status={status} controls={controls} />
+          <OwnNode
+            key={node.name}
+            node={node}
+            status={status}
+            controls={controls}
+            canShare={canShare && node.name === "node"}
+          />
         ))}
         {nodes.length === 0 && (
           <li>
@@ -39,12 +46,21 @@ export function Nodes({ status, controls }: Props) {
   );
 }
 
-function OwnNode({ node, status, controls }: Props & { node: Identity }) {
+function OwnNode({ node, status, controls, canShare }: Props & { node: Identity; canShare: boolean }) {
   const showsPrices = useShowsPrices();
   const report = node.running;
   const isSilent = node.findings.some(({ code }) => code === "no_answer");
   const rules = controls?.group.nodes.find(({ name }) => name === node.name);
   const jobs = status.jobs.filter((job) => job.identity === node.name);
+  const hasButtons = Boolean(rules && controls?.group.can.control);
+  // A button on this page does what these commands would.
+  const findings = node.findings.map((finding) => {
+    if (finding.code === "paused" && hasButtons) return { ...finding, fix: "" };
+    if (finding.code === "not_running" && canShare && finding.fix.startsWith("Start it"))
+      return { ...finding, fix: "“Share this GPU” starts it." };
+    return finding;
+  });
+  const transition = node.findings.find(({ code }) => code === "starting" || code === "stopping")?.code;
   return (
     <li className="group-node" aria-label={node.name}>
       <div className="group-node-summary">
@@ -53,14 +69,14 @@ function OwnNode({ node, status, controls }: Props & { node: Identity }) {
           <span className="muted small mono" title={node.address}>
             {shortId(node.address)}
           </span>
-          <StateBadge state={report?.state ?? (isSilent ? "unreachable" : "offline")} />
+          <StateBadge state={report?.state ?? transition ?? (isSilent ? "unreachable" : "offline")} />
         </Row>
         <p className="muted small">{describe(node, status.at_ms, showsPrices)}</p>
         {node.scripts_from.length > 0 && (
           <p className="muted small">Runs scripts from {node.scripts_from.join(", ")} (not verified)</p>
         )}
         {rules && controls?.group.can.control && <NodeControls rules={rules} controls={controls} />}
-        <Findings findings={node.findings} tone="warn" />
+        <Findings findings={findings} tone="warn" />
       </div>
       {report && report.slots.length > 0 && (
         <div className="group-slots">

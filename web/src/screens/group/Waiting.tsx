@@ -16,14 +16,16 @@ export function Queues({ network }: { network: NetworkStatus }) {
               <strong>
                 On <bdi>{queue.member || queue.name}</bdi>
               </strong>
-              <span className="muted small">{joinFacts(shortId(queue.node), queue.hardware, queue.detail)}</span>
+              <span className="muted small">
+                <Prose text={joinFacts(shortId(queue.node), queue.hardware, queue.detail)} />
+              </span>
             </Row>
             {queue.jobs.map((job) => (
               <Row key={job.job_id} gap={2}>
                 <StateBadge state={job.activity.state} />
                 <bdi>{job.member}</bdi>
                 <span className="muted small mono">{shortId(job.job_id)}</span>
-                <span>{job.activity.detail}</span>
+                <Prose text={job.activity.detail} />
               </Row>
             ))}
           </li>

@@ -1,7 +1,17 @@
 import type { ReactNode } from "react";
 
 import { useShowsPrices } from "../../api";
-import { Facts, formatCount, formatCyx, formatDuration, formatMetric, formatSol, formatTime, shortId } from "../../ui";
+import {
+  Facts,
+  formatCount,
+  formatCyx,
+  formatDuration,
+  formatMetric,
+  formatSol,
+  formatTime,
+  Prose,
+  shortId,
+} from "../../ui";
 import { metricTitle } from "./metrics";
 import type { Job, Money } from "./types";
 
@@ -15,7 +25,7 @@ export function JobFacts({ job, money }: { job: Job; money: Money | undefined })
   const isScript = job.kind === "script";
   const cyx = (micro: number | null | undefined) => showsPrices && micro && formatCyx(micro);
   const facts: ReactNode[][] = [
-    ["Now", activity?.detail && `${activity.state}, ${activity.detail}`],
+    ["Now", activity?.detail && <Prose text={`${activity.state}, ${activity.detail}`} />],
     ["Next", code(activity?.next_command)],
     ["Job id", code(job.job_id)],
     [isBought ? "Worker" : "Buyer", code(job.peer)],

@@ -1,5 +1,5 @@
 import { useAccess, useResource, useStatus } from "../../api";
-import { Card, ErrorNotice, formatCount, Grid, Notice, Progress, Row, Stack } from "../../ui";
+import { Card, ErrorNotice, formatCount, Grid, Notice, Progress, Prose, Row, Stack } from "../../ui";
 import { dotted, jobLink, jobTitle, nodeLabel } from "./names";
 import { State } from "./parts";
 import type { QueuedJob, Status } from "./types";
@@ -23,7 +23,9 @@ function QueueEntry({ job, status }: { job: QueuedJob; status: Status | undefine
       </Row>
       {state === "running" && <Progress label="Progress" value={progress} />}
       <span className="muted small">
-        {dotted(ownJob || job.own ? "yours" : job.member && `from ${job.member}`, job.slots.join(", "), detail)}
+        <Prose
+          text={dotted(ownJob || job.own ? "yours" : job.member && `from ${job.member}`, job.slots.join(", "), detail)}
+        />
       </span>
     </li>
   );
@@ -47,7 +49,7 @@ export function Queue() {
         {!queue.error?.offline && <ErrorNotice error={queue.error} />}
         {queue.data?.problems.map((problem) => (
           <Notice key={problem} tone="warn">
-            {problem}
+            <Prose text={problem} />
           </Notice>
         ))}
         <Grid min={280} gap={3}>
@@ -57,7 +59,9 @@ export function Queue() {
                 <strong title={provider.node}>{nodeLabel({ ...provider, id: provider.node })}</strong>
                 <State state={provider.state === "offline" ? "unreachable" : provider.state} />
               </Row>
-              <div className="muted small">{dotted(provider.hardware, provider.detail)}</div>
+              <div className="muted small">
+                <Prose text={dotted(provider.hardware, provider.detail)} />
+              </div>
               <ol>
                 {provider.jobs.map((job, index) => (
                   <QueueEntry key={job.job_id || index} job={job} status={status} />

@@ -90,7 +90,9 @@ function Summary({ run, curves, nowMs }: { run: Run; curves: Curves | undefined;
         {run.is_active && !run.decisions.length && (
           <Stack gap={1}>
             <Progress label="Progress" value={progress ?? null} />
-            <p className="muted small">{activity?.detail || run.events.at(-1)?.[1]}</p>
+            <p className="muted small">
+              <Prose text={activity?.detail || (run.events.at(-1)?.[1] ?? "")} />
+            </p>
           </Stack>
         )}
       </Stack>

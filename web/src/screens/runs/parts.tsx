@@ -4,7 +4,7 @@ import { Download } from "lucide-react";
 import type { ComponentProps } from "react";
 
 import { download, toApiError, useAction } from "../../api";
-import { Badge, Button, formatCyxAmount, formatPercent, formatTime, toast } from "../../ui";
+import { Badge, Button, formatCyxAmount, formatPercent, formatTime, Prose, toast } from "../../ui";
 import { toneOf } from "../tones";
 import type { Job, RunRow, TimedEvent, Verification } from "./types";
 
@@ -75,7 +75,7 @@ export function Events({ events }: { events: TimedEvent[] }) {
       {events.map(([atMs, text], index) => (
         <li key={index}>
           <time className="muted">{formatTime(atMs)}</time>
-          <span>{text}</span>
+          <Prose text={text} />
         </li>
       ))}
     </ol>

@@ -18,19 +18,17 @@ export function FirstScreen(props: SetupProps) {
       <Stack>
         {!props.setup.is_linux && <Notice>This machine can join a group. The other choices need Linux.</Notice>}
         <JoinCard {...props} />
-        {props.setup.stage === "new" && (
-          <Grid min={320}>
-            <Card title="Try it on this machine">
-              <Stack gap={3}>
-                <p>Train and chat on your own GPU or CPU. Nobody else can connect, and you can join a group later.</p>
-                <SwitchButton {...props} choice="trial" enabled>
-                  Try it here
-                </SwitchButton>
-              </Stack>
-            </Card>
-            <NewGroupCard {...props} />
-          </Grid>
-        )}
+        <Grid min={320}>
+          <Card title="Try it on this machine">
+            <Stack gap={3}>
+              <p>Train and chat on your own GPU or CPU. Nobody else can connect, and you can join a group later.</p>
+              <SwitchButton {...props} choice="trial" enabled>
+                Try it here
+              </SwitchButton>
+            </Stack>
+          </Card>
+          <NewGroupCard {...props} />
+        </Grid>
       </Stack>
     </Page>
   );
@@ -38,9 +36,11 @@ export function FirstScreen(props: SetupProps) {
 
 function NewGroupCard({ setup, reload }: SetupProps) {
   const [name, setName] = useState("");
+  const [displayName, setDisplayName] = useState("");
   const [host, setHost] = useState("");
   const create = useAction(async () => {
-    await api.post("/v1/studio/setup/group", { body: { name: name.trim(), host: host.trim() } });
+    const body = { name: name.trim(), display_name: displayName.trim(), host: host.trim() };
+    await api.post("/v1/studio/setup/group", { body });
     reload();
     navigate("/group");
   });
@@ -53,6 +53,9 @@ function NewGroupCard({ setup, reload }: SetupProps) {
         </p>
         <Field label="Name of the group">
           <Input value={name} onChange={(event) => setName(event.target.value)} />
+        </Field>
+        <Field label="Your name" help="Members see it. The default is this machine's name.">
+          <Input value={displayName} onChange={(event) => setDisplayName(event.target.value)} />
         </Field>
         <Field label="Address of this machine" help="Leave it empty, unless friends use a VPN or a DNS name.">
           <Input value={host} onChange={(event) => setHost(event.target.value)} />

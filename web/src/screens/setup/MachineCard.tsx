@@ -1,4 +1,4 @@
-import { Card, Row, Stack } from "../../ui";
+import { Card, Notice, Row, Stack } from "../../ui";
 import { MenuButton, SwitchButton } from "./parts";
 import { useSetup } from "./useSetup";
 
@@ -20,6 +20,9 @@ export function MachineCard() {
           {ADVICE[stage]} {hasTestMoney && "CYX is test money here: it is free and has no value."}{" "}
           {!isLinux && "Sharing a GPU needs Linux."}
         </p>
+        {props.setup.node_waits && (
+          <Notice>Waiting: {props.setup.node_waits}. Your node starts by itself when it is back.</Notice>
+        )}
         <Row>
           {stage === "trial" ? (
             <SwitchButton {...props} choice="trial" enabled={false}>

@@ -268,11 +268,12 @@ async def test_it_waits_for_a_groups_node_and_then_its_chain(
     ended_after_s = {}
 
     @asynccontextmanager
-    async def open_child(name, *_):
+    async def open_child(name, *_, waits):
         process = SlowProcess(3 if name == "network" else 60)
         interruption.deadline = (start := trio.current_time()) + second_signal_s
         record = NodeProcess(tmp_path / name)
         with record.claimed():
+            record.enter("ready", {"node": "NODE"})
             if is_stopping and name == "node":
                 record.enter("stopping")
                 process.terminate()
