@@ -12,15 +12,18 @@ from pathlib import Path
 from typing import Any
 
 from torch import nn
+from torch.optim.optimizer import Optimizer, register_optimizer_step_post_hook
 
 from ...common.hints import example_fix
 from ...protocol.errors import LocalError
-from ...protocol.units import Precision
 from ...scheduler.buyer.terms import TERMS, JobTerms, terms_of
 from ..spec.graph_request import SUFFIXES, read_request
 from ..trainers.deferred_weights import load_deferred
 from ..trainers.discovery import run_file
-from .file_names import settings_in, warn_of_ignored_limits
+from .file_limits import limits_in
+from .file_names import own_variables, settings_in
+from .file_objects import unnamed_objects
+from .file_source import FileSource
 from .frozen_record import check_frozen, recorded_seed, seeded
 from .graph_job import graph_job
 from .job import Job
@@ -47,17 +50,17 @@ def read_job(
         job, terms = graph_job(read_request(path).updated(changes))
     else:
         given_terms = {name: overrides[name] for name in TERMS if overrides.get(name) is not None}
-        job, terms = _python_job(path, changes, given_terms, OwnLoops(path, changes, only_warns=not is_for_training))
+        job, terms = _python_job(path, changes, given_terms, is_for_training)
     return job, terms_of({**terms, "run_name": terms.get("run_name") or path.stem}).updated(overrides)
 
 
-def read_trained_job(path: Path, weights: Path, precision: Precision | None = None) -> tuple[Job, JobTerms]:
+def read_trained_job(path: Path, weights: Path, overrides: Mapping[str, Any] | None = None) -> tuple[Job, JobTerms]:
     """Read a job file like `read_job`, and load the trained `weights` into its model."""
     _check_exists(path)
     tensors = read_weights(weights)
     seed = recorded_seed(tensors)
     with nullcontext() if seed is None else seeded(seed):
-        job, terms = read_job(path, {"precision": precision}, is_for_training=False)
+        job, terms = read_job(path, overrides, is_for_training=False)
     if not isinstance(job.model, nn.Module):
         raise LocalError(f"is {type(job.model).__name__}", field="model", fix="give a torch.nn.Module")
     load_deferred(job.model.parameters())
@@ -67,18 +70,23 @@ def read_trained_job(path: Path, weights: Path, precision: Precision | None = No
 
 
 def _python_job(
-    path: Path, overrides: Mapping[str, Any], given_terms: Mapping[str, Any], own_loops: OwnLoops
+    path: Path, overrides: Mapping[str, Any], given_terms: Mapping[str, Any], is_for_training: bool
 ) -> tuple[Job, dict[str, Any]]:
     _check_exists(path)
     overrides = dict(overrides)
-    script = run_file(path, overrides.pop("script_args", ()), load_for_nodes, own_loops.check_step)
+    own_loops = OwnLoops(path, overrides, only_warns=not is_for_training)
+    stepped = set[Optimizer]()
+    with register_optimizer_step_post_hook(lambda optimizer, *_: stepped.add(optimizer)):
+        script = run_file(path, overrides.pop("script_args", ()), load_for_nodes, own_loops.check_step)
+    source = FileSource(path)
+    limits = limits_in(script.variables, source, given_terms)
+    if "patience" in given_terms:  # It decides whether a Trainer or a DataLoader needs a validation set.
+        overrides["patience"] = given_terms["patience"]
     if script.trainer is not None:
         check_has_adapter(script.trainer.model)
-        warn_of_ignored_limits(script.variables, given_terms, path, "the file is a Trainer's script")
-        patience = given_terms.get("patience")
-        job, terms = job_and_rest({"model": script.trainer, "patience": patience, **overrides}, TERMS)
+        job, terms = job_and_rest({"model": script.trainer, **limits, **overrides}, TERMS)
         return replace(job, data=replace(job.data, script=script)), terms
-    variables = {name: value for name, value in script.variables.items() if name != PERMISSION}
+    variables = {name: value for name, value in own_variables(script.variables, source).items() if name != PERMISSION}
     own_loops.explain_missing(variables)
     for value in variables.values():
         if isinstance(value, nn.Module):  # The file looked like a Trainer's script, but is a job file.
@@ -87,11 +95,10 @@ def _python_job(
         del variables["precision"]
     if "auto_preprocess" not in {*variables, *overrides}:  # Then a variable of this name is the file's own.
         variables = {name: value for name, value in variables.items() if name.lower() != "skip_invalid"}
-    if "gpus" in overrides:  # The warnings about the file's own `gpus` no longer apply.
-        variables = {name: value for name, value in variables.items() if name.lower() != "gpus"}
-    settings = overridden(settings_in(variables, path, TERMS), overrides)
-    warn_of_ignored_limits(variables, {*settings, *given_terms}, path, "the file reads it itself")
-    return job_and_rest(settings, TERMS, f"the top level of {path}")
+    settings = settings_in(variables, source)
+    if is_for_training:
+        settings |= unnamed_objects(variables, settings, stepped, path)
+    return job_and_rest(limits | overridden(settings, overrides), TERMS, f"the top level of {path}")
 
 
 def _check_exists(path: Path) -> None:

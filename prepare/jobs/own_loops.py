@@ -28,7 +28,7 @@ from ..spec.aliases import normal_key
 from ..trainers.discovery import TRAINER_LIBRARIES, imports_trainer
 from ..trainers.frameworks import JOB_FILE_FIX, framework_among, framework_fix
 from .aliases import SYNONYMS
-from .file_names import names_in, syntax_tree
+from .file_source import FileSource
 from .recipe import warn
 from .settings import JOB_NAMES, RECIPE_NAMES
 
@@ -45,11 +45,14 @@ class OwnLoops:
         self._overridden_settings = set(map(_setting_of, overrides))
         self._only_warns = only_warns
         self._has_warned = False
+        self.has_trained = False
+        """Whether the file has made a training step."""
 
     def check_step(self, stack: Sequence[FrameType], weights: Sequence[Tensor]) -> None:
         """Raise LocalError if the step must not happen. `stack` ends with the file's outermost frame."""
         own_frames = [frame for frame in stack if frame.f_code.co_filename == str(self._path)]
         variables = own_frames[-1].f_globals
+        self.has_trained = True
         if variables.get(PERMISSION) is True:
             return
         location = f"{self._path}:{own_frames[0].f_lineno}"
@@ -96,8 +99,12 @@ class OwnLoops:
         return self._has_unread_setting and not (counts_epochs and trains_only_model)
 
     @cached_property
+    def _source(self) -> FileSource:
+        return FileSource(self._path)
+
+    @cached_property
     def _nodes(self) -> list[ast.AST]:
-        return list(ast.walk(syntax_tree(self._path)))
+        return list(ast.walk(self._source.tree))
 
     @cached_property
     def _imported_names(self) -> list[str]:
@@ -114,14 +121,14 @@ class OwnLoops:
     @cached_property
     def _top_level_names(self) -> set[str]:
         """The global names that the file assigns, also after the step. "*" stands for those of a star import."""
-        code = compile(syntax_tree(self._path), self._path, "exec", dont_inherit=True)
+        code = compile(self._source.tree, self._path, "exec", dont_inherit=True)
         names = {step.argval for step in dis.get_instructions(code) if step.opname in ("STORE_NAME", "STORE_GLOBAL")}
         return names | {"*" for name in self._imported_names if name.endswith("*")}
 
     @cached_property
     def _has_unread_setting(self) -> bool:
-        read_names, assigned_names = names_in(self._path)
-        return not {*JOB_NAMES, *RECIPE_NAMES, *TERMS}.isdisjoint(map(_setting_of, assigned_names - read_names))
+        unread_names = self._source.assigned_names - self._source.read_names
+        return not {*JOB_NAMES, *RECIPE_NAMES, *TERMS}.isdisjoint(map(_setting_of, unread_names))
 
     @cached_property
     def _epoch_loop_lines(self) -> set[int]:

@@ -17,7 +17,7 @@ from ...executor.steps.optimizer_table import TABLE_MAX_BYTES
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from .optimizers import table_rows
-from .recipe import Recipe, warn, word
+from .recipe import Recipe, word
 
 SCHEDULE_MAX_BYTES = TABLE_MAX_BYTES - 2**20  # One MiB is reserved for the constant settings.
 _FUNCTION = "scheduler=lambda optimizer, steps: …"
@@ -54,11 +54,10 @@ def scheduled_settings(recipe: Recipe, optimizer: Optimizer, steps: int, steps_p
     except Exception as error:  # A custom scheduler can raise anything.
         message = f"fails at {interval} {call} of {count}: {type(error).__name__}: {shortened(str(error), 200)}"
         raise LocalError(message, field="scheduler", fix=f"make it for {count} {interval}s") from error
-    if declared is not None and declared != count:
-        warn(
-            f"the scheduler is configured for {declared} {interval}s, but the job has {count} after the "
-            f"validation split and gradient accumulation. With {_FUNCTION} it gets the right number"
-        )
+    # A function that is given the length has chosen its own on purpose, and `T_max=steps - 1` ends at the minimum.
+    if declared not in (None, count, count - 1) and not _takes_steps(recipe.scheduler):
+        message = f"is made for {declared} {interval}s, but the job has {count}"
+        raise LocalError(message, field="scheduler", fix=f"make it for {count}, or let {_FUNCTION} create it")
     return {
         name: rows if len(rows) == 1 else rows[np.arange(steps) // steps_per_call] for name, rows in history.items()
     }
@@ -83,7 +82,7 @@ def _check_kind(scheduler: Any) -> None:
         raise LocalError("is a class", field="scheduler", fix=f"{scheduler.__name__}(optimizer, …)")
     if callable(scheduler):
         return
-    for child in _nested(scheduler):
+    for child in nested_schedulers(scheduler):
         if hasattr(child, "step") and "metrics" in signature(child.step).parameters:
             message = f"{type(child).__name__} depends on the loss, but the schedule is fixed before training starts"
             fix = "use CosineAnnealingLR or StepLR; patience=3 stops early after 3 evaluations without improvement"
@@ -93,10 +92,11 @@ def _check_kind(scheduler: Any) -> None:
         raise LocalError(f"is a {type(scheduler).__name__}", field="scheduler", fix=fix)
 
 
-def _nested(scheduler: Any) -> Iterator[Any]:
+def nested_schedulers(scheduler: Any) -> Iterator[Any]:
+    """Yield a scheduler, and then those of which it consists."""
     yield scheduler
     for child in getattr(scheduler, "_schedulers", ()):
-        yield from _nested(child)
+        yield from nested_schedulers(child)
 
 
 def _interval(recipe: Recipe) -> str:

@@ -16,11 +16,11 @@ import torch
 from ...common.screen import print_notes
 from ...protocol.errors import LocalError
 from ..capture.places import is_user_file
-from ..datasets.notes import warn
 from .script import Script, StepCheck
 
 TRAINER_LIBRARIES = ("transformers", "trl", "sentence_transformers")
 _TRAINER_LIBRARY = re.compile(rf"\b(from|import) +({'|'.join(TRAINER_LIBRARIES)})\b".encode())
+_CALLS_TRAINER = re.compile(rb"[Tt]rainer\w*(\(.*\))?\.train\(|Trainer\((?s:.*)\.train\(")
 _SUBMITS_JOBS = re.compile(rb"cyxnode\.(train|finetune|Client)\b|from cyxnode\b|import cyxnode as")
 
 
@@ -41,8 +41,9 @@ def run_file(path: Path, arguments: Sequence[str], load: Callable[..., Any], che
         return script
     names = {name.lower() for name in script.variables}
     if names >= {"model", "data"}:
-        if names_trainer:
-            warn(str(path), ["defines model and data, so its Trainer is not used; to use it, rename data"])
+        if names_trainer and _CALLS_TRAINER.search(source):
+            fix = "rename data to train with the Trainer, or else remove the Trainer"
+            raise LocalError("defines model and data, and also trains with a Trainer", field=str(path), fix=fix)
     elif names_trainer or ("model" not in names and imports_trainer(script.variables)):
         script = _start(path, "__main__", arguments, load, check_step)
     return script

@@ -84,20 +84,55 @@ def test_limits_on_jurors_apply_although_the_file_reads_them(tmp_path):
 
 @pytest.mark.parametrize(
     ("name", "value"),
-    [("MAX_COST", 5), ("BUDGET", 3), ("node", "anna"), ("NODE", ["anna"]), ("REGION", "eu"), ("wait", "10m")],
+    [
+        *(("MAX_COST", 0.001), ("Max_Cost", "5 CYX"), ("BUDGET", 3), ("node", "anna"), ("NODE", ["anna", "ben"])),
+        *(("REGION", "eu"), ("wait", "10m"), ("INSTALMENT", "90s"), ("SECOND_IS_WORTH", 1), ("MEMORY_MB", 2_000)),
+        *(("REQUIRED_DEVICE", "cuda"), ("replace_after", 60), ("NO_JURY", True)),
+    ],
 )
-def test_a_limit_that_may_be_the_files_own_variable_gets_a_warning_unless_a_flag_sets_it(tmp_path, name, value):
-    source = f"{name} = {value!r}; str({name})"
-    with pytest.warns(UserWarning, match=f"{name} does not limit the job.* --{name.lower().replace('_', '-')}"):
-        assert terms_in(tmp_path, source) == terms_in(tmp_path, "")
-    assert terms_in(tmp_path, source, **{name.lower(): value}) == terms_in(tmp_path, f"{name} = {value!r}")
+@pytest.mark.parametrize(
+    "form",
+    ["{0} = {1}; str({0})", "if model:\n    {0} = {1}", "{0}, _ = {1}, 0", "globals().update({0}={1})", "[{0} := {1}]"],
+)
+def test_a_limit_applies_whatever_else_the_file_does_with_it(tmp_path, name, value, form):
+    expected = terms_in(tmp_path, "", **{name.lower(): value})
+    assert terms_in(tmp_path, form.format(name, repr(value))) == expected != terms_in(tmp_path, "")
 
 
-def test_a_node_that_names_nobody_gets_a_warning(tmp_path):
-    with pytest.warns(UserWarning, match="nothing reads node"):
-        terms_in(tmp_path, "node = []")
+def test_an_imported_limit_applies_and_a_flag_overrules_the_file(tmp_path):
+    (tmp_path / "limits_of_the_lab.py").write_text("MAX_COST = 2")
+    assert terms_in(tmp_path, "from limits_of_the_lab import *").max_cost == 2_000_000
+    source = "MAX_COST = 2; max_cost = 3; second_is_worth = 1"
+    assert terms_in(tmp_path, source, max_cost=9, value_of_time=0) == terms_in(tmp_path, "max_cost = 9")
 
 
-def test_variables_that_cannot_be_lost_limits_get_no_warning(tmp_path):
-    source = "BUDGET = 3; budget = BUDGET / 3; node = wait = 0; str((node, wait))"
-    assert terms_in(tmp_path, source) == terms_in(tmp_path, "budget = 1")
+@pytest.mark.parametrize(
+    "source",
+    [
+        "for node in ['a', 'b']:\n    node = node.upper()",
+        "node = None\nfor region, (wait, node) in [('eu', ('1m', 'a'))]:\n    pass",
+        "for epoch in range(2):\n    for epochs in (0,):\n        pass",
+        "node = wait = 0; str((node, wait))",
+        "def walk():\n    node = 'a'\n_names = [node for node in 'ab']",
+        "from os import wait\nclass Node: ...\nbudget = None",
+    ],
+)
+def test_the_files_own_variables_are_no_limits(tmp_path, source):
+    assert terms_in(tmp_path, source) == terms_in(tmp_path, "")
+
+
+@pytest.mark.parametrize(
+    ("source", "message"),
+    [
+        ("node = []", "node: .* is not allowed"),
+        ("wait = 600", "wait: 600 is not a duration"),
+        ("if model:\n    NO_JURY = 1", "NO_JURY: 1 is not allowed"),
+        ("node = 'anna'\nfor node in range(2):\n    pass", "node: is a limit, and also a loop's variable"),
+        ("for node in 'ab':\n    pass\nnode, _ = 'anna', 0", "node: is a limit, and also a loop's variable"),
+        ("BUDGET = 3; budget = BUDGET / 3", "budget: sets budget a second time"),
+        ("max_cost = 3; del max_cost", "max_cost: is not defined when the job is read"),
+    ],
+)
+def test_a_limit_that_cannot_apply_is_refused(tmp_path, source, message):
+    with pytest.raises(LocalError, match=message):
+        terms_in(tmp_path, source)

@@ -69,6 +69,16 @@ def test_objects_under_short_names(read):
     assert job.recipe.scheduler.optimizer is job.recipe.optimizer
 
 
+def test_the_only_optimizer_and_scheduler_apply_under_any_name(read):
+    job, _ = read(
+        "allow_local_training = True; warm = optim.SGD(model.parameters()); warm.step(); "
+        "adam = optim.Adam(model.parameters(), 0.25); first = optim.lr_scheduler.LinearLR(adam); "
+        "both = optim.lr_scheduler.ChainedScheduler([first, optim.lr_scheduler.StepLR(adam, 1)])"
+    )
+    assert job.recipe.optimizer.defaults["lr"] == 0.25
+    assert type(job.recipe.scheduler).__name__ == "ChainedScheduler"
+
+
 @pytest.mark.parametrize(
     ("source", "message"),
     [
@@ -90,6 +100,11 @@ def test_objects_under_short_names(read):
         ("optim = 'adafactor'", "optim: 'adafactor' is not supported"),
         ("fp16 = True", "fp16: is not supported .fix: give bf16=True"),
         ("ignore_index = 0", "CrossEntropyLoss"),
+        ("EPOCH = 10", "EPOCH: has no effect in a job file .fix: epochs"),
+        ("loss_func = nn.L1Loss()", "loss_func: has no effect in a job file"),
+        ("a = optim.Adam(model.parameters()); b = optim.SGD(model.parameters())", "b: is a second optimizer"),
+        ("optimizer = 'sgd'; adam = optim.Adam(model.parameters())", "adam: is a second optimizer"),
+        ("adam = optim.Adam(nn.Linear(1, 1).parameters())", "adam: does not belong to the job's model"),
         ("args = type('TrainingArguments', (), {'__module__': 'transformers.a'})()", "args: is a TrainingArguments"),
     ],
 )
@@ -102,9 +117,7 @@ def test_invalid_settings_in_a_job_file_are_refused(read, source, message):
     ("source", "message"),
     [
         ("logging_steps = 10", "nothing reads logging_steps"),
-        ("EPOCH = 10", "nothing reads EPOCH: rename it to epochs"),
         ("config = {'epochs': 3}", "nothing reads config"),
-        ("adam = optim.Adam(model.parameters()); adam.zero_grad()", "does not use adam: rename it to optimizer"),
     ],
 )
 def test_any_other_name_that_nothing_reads_gets_a_warning(read, source, message):
