@@ -50,6 +50,7 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
     save the files that it has written so far."""
     from ...client.network.outage import joined_policy
     from ...client.requester.adapter import plan_of_job
+    from ...client.requester.attaching import stored_preprocessing, with_preprocessing
     from ...client.requester.checkpoint import last_checkpoint
     from ...client.requester.job_index import open_job_index
     from ...client.requester.results import ensure_writable
@@ -93,7 +94,8 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
     if latest is None:
         click.echo(f"no instalment is paid yet: see cyxnode job explain {job_log.name}", err=True)
         return WITHOUT_RESULT
-    _save(latest.result, output, adapter, job_index.folder)
+    weights = with_preprocessing(latest.result, stored_preprocessing(job_log, job_index.folder))
+    _save(weights, output, adapter, job_index.folder)
     fields = {"job_id": job_log.name, "output": str(output), "units": latest.units, "units_total": latest.units_total}
     text = f"saved {output}: after {latest.units} of {latest.units_total} {units}"
     if not latest.is_paid:

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
+from ...client.requester.attaching import as_delivered
 from ...client.requester.job_index import RESULTS
 from ...client.requester.local_paths import file_places
 from ...client.requester.saved_checkpoints import checkpoint_files, read_index
@@ -56,6 +57,8 @@ def check_result(receipt: dict[str, Any], receipt_path: Path, result_path: Path 
     for path in paths:
         if _compare(path, uri):
             checked.append(f"result: {path.name} has the hash that the receipt names")
+            if len(as_delivered(_read_result(path))) != path.stat().st_size:
+                not_checked.append(f"the preprocessing in {path.name}, which its buyer has added")
             if path.suffix == ".manifest" and (script_result := read_stored_result(path)) is not None:
                 script_check = _check_script_files(path, script_result)
                 checked += script_check.checked
@@ -145,7 +148,7 @@ def _compare(path: Path, uri: str) -> bool:
             data = _delivered_replies(document)
         except (ValueError, TypeError, LookupError, OverflowError, RecursionError, struct.error):
             raise LocalError(f"{path} is not a complete file of answers", field="result", fix=_FIX) from None
-    if f"ipfs://{cid_of(data)}" != uri:
+    if f"ipfs://{cid_of(as_delivered(data))}" != uri:
         raise LocalError(f"{path} does not have the hash that the receipt names", field="result", fix=_FIX)
     return True
 

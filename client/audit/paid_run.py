@@ -20,6 +20,7 @@ from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.contract.instalments import read_claim
 from ..record.entries import RunLink
 from ..record.store import RunRecord
+from ..requester.attaching import as_delivered
 from ..requester.job_index import JobIndex
 from ..requester.result import Result, read_result
 from ..requester.saved_checkpoints import read_index
@@ -64,7 +65,7 @@ class PaidRun:
         uris = {self.steps: f"ipfs://{self.claims[-1].result}"}
         if result.best_step:
             uris.setdefault(result.best_step, str(read_index(result_path.parent, self.name).best["uri"]))
-        blobs = {step: read_or_map(path) for step, path in paths.items()}
+        blobs = {step: as_delivered(read_or_map(path)) for step, path in paths.items()}
         for step, uri in uris.items():
             if f"ipfs://{cid_of(blobs[step])}" != uri:
                 raise LocalError(f"{paths[step]} has changed since it was delivered", field="job_id", fix=fix)

@@ -15,6 +15,7 @@ from ...protocol.ports.machine import Blob
 from ...scheduler.buyer.recorder import JobRecorder
 from ...scheduler.buyer.request import Stage
 from .adapter import export_adapter, export_checkpoint, plan_of_job
+from .attaching import stored_preprocessing
 from .pinning import ANSWERS_FIX, pin_result
 from .result import Result
 from .saved_checkpoints import write_checkpoint
@@ -72,13 +73,15 @@ async def keep_checkpoint(
     plan = plan_of_job(recorder.job_log, identity)
 
     def write() -> None:
-        weights = write_checkpoint(program, checkpoint, step, results, job)
+        weights = write_checkpoint(
+            program, checkpoint, step, results, job, stored_preprocessing(recorder.job_log, identity)
+        )
         if plan:
             export_checkpoint(plan, job, results, step, weights)
 
     try:
         await trio.to_thread.run_sync(write)
-    except OSError as error:
+    except (OSError, LocalError) as error:
         recorder.warn(f"the checkpoint of step {step} is not written yet: {error}")
     else:
         recorder.observe(Stage(SAVED, recorder.clock.unix_ms(), f"the checkpoint of step {step}"))

@@ -10,6 +10,7 @@ from typing import Any
 from ...common.files import read_or_map, set_aside
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import file_errors
+from .attaching import as_delivered
 from .saved_checkpoints import read_index
 from .script_results import read_stored_result
 
@@ -59,9 +60,10 @@ def _tensors_problem(path: Path, result: Mapping[str, Any]) -> str:
     expected = result.get("bytes")
     if not isinstance(expected, int):
         return "is truncated" if size != _size_by_header(path) else ""
-    if size != expected:
-        return f"has {size} bytes instead of {expected}"
-    return "" if f"ipfs://{cid_of(read_or_map(path))}" == result.get("uri") else "does not match its receipt's hash"
+    delivered = as_delivered(read_or_map(path))
+    if len(delivered) != expected:
+        return f"has {len(delivered)} bytes instead of {expected}"
+    return "" if f"ipfs://{cid_of(delivered)}" == result.get("uri") else "does not match its receipt's hash"
 
 
 def _size_by_header(path: Path) -> int | None:

@@ -1,8 +1,8 @@
 """Stores a captured training job as one data file, which can be submitted without torch and without running code.
 
 The file holds the line `cyx/order/VERSION`, the header's length (four bytes, little-endian), the header in MessagePack,
-the blobs, and for a fine-tuning the files of its adapter. The header's work estimates are trusted here. As with any
-order, the winning node checks them before it signs a contract.
+the blobs, any preprocessing, and for a fine-tuning the files of its adapter. The header's work estimates are trusted
+here. As with any order, the winning node checks them before it signs a contract.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from ...common.files import output_file
+from ...common.files import output_file, read_or_map
 from ...protocol.contract.draw import JURORS_MAX
 from ...protocol.envelope import codec
 from ...protocol.envelope.cid import cid_of
@@ -31,9 +31,9 @@ from ...scheduler.buyer.request import JobRequest
 from ..limits import PACKED_HEAD_MAX_BYTES
 from .packed_adapter import adapter_archive
 
-PACKED_VERSION = 6
+PACKED_VERSION = 7
 """Version 3 added token streams and the choice of workers, and version 4 an adapter. Version 5 added `_Requirements`,
-and version 6 `stops_on_dead_step`."""
+version 6 `stops_on_dead_step`, and version 7 the preprocessing."""
 _MAGIC = b"cyx/order/%d\n"
 _ANY_MAGIC = re.compile(rb"cyx/order/([0-9]{1,9})\n")
 _FIELDS_OF_VERSION_1 = frozenset([
@@ -98,6 +98,7 @@ class _PackedHeader(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     adapter_bytes: Annotated[int, Meta(ge=0)] = 0
     requirements: _Requirements | None = None
     stops_on_dead_step: bool = False
+    preprocessing_bytes: Annotated[int, Meta(ge=0)] = 0
 
 
 def write_packed(request: JobRequest, path: Path) -> None:
@@ -110,7 +111,9 @@ def write_packed(request: JobRequest, path: Path) -> None:
     fields = _PackedHeader(
         encode_order(request.order), tuple(map(len, blobs)), terms, *intervals, adapter_bytes=len(adapter)
     )
-    fields = msgspec.structs.replace(fields, stops_on_dead_step=request.stops_on_dead_step)
+    fields = msgspec.structs.replace(
+        fields, stops_on_dead_step=request.stops_on_dead_step, preprocessing_bytes=len(request.preprocessing)
+    )
     nodes = request.terms.sellers.as_given
     wait = f"{request.terms.wait_s}s" if request.terms.wait_s else None
     workers = _Workers(nodes or None, request.terms.no_jury or None, request.terms.replace_after_s or None, wait)
@@ -123,6 +126,8 @@ def write_packed(request: JobRequest, path: Path) -> None:
     header = codec.encode(fields)
     if field_names <= _FIELDS_OF_VERSION_1:
         version = 1
+    elif request.preprocessing:
+        version = 7
     elif fields.stops_on_dead_step:
         version = 6
     elif fields.requirements:
@@ -134,8 +139,12 @@ def write_packed(request: JobRequest, path: Path) -> None:
     else:
         version = 2
     fix = "free some disk space, or choose another file"
+    with file_errors(path, field="pack", fix=fix):
+        if path.is_file() and not _ANY_MAGIC.match(bytes(read_or_map(path)[:32])) and path.stat().st_size:
+            raise LocalError(f"{path} exists, and is not a packed job", field="pack", fix="choose another file")
     with file_errors(path, field="pack", fix=fix), output_file(path) as file:
-        file.writelines([_MAGIC % version, len(header).to_bytes(4, "little"), header, *blobs, adapter])
+        file.writelines([_MAGIC % version, len(header).to_bytes(4, "little"), header, *blobs])
+        file.writelines([request.preprocessing, adapter])
 
 
 def read_packed(path: Path) -> JobRequest:
@@ -172,11 +181,13 @@ def _unpack(data: memoryview) -> tuple[JobRequest, memoryview]:
     if not isinstance(order, TrainOrder) or len(order.blobs) != len(header.sizes):
         raise RemoteError("it holds another kind of job")
     blobs = {cid: data[ends[index] : ends[index + 1]] for index, cid in enumerate(order.blobs)}
-    if ends[-1] + header.adapter_bytes != len(data) or any(cid_of(blob) != cid for cid, blob in blobs.items()):
+    adapter_start = ends[-1] + header.preprocessing_bytes
+    if adapter_start + header.adapter_bytes != len(data) or any(cid_of(blob) != cid for cid, blob in blobs.items()):
         raise RemoteError("it is truncated or damaged")
     intervals = {"evaluation_mflop": header.evaluation_mflop, "checkpoint_bytes": header.checkpoint_bytes}
     requirements = msgspec.structs.asdict(header.requirements) if header.requirements else {}
     requirements.pop("needs_0_6", None)
     request = JobRequest.of_flat(order, blobs, **msgspec.structs.asdict(header.terms) | intervals | requirements)
     terms = request.terms.updated(msgspec.structs.asdict(header.workers or _Workers()))
-    return replace(request, terms=terms, stops_on_dead_step=header.stops_on_dead_step), data[ends[-1] :]
+    request = replace(request, terms=terms, stops_on_dead_step=header.stops_on_dead_step)
+    return replace(request, preprocessing=bytes(data[ends[-1] : adapter_start])), data[adapter_start:]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ...protocol.errors import LocalError, TransientError
+from .attaching import as_delivered
 
 ANSWERS_FIX = "inference results are pinned as they arrive, by `cyxnode submit infer --pin`"
 
@@ -20,7 +21,7 @@ def pin_result(job: str, result: bytes | memoryview) -> str:
     from ...prepare.ipfs.servers import reachable_kubo
 
     try:
-        return reachable_kubo().pin(result)
+        return reachable_kubo().pin(as_delivered(result))
     except (LocalError, TransientError) as error:
         cause = error.message if isinstance(error, LocalError) else str(error)
         fix = f"once Kubo works: cyxnode job result {job} --pin"

@@ -23,6 +23,7 @@ from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.request import JobResult
 from ...scheduler.contract.start_comparison import comparison_json
 from ..json_keys import with_standard_keys
+from .attaching import with_preprocessing
 from .delivery import deliver
 from .integrity import json_object
 from .job_index import RESULT_FILES, RESULTS
@@ -64,7 +65,7 @@ def result_saver(folder: Path) -> Callable[[bytes | memoryview], Awaitable[None]
     return save
 
 
-def save_result(result: JobResult, folder: Path) -> dict[str, str]:
+def save_result(result: JobResult, folder: Path, preprocessing: bytes = b"") -> dict[str, str]:
     """Write a job's result and receipt, where present, into `folder`, and return their paths by kind."""
     files = {}
     fix = f"free some disk space, then download them with: cyxnode job result {result.name}"
@@ -80,9 +81,9 @@ def save_result(result: JobResult, folder: Path) -> dict[str, str]:
                 _write_json(path, {"answers": replies_of(result), "token_ids": token_ids})
                 staging_path.unlink(missing_ok=True)
             else:
-                data = result.result
+                data = with_preprocessing(result.result, preprocessing)
                 if result.saved is not None:
-                    data = write_checkpoints(result.saved, data, folder, result.name)
+                    data = write_checkpoints(result.saved, data, folder, result.name, preprocessing)
                 is_staged = staging_path.exists() and staging_path.stat().st_size == len(data)
                 if data is result.result and is_staged and not path.exists():
                     move_durably(staging_path, path)

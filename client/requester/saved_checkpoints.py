@@ -14,6 +14,7 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.ports.machine import Blob, BlobFile
 from ...scheduler.buyer.purchase.saved_states import SavedStates
+from .attaching import as_delivered, with_preprocessing
 from .delivery import deliver
 
 INDEX = "index.json"
@@ -66,20 +67,22 @@ def checkpoints_json(files: Mapping[str, str], job: str) -> dict[str, Any]:
     return {"checkpoints": str(checkpoints_folder(results, job)), **best}
 
 
-def write_checkpoint(program: Blob, checkpoint: Blob, step: int, results: Path, job: str) -> bytes | memoryview:
+def write_checkpoint(
+    program: Blob, checkpoint: Blob, step: int, results: Path, job: str, preprocessing: bytes = b""
+) -> bytes | memoryview:
     """Write one weights file without updating the index, and return its content. Raises OSError."""
     from ...executor.program.document import decode_document  # numpy takes 11 MB, and few jobs save checkpoints
     from ...executor.steps.delivery import saved_weights
 
     folder = checkpoints_folder(results, job)
     folder.mkdir(exist_ok=True)
-    weights = saved_weights(decode_document(_read(program)), _read(checkpoint))
+    weights = with_preprocessing(saved_weights(decode_document(_read(program)), _read(checkpoint)), preprocessing)
     deliver(_file(folder, step), weights)
     return weights
 
 
 def write_checkpoints(
-    states: SavedStates, last_weights: bytes | memoryview, results: Path, job: str
+    states: SavedStates, last_weights: bytes | memoryview, results: Path, job: str, preprocessing: bytes = b""
 ) -> bytes | memoryview:
     """Write all checkpoints and their index.
 
@@ -94,10 +97,11 @@ def write_checkpoints(
         if step == states.last_step:
             deliver(_file(folder, step), last_weights)
         else:
-            weights = write_checkpoint(states.program, states.checkpoints[step], step, results, job)
+            weights = write_checkpoint(states.program, states.checkpoints[step], step, results, job, preprocessing)
             result = weights if step == best_step else result
     losses = {step: metrics[0] / MICRO for step, metrics in sorted(states.evaluations.items())}
-    best = dict[str, str | int](uri=f"ipfs://{cid_of(result)}", bytes=len(result)) if best_step else {}
+    delivered = as_delivered(result)
+    best = dict[str, str | int](uri=f"ipfs://{cid_of(delivered)}", bytes=len(delivered)) if best_step else {}
     index = CheckpointIndex(tuple(steps), tuple(states.missing), losses, best_step, best)
     write_atomically(folder / INDEX, msgspec.json.format(msgspec.json.encode(index), indent=1))
     return result

@@ -50,6 +50,7 @@ from ..record.states import DELAYS
 from ..record.store import RunRecord
 from ..record.writer import JobWriter
 from .adapter import plan_of_job, with_home
+from .attaching import store_preprocessing, stored_preprocessing
 from .cancelling import store_cancellation, warn_of_undelivered
 from .estimate import Estimate, estimate_of
 from .extension import KindClient, LogSource
@@ -168,6 +169,7 @@ class JobSession:
         folder = ensure_writable(results or self.folder / RESULTS_FOLDER)
         check_free_space(folder, Quote.of(job).request.result_bytes)
         request = self._with_record(Quote.of(job).request)
+        store_preprocessing(request, self.folder)
         if request.adapter:
             request = replace(request, adapter=with_home(request.adapter, self.folder))
         job = replace(job, request=request) if isinstance(job, Quote) else request
@@ -539,7 +541,7 @@ class JobSession:
         try:
             with job.scope, self.service.routing_events(job.run):
                 result = await work(job.run)
-                save_result(result, results)
+                save_result(result, results, stored_preprocessing(job.run.job.log, self.folder))
                 await self._download_files(job.run.job.log, results, job.run.recorder.observe)
                 job.encoded_answers = result.result if result.kind == "infer" else None
                 failure = None

@@ -1,6 +1,6 @@
 """Scales a table's numbers, one-hot encodes its categories and fills its gaps, by statistics of the training rows.
 
-A job's result carries these statistics as a tensor, so that the trained model can take raw rows anywhere.
+The buyer adds these statistics to a job's result as a tensor, so that the trained model can take raw rows anywhere.
 
 Exported code reads the statistics and names as JSON, so no text of a table becomes code.
 """
@@ -28,7 +28,7 @@ from .number_formats import NumberFormat
 from .table_columns import number_formats_of
 
 RECORD = "cyxnode:preprocessing"
-"""The name of the tensor that holds a `Preprocessing`: the bytes of its JSON, as float32 like all training state."""
+"""The name of the tensor that holds a `Preprocessing`: the bytes of its JSON. Older results have them as float32."""
 CATEGORIES_MAX = 100  # per input column
 _Scale = Annotated[float, msgspec.Meta(gt=0)]
 
@@ -90,7 +90,7 @@ class Preprocessing(msgspec.Struct, frozen=True, kw_only=True):
 
     def record(self) -> Array:
         """Return the content of the tensor `RECORD`."""
-        return np.frombuffer(msgspec.json.encode(self), np.uint8).astype(np.float32)
+        return np.frombuffer(msgspec.json.encode(self), np.uint8)
 
 
 def recorded_preprocessing(weights: Mapping[str, Array]) -> Preprocessing | None:

@@ -1,4 +1,4 @@
-"""Adapts a job's preprocessing to its model and its loss, and stores it in the job's result."""
+"""Adapts a job's preprocessing to its model and its loss."""
 
 from __future__ import annotations
 
@@ -11,9 +11,8 @@ from torch.nn import functional
 
 from ...executor.data.columns import Columns
 from ...executor.limits import CLASSES_MAX
-from ..capture.capture import Attach
 from ..datasets.preprocessed import FittedTable
-from ..datasets.preprocessing import RECORD, ColumnEncoding, Preprocessing
+from ..datasets.preprocessing import ColumnEncoding, Preprocessing
 from ..graphs.modules import GraphModel
 from .definition import Job
 from .module import on_model_device, output_shape
@@ -46,14 +45,6 @@ def with_numbered_classes(preprocessing: Preprocessing, train: Columns) -> Prepr
         return preprocessing
     classes = tuple(map(str, range(int(y.max()) + 1)))
     return replace(preprocessing, target=ColumnEncoding(preprocessing.target.name, classes))
-
-
-def with_record(attach: Attach | None, preprocessing: Preprocessing | None) -> Attach | None:
-    """Return a callback for `capture` that also attaches the preprocessing."""
-    if preprocessing is None:
-        return attach
-    record = torch.from_numpy(preprocessing.record())
-    return lambda fixed: {**(attach(fixed) if attach else {}), RECORD: record}
 
 
 def unscaled_notes(job: Job, train: Columns) -> list[str]:

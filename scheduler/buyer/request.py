@@ -86,6 +86,7 @@ class JobRequest:
     stops_on_dead_step: bool = False  # The user has asked for that, so it also holds in a group and without a jury.
     secrets: Mapping[str, str] = field(default_factory=dict, repr=False)  # A script's. They are never stored.
     recipe: bytes = field(default=b"", repr=False)  # A script's settings, for `job rerun`. Never sent to a node.
+    preprocessing: bytes = field(default=b"", repr=False)  # JSON that joins the result. Never sent to a node.
 
     def with_terms(self, **changes: Any) -> JobRequest:
         return replace(self, terms=replace(self.terms, **changes))
@@ -107,7 +108,7 @@ class JobRequest:
         return {
             name: value
             for name, value in values.items()
-            if name not in ("order", "size", "terms", "blobs", "task", "secrets", "recipe")
+            if name not in ("order", "size", "terms", "blobs", "task", "secrets", "recipe", "preprocessing")
         }
 
     @staticmethod
