@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import shutil
+from io import BytesIO
 from pathlib import Path
 from typing import BinaryIO
 
 import numpy as np
 
+from ...client.requester.delivery import has_content, keep_previous
 from ...common.files import output_file
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.predictions import OUTPUTS
@@ -17,12 +19,17 @@ from ...protocol.errors import file_errors
 def write_outputs(result: Path, target: Path) -> None:
     """Convert the result file to `target`, whose suffix selects the format.
 
-    A CSV file has one row per example and one column per output element. Raises LocalError if the file cannot be
-    written.
+    A CSV file has one row per example and one column per output element. A file with other content is kept under
+    another name. Raises LocalError if the file cannot be written.
     """
     fix = f"free some disk space, or choose another path; the outputs are in {result}"
-    with file_errors(target, field="output", fix=fix), output_file(target) as file:
-        _convert(result, target.suffix, file)
+    with file_errors(target, field="output", fix=fix):
+        content = BytesIO()
+        _convert(result, target.suffix, content)
+        if not target.is_relative_to("/dev") and not has_content(target, content.getbuffer()):
+            keep_previous(target.resolve())
+        with output_file(target) as file:
+            file.write(content.getbuffer())
 
 
 def _convert(result: Path, suffix: str, file: BinaryIO) -> None:

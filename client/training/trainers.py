@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping, Sequence
-from contextlib import redirect_stdout
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, redirect_stdout
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import torch
 
-from ...common.files import write_atomically
+from ...common.files import read_or_map
 from ...common.screen import print_notes
 from ...executor.data.tensors import read_tensors
 from ...prepare.capture.step import LOSS_PREFIXES
@@ -20,6 +20,8 @@ from ...prepare.jobs.job import PreparedJob
 from ...prepare.jobs.quantization import nf4_record
 from ...prepare.trainers.results import save_model, update_state
 from ...protocol.errors import LocalError
+from ..requester.adapter import WEIGHTS
+from ..requester.delivery import deliver, has_content
 from ..requester.result import Result
 from .run import Run
 
@@ -46,13 +48,29 @@ def continue_script(prepared: PreparedJob, result: Result, rows: Sequence[Mappin
     captured = prepared.captured
     run = Run(prepared.model, result, rows, parameters=captured.parameters, loss_modules=captured.loss_modules)
     output = load_into_trainer(prepared, run)
+    trainer = prepared.trainer.trainer
     with redirect_stdout(sys.stderr):  # Standard output has the command's result, which may be JSON.
-        try:
-            folder = save_model(prepared.trainer.trainer)
-            if quantization := nf4_record(prepared.model, prepared.order.precision):  # Export and chat read this file.
-                write_atomically(Path(folder, QUANTIZATION_FILE), msgspec.json.encode(quantization))
-        except OSError as error:
-            fix = "load the job's weights with model.load_state_dict(..., strict=False)"
-            raise LocalError(f"cannot be written: {error}", field="output_dir", fix=fix) from error
+        with _output_errors():
+            folder = save_model(trainer, result.job)
+            _record_quantization(prepared, folder)
         print_notes([f"the model is saved in {folder}, and {script.path} continues after trainer.train()"])
         script.resume(output)
+        with _output_errors():
+            output_dir = Path(trainer.args.output_dir)
+            if (folder / WEIGHTS).is_file() and has_content(output_dir / WEIGHTS, read_or_map(folder / WEIGHTS)):
+                _record_quantization(prepared, output_dir)  # The script has saved the adapter there itself.
+
+
+def _record_quantization(prepared: PreparedJob, folder: Path) -> None:
+    """Write the file by which export and chat know that an adapter was trained on NF4 weights, if it was."""
+    if quantization := nf4_record(prepared.model, prepared.order.precision):
+        deliver(folder / QUANTIZATION_FILE, msgspec.json.encode(quantization))
+
+
+@contextmanager
+def _output_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        fix = "load the job's weights with model.load_state_dict(..., strict=False)"
+        raise LocalError(f"cannot be written: {error}", field="output_dir", fix=fix) from error

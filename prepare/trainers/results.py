@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
+from itertools import count
+from pathlib import Path
 from statistics import fmean
 from typing import Any
 
 from ..attributes import temporary_attributes
 from .settings import TrainerData
 
+_TENSORBOARD_FOLDER = "runs"
 _LOG_NAMES = {"step": "step", "loss": "loss", "learning_rate": "learning_rate", "validation_loss": "eval_loss"}
 
 
@@ -30,9 +34,16 @@ def update_state(data: TrainerData, rows: Sequence[Mapping[str, float]], steps_p
     return TrainOutput(state.global_step, loss, metrics)
 
 
-def save_model(trainer: Any) -> str:
-    """Save the model and its tokenizer in the Trainer's `output_dir`, without pushing them, and return that folder."""
-    arguments = trainer.args
-    with temporary_attributes([arguments], push_to_hub=False):
-        trainer.save_model(arguments.output_dir)
-    return str(arguments.output_dir)
+def save_model(trainer: Any, job: str) -> Path:
+    """Save the model and its tokenizer without pushing them, and return their folder. Raises OSError.
+
+    The script has not asked for this copy, so it must neither replace a file nor join those of another model. It goes
+    into `output_dir` if that is empty, and otherwise into a new folder there that is named after the `job`.
+    """
+    folder = Path(trainer.args.output_dir)
+    if any(path.name != _TENSORBOARD_FOLDER for path in folder.glob("*")):
+        candidates = (folder / (f"{job}-{number}" if number > 1 else job) for number in count(1))
+        folder = next(path for path in candidates if not os.path.lexists(path))
+    with temporary_attributes([trainer.args], push_to_hub=False, output_dir=str(folder)):
+        trainer.save_model(str(folder))
+    return folder

@@ -135,10 +135,10 @@ def test_overrides_can_switch_off_what_the_trainer_sets(tmp_path) -> None:
     assert job.data.validation is not None
 
 
-def test_a_job_file_keeps_its_meaning(tmp_path) -> None:
+def test_a_file_that_is_both_a_job_and_a_trainers_script_is_refused(tmp_path) -> None:
     source = SCRIPT + "import torch\nmodel = torch.nn.Linear(1, 1)\ndata = 'digits'\n"
-    with pytest.warns(UserWarning, match="its Trainer is not used"):
-        assert read_job(write_script(tmp_path, source))[0].data == "digits"
+    with pytest.raises(LocalError, match="defines model and data, and also trains with a Trainer"):
+        read_job(write_script(tmp_path, source))
 
 
 @pytest.mark.parametrize(
@@ -156,6 +156,21 @@ def test_a_script_gets_the_words_after_two_dashes(tmp_path, monkeypatch, words, 
     assert f"SystemExit: {expected}" in in_process(tmp_path, "submit", "train", "--dry-run", *words).stderr
 
 
-def test_a_limit_among_a_scripts_variables_gets_a_warning(tmp_path):
-    with pytest.warns(UserWarning, match="max_cost does not limit the job.* --max-cost"):
-        assert read_job(write_script(tmp_path, f"max_cost = 5\n{SCRIPT}"))[1].max_cost == 0
+def test_a_scripts_limits_apply(tmp_path):
+    path = write_script(tmp_path, f"MAX_COST = 5; node = 'anna'; str((MAX_COST, node))\n{SCRIPT}")
+    terms = read_job(path, {"node": ["ben"]})[1]
+    assert (terms.max_cost, terms.sellers.names) == (5_000_000, ("ben",))
+    with pytest.raises(LocalError, match="max_cost: is not defined when the job is read"):
+        read_job(write_script(tmp_path, f"{SCRIPT}max_cost = 5"))
+
+
+@pytest.mark.slow
+def test_the_extra_copy_of_the_model_replaces_no_file(tmp_path) -> None:
+    prepared, _ = read_training(write_script(tmp_path))
+    base = tmp_path / "output" / "model.safetensors"
+    base.parent.mkdir(exist_ok=True)
+    base.write_bytes(b"the base model")
+    continue_script(prepared, Result("job", "settled", "", 1, save(node_result(prepared)[0]), (), None), ROWS)
+    assert sorted(path.name for path in base.parent.iterdir()) == ["job", "model.safetensors"]
+    assert base.read_bytes() == b"the base model"
+    assert (base.parent / "job" / base.name).read_bytes() == (tmp_path / "final" / base.name).read_bytes()
