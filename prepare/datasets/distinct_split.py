@@ -1,11 +1,8 @@
 """Splits examples so that the training set has no duplicate of a validation example.
 
-Two settings keep duplicates together:
-
-- `auto_preprocess` compares the input columns, and its `validation` fraction counts distinct inputs. Data with fewer
-  than 50 of them is split as usual, since the model has to see each. A separate `validation` file is not compared.
-- `hold_out` takes a tenth of the distinct prompts, and at most 200. Records that share an answer move together, in
-  groups of up to 32 prompts.
+Examples are compared by their inputs, and the `validation` fraction counts distinct ones. Data without duplicates is
+split exactly as `columns.split` does it. A separate `validation` file is not compared. A fine-tuning also compares
+single answers; see `finetuning/holding_out.py`.
 """
 
 from __future__ import annotations
@@ -17,31 +14,77 @@ import numpy as np
 
 from ...executor.data.columns import Columns, split, split_rows
 from ...executor.data.scratch import in_pieces
-from ...executor.data.tensors import Array
+from ...executor.data.tensors import Array, as_numeric
 
 DISTINCT_INPUTS_MIN = 50
-"""Fewer distinct inputs are combinations of a few categories, each of which the model has to see."""
+"""Fewer distinct rows of whole numbers are combinations of a few categories, each of which the model has to see."""
+_TOKENS = "input_ids"
 
 
 def split_distinct(
-    columns: Columns, fraction: float, target: str | None, inputs: Sequence[str] | None
+    columns: Columns, fraction: float, target: str | None, inputs: Sequence[str] | None, origins: Array | None = None
 ) -> tuple[Columns, Columns | None, list[str]]:
-    """Return the training set, the validation set and notes. Without duplicates, the sets are those of `split`."""
-    names = [name for name in inputs or columns if name in columns and name != (target or "y")]
-    if not fraction or not names:
+    """Return the training set, the validation set and notes. Examples with equal `origins` also stay together."""
+    if not fraction:
         return *split(columns, fraction), []
-    groups = _first_equal_rows(columns, names)
-    distinct_count = len(np.unique(groups))
-    if distinct_count == columns.rows:
-        return *split(columns, fraction), []
-    if distinct_count < DISTINCT_INPUTS_MIN or (distinct_count * fraction < 1 and not columns.held_out):
-        note = f"only {distinct_count:,} inputs differ, so those of the validation set may also be trained on"
-        return *split(columns, fraction), [note]
+    origins = columns.places if origins is None else origins
+    groups, notes = duplicate_groups(columns, fraction, target, inputs, None if columns.held_out else origins)
     if columns.held_out:
-        return _without_shared(columns, groups)
+        return (*split(columns, fraction), notes) if groups is None else _without_shared(columns, groups)
+    groups = origins if groups is None else groups
     train_rows, validation_rows = split_rows(columns.rows, fraction, columns.source, groups=groups)
-    note = f"{columns.rows - distinct_count:,} of {columns.rows:,} examples repeat an earlier input"
-    return columns.take(train_rows), columns.take(validation_rows), [f"{note}; no validation input is trained on"]
+    return columns.take(train_rows), columns.take(validation_rows), notes
+
+
+def duplicate_groups(
+    columns: Columns, fraction: float, target: str | None, inputs: Sequence[str] | None, origins: Array | None
+) -> tuple[Array | None, list[str]]:
+    """Return a number for each example that its duplicates share, or None if none need to stay together, and notes."""
+    names = [name for name in inputs or columns if name in columns and name != (target or "y")]
+    if not names or (groups := equal_groups(_row_digests(columns, names), origins)) is None:
+        return None, []
+    distinct_count = len(np.unique(groups))
+    are_categories = distinct_count < DISTINCT_INPUTS_MIN and _are_categories(columns, names, groups)
+    if are_categories or (distinct_count * fraction < 1 and not columns.held_out):
+        return None, [f"only {distinct_count:,} inputs differ, so those of the validation set may also be trained on"]
+    count = len(np.unique(origins)) if origins is not None else columns.rows
+    note = f"{count - distinct_count:,} of {count:,} examples repeat an earlier input"
+    return groups, [f"{note}; no validation input is trained on"]
+
+
+def equal_groups(digests: Array, origins: Array | None) -> Array | None:
+    """Return for each row the first row of an equal example, or None if all examples differ.
+
+    Rows with equal `origins`, such as the turns of a conversation, are compared as one example.
+    """
+    count = len(digests)
+    if origins is not None:
+        example_of_row = np.unique(origins, return_inverse=True)[1].astype(np.uint64)
+        examples, distinct_digests = np.unique(np.stack([example_of_row, digests]), axis=1)
+        count = int(examples[-1]) + 1
+        sums = np.zeros(count, np.uint64)
+        np.add.at(sums, examples, distinct_digests)
+        digests = sums[example_of_row]
+    _, first_rows, positions = np.unique(digests, return_index=True, return_inverse=True)
+    return np.asarray(first_rows[positions]) if len(first_rows) < count else None
+
+
+def digest_of(content: bytes) -> int:
+    """Return a hash of 64 bits."""
+    return int.from_bytes(blake2b(content, digest_size=8).digest())
+
+
+def _are_categories(columns: Columns, names: Sequence[str], groups: Array) -> bool:
+    """Return whether the inputs are a table's categories or small grid, and not measurements, images or tokens."""
+    rows = np.unique(groups)
+    for name in names:
+        values = as_numeric(columns[name][rows]).astype(np.float64)
+        if name == _TOKENS or values.ndim > 2:
+            return False
+        is_measured = any(len(np.unique(column)) > len(rows) // 2 for column in values.reshape(len(rows), -1).T)
+        if is_measured and (np.nan_to_num(values) % 1).any():
+            return False
+    return True
 
 
 def _without_shared(columns: Columns, groups: Array) -> tuple[Columns, Columns | None, list[str]]:
@@ -56,12 +99,10 @@ def _without_shared(columns: Columns, groups: Array) -> tuple[Columns, Columns |
     return train.take(np.flatnonzero(~is_shared)), validation, [note]
 
 
-def _first_equal_rows(columns: Columns, names: Sequence[str]) -> Array:
-    """Return for each row the first row that has the same bytes in the named columns."""
-    digests = bytearray()
+def _row_digests(columns: Columns, names: Sequence[str]) -> Array:
+    digests = np.empty(columns.rows, np.uint64)
     for rows in in_pieces(max((columns[name] for name in names), key=lambda array: array.nbytes)):
         parts = (np.ascontiguousarray(columns[name][rows]) for name in names)
-        for row in np.concatenate([part.reshape(len(part), -1).view(np.uint8) for part in parts], 1):
-            digests += blake2b(row.tobytes(), digest_size=8).digest()
-    _, first_rows, positions = np.unique(np.frombuffer(digests, np.uint64), return_index=True, return_inverse=True)
-    return np.asarray(first_rows[positions])
+        table = np.concatenate([part.reshape(len(part), -1).view(np.uint8) for part in parts], 1)
+        digests[rows] = np.fromiter((digest_of(row.tobytes()) for row in table), np.uint64, len(table))
+    return digests

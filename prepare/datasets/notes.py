@@ -5,6 +5,8 @@ from __future__ import annotations
 import warnings
 from collections.abc import Iterable, Sequence
 
+from ...protocol.errors import LocalError
+
 
 class DataWarning(UserWarning):
     """The model will not see the data exactly as it was given. `warnings.simplefilter("error", ...)` refuses that."""
@@ -27,6 +29,7 @@ def summarize_names(names: Sequence[str], limit: int = 3) -> str:
 
 
 def warn_of_joined_splits(source: str, validation_rows: int) -> None:
-    """Warn if a source that is given as the validation set has a training and a validation split of its own."""
+    """Raise LocalError if a separate validation source has a training split too, which would flatter its loss."""
     if validation_rows:
-        warn(source, ["is the validation set with all its rows, including its training split; give only one split"])
+        message = "is given as the validation set, and has a training split too"
+        raise LocalError(message, field=source, fix="give only one split")

@@ -12,6 +12,7 @@ from ...executor.data.scratch import allocate_arrays, in_pieces
 from ...executor.data.tensors import Array
 from ...executor.data.token_stream import TokenStream, ids_and_labels, masked_tokens
 from .answer_keys import AnswerKeys
+from .distinct_split import digest_of, equal_groups
 
 _TOKEN_ID_MAX = np.iinfo(np.int32).max
 
@@ -73,13 +74,21 @@ class TokenExamples:
         return masked.take(np.flatnonzero(masked.stream.lengths))
 
     def split(self, share: float) -> tuple[TokenExamples, TokenExamples | None]:
-        """Return the training and the validation set, as `columns.split` chooses them. Raises LocalError."""
+        """Return the training and the validation set, with equal examples on one side. Raises LocalError."""
         check_validation_fraction(share)
         if share and not self.held_out:
-            train, validation = split_rows(self.rows, share, self.source, groups=self.places)
+            groups = equal_groups(self._digests(), self.places)
+            if groups is None or len(np.unique(groups)) * share < 1:
+                groups = self.places
+            train, validation = split_rows(self.rows, share, self.source, groups=groups)
         else:
             train, validation = np.split(np.arange(self.rows), [self.rows - self.held_out])
         return self.take(train), self.take(validation) if share else None
+
+    def _digests(self) -> Array:
+        numbers = np.arange(len(self.stream)).reshape(-1, self.sequences).tolist()
+        contents = (b"".join(self.stream.sequence(number).tobytes() for number in row) for row in numbers)
+        return np.fromiter(map(digest_of, contents), np.uint64, self.rows)
 
     def up_to_last_labels(self) -> TokenExamples:
         """Cut each sequence after its last label, since no earlier token depends on what follows."""

@@ -82,11 +82,11 @@ def keep_apart(
 
 
 def split_fraction(examples: TokenExamples, fraction: float) -> Split:
-    """Split at random, unless that puts an answer on both sides. This applies without the setting `hold_out`."""
+    """Split as the source does or at random, unless that puts an answer on both sides. `hold_out` replaces this."""
     train, validation = examples.split(fraction)
-    if examples.held_out or not overlap_note(train, validation):
+    if validation is None or not overlap_note(train, validation):
         return Split(train, validation, [], "")
-    return _split_prompts(examples, fraction)
+    return _without_shared(train, validation) if examples.held_out else _split_prompts(examples, fraction)
 
 
 def overlap_note(train: TokenExamples, validation: TokenExamples | None) -> str:

@@ -6,9 +6,12 @@ and routine ones become `notes`. The user sees both before paying.
 
 from __future__ import annotations
 
+import copy
+import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
+from functools import partial
 from numbers import Real
 from pathlib import Path
 from typing import Any
@@ -17,13 +20,15 @@ import numpy as np
 from torch import nn
 from torch.utils.data import DataLoader, IterableDataset
 
-from ...executor.data.columns import Columns, check_finite, check_validation_fraction, split, split_rows
+from ...executor.data.columns import Columns, check_finite, check_validation_fraction
 from ...executor.data.plan import BatchPlan, trimmed_plan
+from ...executor.data.tensors import Array
 from ...executor.data.token_stream import TokenBatches
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, STEPS_MAX
 from ...scheduler.buyer.terms import EPOCHS_MAX
-from ..datasets.distinct_split import split_distinct
+from ..capture.untouched import preserve_state
+from ..datasets.distinct_split import duplicate_groups, split_distinct
 from ..datasets.encoding import are_pixels, encoded_like, text_columns
 from ..datasets.eval_cases import EvalCase
 from ..datasets.notes import summarize_names, warn, warn_of_joined_splits
@@ -41,7 +46,8 @@ from ..readers.pictures import height_and_width
 from ..readers.raw_tables import load_raw_table
 from ..readers.redrawing import differs_when_read_again, random_state, record_dataset
 from ..readers.sampling import is_plain, origins_of, split_loader, with_batch_size
-from ..readers.sources import format_suffix, split_sheet
+from ..readers.sources import split_sheet
+from ..readers.text import are_text_windows, split_text
 from ..trainers.settings import TrainerData
 from .auto_preprocess import for_model, unscaled_notes
 from .columns import validation_column_notes, with_model_columns
@@ -274,7 +280,7 @@ def _read_loader(job: Job, share: float | None) -> tuple[EpochRecording, Columns
         if not is_plain(loader.batch_sampler):
             problem = "the batch sampler's batches are regrouped without the validation set"
             warn("data", [f"{problem}; to keep them, {_VALIDATION_FIX}"])
-        loader, validation_source = split_loader(loader, share)
+        loader, validation_source = split_loader(loader, share, partial(_loader_groups, job, share))
         validation_set = load(validation_source)
         notes.append(f"{validation_set.rows:,} examples are used for validation, and the sampler draws from the others")
     # The split may create a batch of one that the user's loop never sees, and many models fail on such a batch.
@@ -283,6 +289,17 @@ def _read_loader(job: Job, share: float | None) -> tuple[EpochRecording, Columns
     recording = record_loader(loader, training_length(job), distinct, rows_min * job.recipe.gpus)
     warn("data", recording.columns.notes)
     return replace(recording, notes=(*notes, *recording.notes)), validation_set
+
+
+def _loader_groups(job: Job, share: float, loader: Any, origins: Array | None) -> Array | None:
+    """Read a loader's examples once to find its duplicates, without changing what its random generators draw later."""
+    loader = copy.copy(loader)
+    loader.generator = None
+    with preserve_state(job.model), warnings.catch_warnings(action="ignore"):
+        columns = load(loader)
+    if columns.rows != len(loader.batch_sampler.sampler):  # Its `collate_fn` drops or joins examples.
+        return None
+    return duplicate_groups(columns, share, job.target, _column_names("inputs", job.inputs), origins)[0]
 
 
 def _read_examples(job: Job, share: float | None) -> tuple[EpochRecording, Columns | None]:
@@ -301,24 +318,15 @@ def _read_examples(job: Job, share: float | None) -> tuple[EpochRecording, Colum
     before = random_state()
     columns = load_job_data(job, paired=False)
     used_rng = random_state() != before
-    origins = origins_of(job.data) if is_indexed else None
-    validation_set: Columns | None
-    if share and origins is not None:
-        train_rows, validation_rows = split_rows(columns.rows, share, groups=origins)
-        train = columns.take(train_rows)
-        validation_set = columns.take(validation_rows)
-    elif share and job.auto_preprocess:
-        inputs = _column_names("inputs", job.inputs)
-        train, validation_set, split_notes = split_distinct(columns, share, job.target, inputs)
-        notes += split_notes
+    if share and not columns.held_out and are_text_windows(columns):
+        train, validation_set = split_text(columns, share)
     else:
-        train, validation_set = split(columns, share or 0)
+        origins = origins_of(job.data) if is_indexed else None
+        inputs = _column_names("inputs", job.inputs)
+        train, validation_set, split_notes = split_distinct(columns, share or 0, job.target, inputs, origins)
+        notes += split_notes
     if columns.held_out and not share:
         notes.append(f"the source's own validation set of {columns.held_out:,} examples is not used")
-    if validation_set is not None and job.tokenizer is None and format_suffix(columns.source) == ".txt":
-        notes.append(
-            "validation windows of a text overlap the training windows; for an unbiased loss, give a separate file"
-        )
     batch_size = _batch_size_of(job, train.rows)
     if length.epochs_for(train.rows // batch_size) > 1:
         if is_indexed and (used_rng or hasattr(job.data, "set_epoch") or differs_when_read_again(job.data, columns)):

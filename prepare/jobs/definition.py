@@ -7,11 +7,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from torch import nn
+from torch.utils.data import DataLoader
 
 from ...executor.data.columns import HELD_OUT
 from ..readers.chats import ChatTokenizer
 from .class_loss import Step
-from .metrics import Measure
+from .metrics import DATASET_METRICS, Measure
 from .recipe import Recipe
 
 
@@ -19,7 +20,12 @@ class _DefaultSize(int):
     """Marks the default batch size, to distinguish it from the same number passed by the user."""
 
 
+class _DefaultShare(float):
+    """Marks the default validation fraction, which does not apply to a DataLoader."""
+
+
 _BATCH_SIZE: int = _DefaultSize(32)
+_VALIDATION: float = _DefaultShare(HELD_OUT)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,8 +39,8 @@ class Job:
 
     `loss` is a PyTorch loss, its name, or a function of (output, target) or of (module, batch). `metrics` are names or
     functions of (output, target). Both default to what suits the targets. `validation` is a fraction of the data or a
-    separate validation set. `drawn_epochs` limits how many epochs are sampled from a `Dataset` or `DataLoader`; later
-    epochs repeat them.
+    separate validation set. Of a `DataLoader`, nothing is held out unless it is given or another setting needs it.
+    `drawn_epochs` limits how many epochs are sampled from a `Dataset` or `DataLoader`; later epochs repeat them.
     """
 
     model: nn.Module
@@ -52,10 +58,17 @@ class Job:
     """A PyTorch loss, its name in LOSSES, or a custom function of (output, target) or of (module, batch)."""
     metrics: Sequence[str | Measure] | str | None = None
     """Names from METRICS and DATASET_METRICS, or functions of (output, target). None chooses by the targets."""
-    validation: Any = HELD_OUT
+    validation: Any = _VALIDATION
     batch_size: int = _BATCH_SIZE  # If this is omitted, a DataLoader keeps its own batch size.
     drawn_epochs: int | None = None
     recipe: Recipe = field(default_factory=Recipe)
+
+    def __post_init__(self) -> None:
+        if isinstance(self.validation, _DefaultShare) and isinstance(self.data, DataLoader):
+            metrics = self.metrics if isinstance(self.metrics, list | tuple) else [self.metrics]
+            has_dataset_metric = any(isinstance(name, str) and name in DATASET_METRICS for name in metrics)
+            if not (has_dataset_metric or self.recipe.best or self.recipe.eval_steps):
+                object.__setattr__(self, "validation", 0)
 
     @property
     def gives_batch_size(self) -> bool:

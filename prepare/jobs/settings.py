@@ -8,6 +8,7 @@ from typing import Any
 
 from torch.optim import Optimizer
 
+from ...executor.data.columns import HELD_OUT
 from ...protocol.errors import LocalError
 from ..spec.checks import nearest as nearest
 from ..spec.overrides import overlay
@@ -41,6 +42,8 @@ def job_and_rest(
             )
     if is_trainer(settings.get("model")):
         settings = trainer_settings(settings.pop("model"), switched_off(options) | settings)
+    if settings.get("patience") is not None:  # It asks for a validation set, also of a DataLoader.
+        settings.setdefault("validation", HELD_OUT)
     other_settings = {name: settings.pop(name) for name in others if name in settings}
     for name in ("model", "data"):
         if name not in settings:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
 from typing import Any
@@ -73,16 +73,23 @@ def with_batch_size(loader: Any, batch_size: int) -> Any:
     return with_batches(loader, BatchSampler(sampler, batch_size, drop_last))
 
 
-def split_loader(loader: Any, share: float) -> tuple[Any, Any]:
-    """Return a training loader, and a validation loader with the fraction `share` of the drawable examples."""
+def split_loader(loader: Any, share: float, groups_of: Callable[[Any, Array | None], Array | None]) -> tuple[Any, Any]:
+    """Return a training loader, and a validation loader with the fraction `share` of the drawable examples.
+
+    `groups_of` gets a loader of those examples and their `origins_of`, and numbers them so that duplicates are equal.
+    It returns None if there are no others than those with one origin.
+    """
     from torch.utils.data import BatchSampler
 
     batch_sampler = loader.batch_sampler
     length = len(loader.dataset)
     drawable = _drawable(batch_sampler, length)
     origins = origins_of(loader.dataset)
+    drawable_origins = None if origins is None else origins[drawable]
+    all_batches = BatchSampler(drawable.tolist(), _VALIDATION_BATCH_SIZE, drop_last=False)
+    groups = groups_of(with_batches(loader, all_batches), drawable_origins)
     validation_rows = drawable[
-        split_rows(len(drawable), share, groups=None if origins is None else origins[drawable])[1]
+        split_rows(len(drawable), share, groups=drawable_origins if groups is None else groups)[1]
     ]
     is_validation = np.zeros(length, bool)
     is_validation[validation_rows] = True

@@ -3,8 +3,8 @@
 Files may be compressed, and in UTF-8, in UTF-16 with a byte order mark, or in a Windows code page.
 
 Inputs are windows over the text's bytes and a final end token, and targets are the same windows shifted by one. Windows
-overlap, so that the model sees each byte at several positions. Validation windows therefore overlap training windows,
-and their loss measures memorization.
+overlap, so that the model sees each byte at several positions. A random split would therefore measure memorization,
+so the text's end is held out.
 """
 
 from __future__ import annotations
@@ -53,6 +53,26 @@ def text_pieces(path: Path, window: int = WINDOW) -> Iterator[Columns]:
     for first in range(0, len(starts), rows):
         windows = views[starts[first : first + rows]].astype(np.int64)
         yield Columns({"x": windows[:, :-1], "y": windows[:, 1:]}, str(path), as_tuple=True)
+
+
+def are_text_windows(columns: Columns) -> bool:
+    """Return whether these are the examples of `text_pieces`, in their order. They may come from a stored dataset."""
+    if columns.keys() != {"x", "y"} or columns["x"].shape[1:] != (WINDOW,) or columns["y"].shape != columns["x"].shape:
+        return False
+    first, second = columns["x"][0], columns["x"][min(1, columns.rows - 1)]
+    stride = WINDOW // _OVERLAP
+    overlaps = columns.rows < 3 or np.array_equal(first[stride:], second[:-stride])
+    return bool(overlaps and np.array_equal(first[1:], columns["y"][0, :-1]) and columns["y"][-1, -1] == END)
+
+
+def split_text(windows: Columns, fraction: float) -> tuple[Columns, Columns | None]:
+    """Hold out the end of a text, and drop the windows that span both parts. Raises LocalError if it is too short."""
+    border = windows.rows - max(1, int(windows.rows * fraction))
+    # The last window ends with the text, so it may begin less than a stride after the one before it.
+    train_count = border - _OVERLAP + (border < windows.rows - 1)
+    if train_count < 1:
+        raise windows.refusal("is too short to hold out its end", "give more text, or validation=0")
+    return windows.take(slice(train_count)), windows.take(slice(border, None))
 
 
 @contextmanager

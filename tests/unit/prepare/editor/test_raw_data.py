@@ -158,7 +158,7 @@ def test_equal_inputs_stay_on_one_side_of_the_split(tmp_path):
     assert (len(train), len(validation), set(train) & set(validation)) == (240, 60, set())
     assert "200 of 300 examples repeat" in notes
     train, validation, _ = split_inputs(path, auto_preprocess=False)
-    assert set(train) & set(validation)
+    assert not set(train) & set(validation)
 
 
 def test_a_few_distinct_inputs_are_all_trained_on(tmp_path):

@@ -189,21 +189,23 @@ def test_no_held_out_example_is_drawn(sampler: str) -> None:
     seed_all()
     loader = DataLoader(Numbered(40), 4, **SAMPLERS[sampler](40))
     drawable = {int(at) for _ in range(30) for x, _ in loader for at in x[:, 0]}
-    found = training_data(job_of(small(), loader, epochs=30))
+    found = training_data(job_of(small(), loader, epochs=30, validation=0.2))
     assert len(indices(found.held_out)) == found.held_out.rows == len(drawable) // 5
     assert indices(found.train) == drawable - indices(found.held_out)
 
 
 def test_a_batch_sampler_is_regrouped_with_a_warning() -> None:
     with pytest.warns(DataWarning, match="regrouped.*validation=0"):
-        found = training_data(job_of(small(), DataLoader(Numbered(), batch_sampler=Buckets(ROWS)), epochs=3))
+        found = training_data(
+            job_of(small(), DataLoader(Numbered(), batch_sampler=Buckets(ROWS)), epochs=3, validation=0.2)
+        )
     assert indices(found.train) == set(range(ROWS)) - indices(found.held_out)
 
 
 @pytest.mark.parametrize("wrap", [lambda dataset: dataset, DataLoader], ids=["dataset", "loader"])
 def test_oversampled_copies_stay_on_one_side(wrap) -> None:
     base = Numbered()
-    found = training_data(job_of(nn.Linear(2, 3), wrap(base + Subset(base, [0, 1, 2, 3, 4, 5] * 5))))
+    found = training_data(job_of(nn.Linear(2, 3), wrap(base + Subset(base, [0, 1, 2, 3, 4, 5] * 5)), validation=0.2))
     assert not indices(found.train) & indices(found.held_out)
 
 
@@ -236,12 +238,12 @@ def test_max_steps_ends_an_endless_stream() -> None:
 
     assert len(drawn(DataLoader(Endless(), 2), validation=0, max_steps=7, accumulation=2)) == 14
     with pytest.raises(LocalError, match=r"validation: .*never end.*validation=0"):
-        drawn(DataLoader(Endless(), 2), max_steps=7)
+        drawn(DataLoader(Endless(), 2), max_steps=7, validation=0.2)
 
 
 def test_a_stream_that_is_split_keeps_its_batch_size_and_the_user_is_told() -> None:
     with pytest.warns(DataWarning, match="read once.*validation=0"):
-        found = training_data(job_of(small(), DataLoader(Stream(), 3), epochs=2))
+        found = training_data(job_of(small(), DataLoader(Stream(), 3), epochs=2, validation=0.2))
     assert (found.batch_size, found.train.rows, found.held_out.rows) == (3, 18, 4)
 
 
