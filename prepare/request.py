@@ -5,6 +5,8 @@ It imports torch only when there is something to capture.
 
 from __future__ import annotations
 
+import warnings
+from collections.abc import Iterator
 from dataclasses import replace
 from os import PathLike
 from pathlib import Path
@@ -46,9 +48,11 @@ def capture_request(job: Orderable, **overrides: Any) -> tuple[JobRequest, Prepa
 
     from .jobs.job import load_named
     from .jobs.predictions import PredictJob, model_inputs, prediction_request
+    from .jobs.untrained import check_module_is_trained
 
     if isinstance(job, PredictJob):
         examples = model_inputs(job.model, load_named(job.data, size=job.size))
+        check_module_is_trained(job.model)
         return prediction_request(job.model, examples, job.batch_size, terms, job.precision), None
     prepared = capture_job(job)
     return training_request(prepared, terms), prepared
@@ -95,6 +99,8 @@ def capture_file(spec: TrainSpec, seed: int | None = None) -> tuple[PreparedJob,
     from .jobs.job import prepare
     from .jobs.job_file import read_job
     from .jobs.origin import Origin, job_objects
+    from .jobs.random_frozen import random_frozen
+    from .jobs.rebuilding import Rebuilder
     from .jobs.resolving import spec_of
     from .script_offer import offering_script_job
     from .spec.graph_request import SUFFIXES
@@ -104,6 +110,7 @@ def capture_file(spec: TrainSpec, seed: int | None = None) -> tuple[PreparedJob,
     spec.check_complete()
     path = Path(spec.value("job"))
     seed = new_seed() if seed is None else seed
+    rebuilder = Rebuilder(path, spec.value("script_args") or ())
     with seeded(seed), offering_script_job(path):
         job, terms = read_job(path, spec.keywords())
         record = FrozenRecord(job.model, seed, has_own_seed=torch.initial_seed() != seed)
@@ -116,6 +123,12 @@ def capture_file(spec: TrainSpec, seed: int | None = None) -> tuple[PreparedJob,
                 raise
             load_deferred(job.model.parameters())
             prepared = prepare(job, attach)
+        if attach is not None and (kept := random_frozen(job.model, prepared.captured, rebuilder)):
+            with warnings.catch_warnings(action="ignore"):  # The first capture has issued them.
+                if isinstance(job.data, Iterator) or isinstance(job.validation, Iterator):  # It is used up.
+                    new_job = read_job(path, spec.keywords())[0]
+                    job = replace(job, data=new_job.data, validation=new_job.validation)
+                prepared = prepare(job, replace(record, kept=kept))
     resolved = spec_of(job, spec.given())
     return replace(prepared, origin=Origin(spec, resolved, job_objects(job), script_seed=seed)), terms, resolved
 
@@ -126,6 +139,8 @@ def training_request(prepared: PreparedJob, terms: JobTerms, *, quiet: bool = Fa
 
     terms = replace(terms, name=terms.name or type(prepared.model).__name__)
     request = replace(request_of(prepared.order, prepared.blobs, terms), stops_on_dead_step=prepared.stops_on_dead_step)
+    if prepared.preprocessing is not None:
+        request = replace(request, preprocessing=prepared.preprocessing.record().tobytes())
     if not quiet:
         print_notes(map(plain, prepared.notes))
     return request

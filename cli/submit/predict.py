@@ -15,6 +15,7 @@ from ...protocol.precision import PRECISIONS
 from ...protocol.units import Precision
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, faucet_option, profile_options
+from ..options.spec import split_stored_limits
 from .options import PROGRAM_TERMS, SubmitOptions, job_control_options, term_options
 from .placing import submit_job
 from .prices import parse_budget
@@ -40,7 +41,7 @@ class PredictOptions(SubmitOptions):
 @option(
     "--weights",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="Weights file produced by training JOB.",
+    help="Weights file produced by training JOB. It is needed unless JOB loads weights itself.",
     group=Heading.DATA,
 )
 @option(
@@ -93,7 +94,10 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     Flags override the job file. The worker and its jurors can read the model, inputs and outputs, and so can their
     replacements after a failover.
     """
+    from ...client.requester.job_index import open_job_index
     from ...client.requester.results import check_free_space, ensure_writable
+    from ...client.requester.stored_limits import under_stored_limits
+    from ...client.training.last_result import last_result
 
     if options.detach and options.output is not None and options.output.suffix in FORMATS:
         fix = "name a folder: `job result` puts the outputs there, as safetensors"
@@ -112,7 +116,13 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     with importing("PyTorch"):
         from ...prepare.jobs.predictions import read_predictions
     begin_phase(f"reading {job} and its data, and capturing the model")
-    request = read_predictions(job, options.weights, options.data, options.size, options.terms, options.precision)
+    earlier = None
+    if options.weights is None:
+        with open_job_index(options.profile.home, options.profile.name) as job_index:
+            earlier = last_result(job_index, job)
+    given, stored = split_stored_limits(options.terms)
+    request = read_predictions(job, options.weights, options.data, options.size, given, options.precision, earlier)
+    request = replace(request, terms=under_stored_limits(request.terms, stored))
     if options.dry_run:
         from .capturing import dry_run_job
 

@@ -19,6 +19,7 @@ from ...prepare.jobs.data import load_named
 from ...prepare.jobs.fitting import tensors_of
 from ...prepare.jobs.module import mixing_types, on_model_device
 from ...prepare.jobs.predictions import BATCH, ModelInputs, model_inputs, prediction_request
+from ...prepare.jobs.untrained import check_module_is_trained
 from ...protocol.errors import LocalError
 from ...protocol.units import Precision
 from ...scheduler.buyer.request import JobRequest, JobUpdate
@@ -28,6 +29,7 @@ from ..requester.client import Client, check_reachable, home_of
 from ..requester.finishing import warn_of_errors
 from ..requester.pinning import check_pin
 from ..requester.result import Result
+from ..requester.stored_limits import PREDICT, with_stored_limits
 from ..runs.plan import RunPlan
 from .following import follow, tracking
 from .preflight import check_data, check_settings
@@ -97,6 +99,7 @@ def predict(
         examples = model_inputs(module, load_named(data, size=size))
     if budget is None:
         return outputs(module, examples)
+    check_module_is_trained(module)
     return predict_on_network(capture_prediction(module, examples, budget, more), examples.columns.rows, more)
 
 
@@ -127,12 +130,13 @@ def capture_prediction(
     module: nn.Module, examples: ModelInputs, budget: str | float, options: PredictOptions
 ) -> JobRequest:
     """Capture a prediction job. Raises LocalError if no node would accept it."""
+    home = home_of(options.get("client") or Client())
     try:
         return prediction_request(
             module,
             examples,
             options.get("batch_size", BATCH),
-            terms_of({**options, "budget": budget}),
+            terms_of(with_stored_limits(home, PREDICT, {**options, "budget": budget or None})),
             options.get("precision"),
         )
     except LocalError as error:

@@ -13,7 +13,7 @@ from typing import Any, TypeVar, Unpack, overload
 
 from torch import Tensor, nn
 
-from ...common.files import move_durably, write_atomically
+from ...common.files import move_durably, read_or_map
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.frozen import shared_tensor
@@ -27,9 +27,11 @@ from ...prepare.jobs.data import load_like, load_named
 from ...prepare.jobs.hub_weights import pin_base_revision
 from ...prepare.jobs.module import set_unsaved, unsaved_tensors, using_weights
 from ...prepare.jobs.predictions import load_raw, model_inputs, preprocessed_inputs
+from ...prepare.jobs.untrained import LAST_JOBS
 from ...protocol.loss_curve import metric_text
 from ..record.reader import RecordedRun, with_dead_step_rule
 from ..requester.client import home_of
+from ..requester.delivery import deliver, has_content, keep_previous
 from ..requester.result import Result
 from .chart import DERIVED, draw
 from .following import end_metrics
@@ -116,6 +118,7 @@ class Run:
         self.weights = result.weights
         """The tensors that nodes have changed, as a safetensors file."""
         self._module = module
+        LAST_JOBS[module] = result.job
         self._submitted_state = module.state_dict(keep_vars=True)
         self._trained = read_tensors(result.weights)
         module_tensor_ids = set(map(id, self._submitted_state.values()))
@@ -228,7 +231,8 @@ class Run:
 
     def save(self, folder: str | PathLike[str]) -> Path:
         """Write `model.safetensors`, `metrics.json` and `receipt.json`, or one receipt for each job; returns the
-        folder. Tensors of the loss that training has changed go into `loss.safetensors`."""
+        folder. Tensors of the loss that training has changed go into `loss.safetensors`. A file with other content
+        is kept, with `.previous` added to its name."""
         target = Path(folder)
         target.mkdir(parents=True, exist_ok=True)
         record = {} if self._preprocessing is None else {RECORD: shared_tensor(self._preprocessing.record())}
@@ -236,11 +240,11 @@ class Run:
         if loss_names := [name for name in self._trained if name.startswith(LOSS_PREFIXES)]:
             loss_tensors = {name: shared_tensor(self._trained[name]).clone() for name in loss_names}
             _save_tensors(loss_tensors, target / "loss.safetensors")
-        write_atomically(target / "metrics.json", json.dumps(self.metrics, indent=1).encode())
+        deliver(target / "metrics.json", json.dumps(self.metrics, indent=1).encode())
         for job, receipt in zip(self.jobs, self.receipts, strict=True):
             name = "receipt.json" if len(self.jobs) == 1 else f"receipt-{job}.json"
             if receipt is not None:
-                write_atomically(target / name, json.dumps(receipt, indent=1, ensure_ascii=False).encode())
+                deliver(target / name, json.dumps(receipt, indent=1, ensure_ascii=False).encode())
         return target
 
     def __repr__(self) -> str:
@@ -256,4 +260,6 @@ def _save_tensors(tensors: dict[str, Any], path: Path) -> None:
 
     with TemporaryDirectory(prefix=".saving-", dir=path.parent) as staging:
         save_file(tensors, Path(staging, path.name))
+        if not has_content(path, read_or_map(Path(staging, path.name))):
+            keep_previous(path)
         move_durably(Path(staging, path.name), path)

@@ -15,7 +15,7 @@ from ...prepare.capture.tracing import quietly_exporting
 from ...prepare.jobs.hub_upload import with_weights_uploaded
 from ...prepare.jobs.hub_weights import check_upload_size
 from ...prepare.jobs.job import Job, PreparedJob, prepare
-from ...prepare.jobs.recipe import flag, warn
+from ...prepare.jobs.recipe import flag
 from ...prepare.request import training_request
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import JobTerms, terms_of
@@ -48,8 +48,8 @@ class Training:
         quiet: bool = False,
     ) -> None:
         """Build the request, or raise LocalError if no node would accept it. `adapter` is an encoded `AdapterPlan`."""
-        if terms.rounds and not terms.nodes and not quiet:
-            warn("rounds has no effect without nodes")
+        if terms.rounds and not terms.nodes:
+            raise LocalError("has no effect without nodes", field="rounds", fix="give nodes too, or leave it out")
         self.prepared = prepared
         self.request = replace(training_request(prepared, terms, quiet=quiet), adapter=adapter)
         self.team = Team(prepared, terms) if terms.nodes else None

@@ -7,7 +7,6 @@ dequantized, so it needs no bitsandbytes, and does less work per step than a rea
 from __future__ import annotations
 
 import time
-import warnings
 from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any
@@ -19,7 +18,6 @@ from ...common.installer import HERE
 from ...executor.program.nf4 import quantize
 from ...executor.steps.computation import Computation
 from ...executor.steps.order import CheckedOrder, check_order
-from ...prepare.capture.capture import SHAPES_ONLY_WARNING
 from ...prepare.finetuning.base_model import BaseModel
 from ...prepare.finetuning.lora import lora_job
 from ...prepare.jobs.hub_weights import verified_file
@@ -46,10 +44,8 @@ class ExampleJob:
 
 def example_job(precision: Precision) -> ExampleJob:
     """Prepare the job as `cyxnode finetune` does, and download the model. Raises LocalError or TransientError."""
-    with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", SHAPES_ONLY_WARNING)
-        job = lora_job(MODEL, CHATS, FinetuneSpec(quantize="nf4"), {"precision": precision, "validation": 0})[0]
-        prepared = prepare(job)
+    job = lora_job(MODEL, CHATS, FinetuneSpec(quantize="nf4"), {"precision": precision, "validation": 0})[0]
+    prepared = prepare(job)
     blobs = {**prepared.blobs, **{file.cid: verified_file(file).data for file in prepared.order.hub_files}}
     model: Any = job.model
     order = Order(encode_order(prepared.order), blobs)

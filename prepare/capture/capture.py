@@ -7,7 +7,6 @@ anything is paid.
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
@@ -37,10 +36,6 @@ from .tracing import trace
 from .untouched import preserve_state
 from .zero_gradients import find_zero_gradients
 
-SHAPES_ONLY_WARNING = (
-    "the model was captured from its shapes: no real step was run to check the capture. The worker runs a trial "
-    "before any payment"
-)
 Attach = Callable[[Mapping[str, Tensor]], Mapping[str, Tensor]]
 """A callback that receives the fixed tensors by name, and returns extra tensors to store in the training state."""
 
@@ -85,7 +80,7 @@ def capture(
     `attach` adds tensors to the training state. No step changes them, and they are part of the job's result.
     `on_shapes` computes no batch, and so does not compare the graph with the module.
 
-    The module and batches may be on a GPU. If the module has placeholders, only shapes are checked, with a warning.
+    The module and batches may be on a GPU. If the module has placeholders, only shapes are checked.
 
     Raises LocalError with the user's line and what to write instead. The module is left unchanged.
     """
@@ -159,8 +154,6 @@ def captured_of(
     step: TrainingStep, document: bytes, tensors: dict[str, Tensor], precision: Precision
 ) -> CapturedTraining:
     """Build the result of a capture. Call this after the step's original tensors have been restored."""
-    if is_shapes_only(step):
-        warnings.warn_explicit(SHAPES_ONLY_WARNING, UserWarning, "cyxnode", 0)  # No source line is at fault.
     parameters = {program_name(path): parameter for path, parameter in step.named_parameters()}
     prefixes = {module: program_name(f"{path}.") for path, module in step.named_modules() if path}
     loss_modules = {module: prefix for module, prefix in prefixes.items() if prefix.startswith(LOSS_PREFIXES)}

@@ -28,7 +28,7 @@ from .holding_out import overlap_note, split_fraction
 from .loss import ModelLoss, Packing
 from .objectives import SFT, Objective
 from .outliers import outlier_threshold
-from .precision import GpuPrecision, with_precision
+from .precision import BF16_NOTE, GpuPrecision, with_precision
 from .rows import Batching, BatchPlanner
 from .widths import Lengths, round_up_width
 
@@ -99,7 +99,10 @@ def plan_batches(
     sequences = max(int(part.entries[..., 2].max()) for part in parts) if objective.sequences else 0
     loss = replace(loss, packing=_packing_of(parts) if support.fused else None, sequences=sequences)
     job = replace(job, recipe=replace(job.recipe, accumulation=planner.accumulation))
-    return replace(with_precision(job, is_large, gpu_precision), data=data, validation=None, loss=loss)
+    precise_job = with_precision(job, is_large, gpu_precision)
+    if precise_job.recipe.precision != job.recipe.precision:
+        data = replace(data, notes=(*data.notes, BF16_NOTE))
+    return replace(precise_job, data=data, validation=None, loss=loss)
 
 
 def _step_tokens(lengths: Lengths, *, for_gpu: bool) -> int:

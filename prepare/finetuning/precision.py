@@ -7,8 +7,11 @@ from dataclasses import replace
 
 from ...protocol.units import Precision
 from ..jobs.definition import Job
-from ..jobs.recipe import warn
 
+BF16_NOTE = (
+    "this job is for GPUs, so it computes in bf16, in which jurors cannot exclude a small deliberate change at each "
+    'step; for the stricter check, give precision "float32"'
+)
 GpuPrecision = Callable[[], Precision]
 """Returns the precision that suits the network's GPUs. It may ask the network, so only a GPU-sized job calls it."""
 
@@ -21,8 +24,4 @@ def with_precision(job: Job, large: bool, gpu_precision: GpuPrecision | None) ->
         return job
     if gpu_precision is not None and gpu_precision() == "float32":
         return job
-    warn(
-        "this job is for GPUs, so it computes in bf16, in which jurors cannot exclude a small deliberate change at "
-        'each step; for the stricter check, give precision "float32"'
-    )
     return replace(job, recipe=replace(job.recipe, precision="bf16"))

@@ -10,6 +10,7 @@ from torch import Tensor, nn
 
 from ...executor.data.columns import Columns
 from ...executor.data.scratch import in_pieces
+from ...protocol.errors import LocalError
 from ..capture.capture import CapturedTraining
 from ..capture.equal_layers import capture_with_few_layers
 from ..capture.large_batches import capture_cheaply
@@ -17,8 +18,8 @@ from ..capture.step import TrainingStep as CapturedStep
 from ..capture.substitute_checks import can_omit_layers, check_fused_layers
 from .class_loss import ClassLossCall, Step, counting_items
 from .fitting import model_loss
-from .optimizers import optimizer_object, training_only, warn_of_unused
-from .recipe import Recipe, warn
+from .optimizers import check_options, optimizer_object, training_only
+from .recipe import Recipe
 
 
 def capture_training(
@@ -35,7 +36,7 @@ def capture_training(
     `capture`.
     """
     optimizer = optimizer_object(recipe)
-    warn_of_unused(recipe)
+    check_options(recipe)
     check_fused_layers(model)
 
     @cache
@@ -62,8 +63,8 @@ def is_objective(loss: object) -> bool:
     return getattr(loss, "is_objective", False)
 
 
-def warn_of_untrained(loss: Any, model: nn.Module, recipe: Recipe) -> None:
-    """Warn if the loss has trainable parameters, which an optimizer given by name does not update."""
+def check_loss_is_trained(loss: Any, model: nn.Module, recipe: Recipe) -> None:
+    """Raise LocalError if the loss has trainable parameters, which an optimizer given by name does not update."""
     if isinstance(loss, nn.Module) and optimizer_object(recipe) is None:
         model_parameter_ids = {id(parameter) for parameter in model.parameters()}
         if names := [
@@ -72,4 +73,4 @@ def warn_of_untrained(loss: Any, model: nn.Module, recipe: Recipe) -> None:
             if parameter.requires_grad and id(parameter) not in model_parameter_ids
         ]:
             fix = "optimizer=torch.optim.AdamW([*model.parameters(), *loss.parameters()])"
-            warn(f"the loss's parameter {names[0]} is not trained: give {fix}, or freeze it")
+            raise LocalError("would not be trained", field=f"loss.{names[0]}", fix=f"give {fix}, or freeze it")

@@ -1,8 +1,7 @@
-"""Lets a later command rebuild a job file's frozen tensors, which are not part of the job's result.
+"""Lets a later command check the frozen tensors that a job file rebuilds, which are not part of the job's result.
 
-Frozen tensors may be random. `submit train` therefore runs the file under a fresh seed, and adds a tensor to the result
-with that seed and a fingerprint of each frozen tensor. Loading the result runs the file under the same seed, and fails
-if a fingerprint still differs.
+`submit train` runs the file under a fresh seed, and adds a tensor to the result with that seed and a fingerprint of
+each frozen tensor. Loading the result runs the file under the same seed, and fails if a fingerprint differs.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ import random
 import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import numpy as np
 import torch
@@ -59,8 +58,12 @@ class FrozenRecord:
     model: nn.Module
     seed: int
     has_own_seed: bool  # whether the file has replaced the seed of PyTorch
+    kept: Mapping[str, Tensor] = field(default_factory=dict)  # frozen tensors that the result holds itself
 
     def __call__(self, fixed: Mapping[str, Tensor]) -> dict[str, Tensor]:
+        return {**self.kept, **self._record({name: fixed[name] for name in fixed.keys() - self.kept.keys()})}
+
+    def _record(self, fixed: Mapping[str, Tensor]) -> dict[str, Tensor]:
         saved_names = fixed.keys() & self.model.state_dict(keep_vars=True).keys()
         # A complete state dict loads with strict=True, and a record would break that, so add one only if needed.
         names = (

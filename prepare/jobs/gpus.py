@@ -6,14 +6,27 @@ same for every N, and a job can move to more GPUs without tuning.
 
 from __future__ import annotations
 
+import math
+from collections.abc import Mapping
+from functools import wraps
+
+import torch
+from torch import Tensor, nn
 from torch.utils.data import DataLoader
 
 from ...executor.data.plan import BatchPlan
 from ...executor.limits import SHAPES_MAX
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, GPUS_MAX
+from ..capture.placeholders import is_shapes_only
+from ..capture.step import TrainingStep
+from ..capture.untouched import preserve_state
+from .class_loss import ITEMS, Step
 from .definition import Job
-from .recipe import Recipe, warn, whole
+from .module import mixing_types, on_model_device
+from .recipe import Recipe, whole
+
+_SUM_TOLERANCE = 0.1  # A loss may draw random numbers, as that of a variational autoencoder does.
 
 
 def gpus_of(recipe: Recipe) -> int:
@@ -32,8 +45,45 @@ def check_gpus(job: Job) -> None:
         sizes = " or ".join(str(option) for option in (size - size % gpus, size - size % gpus + gpus) if option)
         message = f"is {int(size)}{' in the DataLoader' if from_loader else ''}, which {gpus} GPUs cannot share equally"
         raise LocalError(message, field="batch_size", fix=f"take {sizes}: it is the batch of all GPUs together")
-    if getattr(job.loss, "reduction", None) == "sum":
-        warn(f'reduction="sum" is averaged over the GPUs, so loss and gradient are 1/{gpus} of those on one GPU')
+
+
+def summing_over_gpus(job: Job, step: Step, batch: Mapping[str, Tensor]) -> Step:
+    """Return a step that has the gradient of one GPU even if its loss is a sum over the examples.
+
+    Nodes average the micro-batches. A sum is therefore multiplied by their number, and they get equal weights.
+    """
+    if not _is_sum(job, step, batch):
+        return step
+    gpus = job.recipe.gpus
+
+    @wraps(step, updated=())
+    def summing_step(module: nn.Module, batch: Mapping[str, Tensor]) -> Mapping[str, Tensor]:
+        results = _results(step(module, batch))
+        return {ITEMS: torch.ones(()), **results, "loss": gpus * results["loss"]}
+
+    return summing_step
+
+
+def _is_sum(job: Job, step: Step, batch: Mapping[str, Tensor]) -> bool:
+    """Return whether the loss doubles when each example occurs twice."""
+    says_sum = getattr(job.loss, "reduction", None) == "sum"
+    if says_sum or job.loss is None or isinstance(job.loss, str) or is_shapes_only(job.model):
+        return says_sum
+    wrapper = TrainingStep(job.model, step, paired=False)
+    losses = []
+    with preserve_state(wrapper), mixing_types(job.model), torch.no_grad():
+        job.model.eval()
+        for copies in (1, 2):
+            repeated = on_model_device(job.model, {name: torch.cat([rows] * copies) for name, rows in batch.items()})
+            try:
+                losses.append(float(wrapper.results(repeated)["loss"]))
+            except Exception:  # The step may need its own batch size. Capture reports any other error with its line.
+                return False
+    return losses[0] != 0 and math.isclose(losses[1], 2 * losses[0], rel_tol=_SUM_TOLERANCE)
+
+
+def _results(outputs: Mapping[str, Tensor] | Tensor) -> Mapping[str, Tensor]:
+    return {"loss": outputs} if isinstance(outputs, Tensor) else outputs
 
 
 def split_plan(plan: BatchPlan, gpus: int) -> BatchPlan:

@@ -25,9 +25,10 @@ from ..capture.substitution import traceable
 from ..capture.untouched import preserve_state
 from ..datasets.preprocessing import Preprocessing
 from ..readers.chats import tokenizer_of
+from ..trainers.callbacks import library_callback
 from ..trainers.settings import TrainerData
-from .auto_preprocess import with_numbered_classes, with_record
-from .capturing import capture_training, is_objective, warn_of_untrained
+from .auto_preprocess import with_numbered_classes
+from .capturing import capture_training, check_loss_is_trained, is_objective
 from .class_loss import Step
 from .columns import unread_column_notes
 from .data import TokenData, training_data
@@ -35,18 +36,19 @@ from .data import load_named as load_named
 from .definition import Job as Job
 from .end_token import check_end_token, check_tokenized_answers
 from .fitting import build_step, tensors_of
-from .gpus import split_plan
+from .gpus import split_plan, summing_over_gpus
 from .gradient_reference import gradient_reference
 from .image_text import step_with_images, with_images_by_example
+from .lightning import check_trainer_methods
 from .loss import named_loss
 from .metrics import Measure
-from .model_notes import eval_mode_notes, warn_of_incomplete_adapter, warn_of_trainer_methods
+from .model_notes import eval_mode_notes, warn_of_incomplete_adapter
 from .order import order_of
 from .origin import Origin
 from .preview import Preview, preview_of
 from .quantization import with_quantization
 from .sentence_losses import with_sentence_loss
-from .shapes import warn_of_padded_validation, with_few_shapes
+from .shapes import check_padded_validation, with_few_shapes
 from .verifiability import check_training
 
 
@@ -83,7 +85,7 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     if job.tokenizer is not None:
         job = replace(job, tokenizer=tokenizer_of(job.tokenizer))
     check_materialized(job.model)
-    warn_of_trainer_methods(job)
+    check_trainer_methods(job)
     job = with_sentence_loss(job)
     tokens = job.data if isinstance(job.data, TokenData) else None
     if tokens is None:
@@ -117,12 +119,15 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
         first_batch, *other_batches = _first_batches(train, plan, data.batch_size)
     else:
         first_batch, *other_batches = (tensors_of(batch, slice(None)) for batch in tokens.train.first_of_each_shape())
+    if job.recipe.gpus > 1 and trainer is None and not is_objective(job.loss):
+        fit = replace(fit, step=summing_over_gpus(job, fit.step, first_batch))
     validation_batch = None
     if validation is not None:
         batch_size = max(len(next(iter(batch.values()))) for batch in (first_batch, *other_batches))
         if trainer is not None and trainer.validation is not None:
             batch_size = trainer.validation.batch_size
-            warn_of_padded_validation(job.model, fit.step, validation, trainer.validation.plan)
+            decides = job.recipe.best or library_callback(trainer.trainer, "EarlyStoppingCallback") is not None
+            check_padded_validation(job.model, fit.step, validation, trainer.validation.plan, decides=decides)
         rows = _validation_batch_size(validation.rows, batch_size) if tokens is None else validation.rows
         validation_batch = tensors_of(validation, slice(rows))
         if remainder := validation.rows % rows:
@@ -130,7 +135,7 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
                 f"validation drops the last {remainder} of {validation.rows:,} examples, which do not fill a batch"
             )
     preprocessing = data.preprocessing and with_numbered_classes(data.preprocessing, train)
-    warn_of_untrained(job.loss, job.model, job.recipe)
+    check_loss_is_trained(job.loss, job.model, job.recipe)
     captured = capture_training(
         job.model,
         fit.step,
@@ -139,7 +144,7 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
         first_batch,
         validation=validation_batch,
         other_shapes=other_batches,
-        attach=with_record(attach, preprocessing),
+        attach=attach,
     )
     warn_of_incomplete_adapter(job.model, captured)
     if tokens is None:

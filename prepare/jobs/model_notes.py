@@ -1,4 +1,4 @@
-"""Warns, before payment, where a job treats a model differently from `model.train()`, Lightning or PEFT."""
+"""Warns, before payment, where a job treats a model differently from `model.train()` or PEFT."""
 
 from __future__ import annotations
 
@@ -13,15 +13,9 @@ from ..capture.capture import CapturedTraining, begin_training
 from ..capture.placeholders import Placeholder
 from ..capture.places import is_user_file
 from ..capture.untouched import preserve_state
-from .definition import Job
 from .recipe import warn
 
 LOADED = "_is_hf_initialized"  # the attribute by which transformers marks a parameter that came from a checkpoint
-_HOOKS = (
-    "setup", "configure_model", "configure_callbacks", "configure_gradient_clipping", "backward", "optimizer_step",
-    "validation_step", "transfer_batch_to_device",
-)  # fmt: skip
-_TRAINER_COUNTERS = ("current_epoch", "global_step")
 _NAMED_MAX = 3
 
 
@@ -58,38 +52,6 @@ def _depends_on_mode(module: nn.Module) -> bool:
         or any("drop" in name and isinstance(value, float) and value > 0 for name, value in vars(module).items())
         or (code is not None and is_user_file(code.co_filename) and "training" in code.co_names)
     )
-
-
-def warn_of_trainer_methods(job: Job) -> None:
-    """Warn about methods that Lightning would call but a job does not, even if the model is no LightningModule."""
-    classes = type(getattr(job.model, "_orig_mod", job.model)).__mro__
-    lightning_classes = [
-        kind for kind in classes if kind.__module__.partition(".")[0] in ("lightning", "pytorch_lightning")
-    ]
-    members = {
-        name: member
-        for kind in reversed(classes)
-        if kind not in lightning_classes
-        for name, member in vars(kind).items()
-    }
-    if "training_step" in members and job.loss is None:
-        fix = "loss=lambda module, batch: module.training_step(batch, 0)"
-        warn(f"the model's training_step is not used: to train with its loss, give {fix}")
-    if "configure_optimizers" in members and isinstance(job.recipe.optimizer, str):
-        warn(
-            "the model's configure_optimizers is not used: call it, and give what it returns as optimizer and scheduler"
-        )
-    if not lightning_classes:
-        return
-    if hooks := [
-        name for name, member in members.items() if callable(member) and (name.startswith("on_") or name in _HOOKS)
-    ]:
-        warn(f"Lightning's hooks are not called: {', '.join(hooks)}")
-    used_names = {
-        name for member in members.values() for name in getattr(getattr(member, "__code__", None), "co_names", ())
-    }
-    if counters := [name for name in _TRAINER_COUNTERS if name in used_names]:
-        warn(f"the model's {' and '.join(counters)} will stay 0: count steps in a buffer")
 
 
 def warn_of_incomplete_adapter(model: nn.Module, captured: CapturedTraining) -> None:

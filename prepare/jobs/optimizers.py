@@ -13,7 +13,7 @@ from torch.optim import Optimizer
 from ...executor.optimizers.base import Ranges
 from ...executor.optimizers.registry import OPTIMIZERS
 from ...protocol.errors import LocalError
-from .recipe import OptimizerName, Recipe, flag, number, warn, word
+from .recipe import OptimizerName, Recipe, flag, number, word
 
 Group = Mapping[str, Any]  # an entry of `param_groups`
 _CLASSES = tuple(kind.torch_class for kind in OPTIMIZERS.values())
@@ -131,15 +131,16 @@ def table_rows(optimizer: Optimizer) -> list[dict[str, float]]:
     return list(map(OPTIMIZERS[_name(optimizer)].row_of, optimizer.param_groups))
 
 
-def warn_of_unused(recipe: Recipe) -> None:
-    """Warn about settings that belong to another optimizer. Earlier releases accepted them, so they are not errors."""
-    if optimizer_object(recipe) is None:
-        name = optimizer_name(recipe, None)
-        for setting in (
-            option for option in _OPTIONS if recipe.gives(option) and option not in OPTIMIZERS[name].options
-        ):
-            other = next(other for other, kind in OPTIMIZERS.items() if setting in kind.options)
-            warn(f"{setting} has no effect with optimizer={name!r}: leave it out, or give optimizer={other!r}")
+def check_options(recipe: Recipe) -> None:
+    """Raise LocalError for a setting of another optimizer, unless it has its default value."""
+    if optimizer_object(recipe) is not None:
+        return
+    name = optimizer_name(recipe, None)
+    for option in _OPTIONS:
+        if option not in OPTIMIZERS[name].options and _plain(getattr(recipe, option)) != getattr(Recipe(), option):
+            other = next(other for other, kind in OPTIMIZERS.items() if option in kind.options)
+            fix = f"leave it out, or give optimizer={other!r}"
+            raise LocalError(f"has no effect with optimizer={name!r}", field=option, fix=fix)
 
 
 @contextmanager

@@ -22,13 +22,14 @@ from ...protocol.errors import LocalError
 from ...protocol.order import PredictOrder, mixed_precision_of
 from ...protocol.units import Precision
 from ...scheduler.buyer.request import JobRequest, OrderSize
-from ...scheduler.buyer.terms import JobTerms
+from ...scheduler.buyer.terms import TERMS, JobTerms
 from ..capture.substitution import traceable
 from ..capture.use import capture_use
 from ..datasets.encoding import are_pixels, column_like, inputs_like, match_channels
 from ..datasets.preprocessing import ColumnEncoding, Preprocessing, recorded_preprocessing
 from ..datasets.table_columns import reading_as_trained
 from ..datasets.targets import select_columns, stack_columns
+from ..spec.graph_request import SUFFIXES
 from .data import load_job_data, load_like, load_named, text_options, training_data, training_encoding
 from .fitting import tensors_of
 from .hub_weights import access_key_of, frozen_sources
@@ -36,6 +37,8 @@ from .job_file import read_job, read_trained_job
 from .module import accepts_columns, input_conversion, main_output, output_of, read_weights
 from .order import memory_of, named_blobs
 from .quantization import with_quantization
+from .rebuilding import Rebuilder
+from .untrained import check_file_is_trained
 from .verifiability import check_outputs
 
 BATCH = 32
@@ -59,15 +62,19 @@ def read_predictions(
     size: int | None,
     overrides: Mapping[str, Any],
     precision: Precision | None = None,
+    last_result: str | None = None,
 ) -> JobRequest:
     """Build a prediction request for a job file's model, on `data` or else on the file's own data.
 
-    `weights` is the result of training that file. The terms in `overrides` override the file's. Raises LocalError.
+    `weights` is the result of training that file. Without it, an untrained model is refused, with a hint at the file's
+    `last_result`. The terms in `overrides` override the file's. Raises LocalError.
     """
+    rebuilder = None if path.suffix.lower() in SUFFIXES else Rebuilder(path)
+    overrides = {name: value for name, value in overrides.items() if name in TERMS} | {"precision": precision}
     if weights is None:
-        job, terms = read_job(path, {"precision": precision}, is_for_training=False)
+        job, terms = read_job(path, overrides, is_for_training=False)
     else:
-        job, terms = read_trained_job(path, weights, precision)
+        job, terms = read_trained_job(path, weights, overrides)
     preprocessing = None if weights is None else recorded_preprocessing(read_weights(weights))
     if preprocessing is None and job.auto_preprocess:
         preprocessing = training_data(job).preprocessing
@@ -83,9 +90,13 @@ def read_predictions(
                 load_named(data, **options) if train is None else load_like(data, train, with_target=False, **options)
             )
         examples = model_inputs(job.model, columns, train)
-    terms = terms.updated(overrides)
     batch_size = job.batch_size if job.gives_batch_size else BATCH
-    return prediction_request(job.model, examples, batch_size, terms, job.recipe.precision)
+    request = prediction_request(job.model, examples, batch_size, terms, job.recipe.precision)
+    if weights is None:
+        assert isinstance(request.order, PredictOrder)
+        used_names = decode_document(bytes(request.blobs[request.order.program])).names("fixed")
+        check_file_is_trained(job, used_names, rebuilder, last_result)
+    return request
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,12 +50,18 @@ def with_few_shapes(model: nn.Module, step: Step, columns: Columns, plan: BatchP
     return plan, [note]
 
 
-def warn_of_padded_validation(model: nn.Module, step: Step, columns: Columns, plan: BatchPlan) -> None:
-    """Warn if the loss of the planned validation batches may change when nodes pad all of them to one shape."""
+def check_padded_validation(model: nn.Module, step: Step, columns: Columns, plan: BatchPlan, *, decides: bool) -> None:
+    """Warn if the loss of the planned validation batches may change when nodes pad all of them to one shape.
+
+    Raises LocalError instead if that loss `decides` which weights are returned.
+    """
     widest = enclosing_shape(plan.shapes)
     shapes = tuple(tuple((shape[0][0], *column[1:]) for column in widest) for shape in plan.shapes)
     if shapes != plan.shapes and (obstacle := _obstacle_to_padding(model, step, columns, plan, shapes)):
-        warn(f"validation examples are padded to the longest one, although {obstacle}")
+        problem = f"validation examples are padded to the longest one, although {obstacle}"
+        if decides:
+            raise LocalError(problem, field="eval_dataset", fix="let the collator pad all examples to one length")
+        warn(problem)
 
 
 def _obstacle_to_padding(

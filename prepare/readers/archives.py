@@ -75,7 +75,7 @@ def _unpacked_bytes(entries: list[zipfile.ZipInfo]) -> int:
 def unpack(path: Path) -> Path:
     """Return the archive's only file, or else its folder, as a copy that is deleted at exit. Raises LocalError."""
     status = path.stat() if path.is_file() else None
-    return _unpack(path, status and (status.st_ino, status.st_size, status.st_mtime_ns))
+    return _unpack(path, status and (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
 
 
 @cache

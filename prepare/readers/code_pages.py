@@ -72,7 +72,7 @@ def code_page_of(path: Path) -> CodePage | None:
     """Return a file's code page, or None if it is in Unicode, is damaged, or can be read only once."""
     try:
         status = path.stat()
-        return _detect(path.absolute(), (status.st_size, status.st_mtime_ns)) if path.is_file() else None
+        return _detect(path.absolute(), (status.st_size, status.st_ctime_ns)) if path.is_file() else None
     except OSError:  # The file's reader reports it.
         return None
 

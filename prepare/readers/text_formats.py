@@ -31,7 +31,7 @@ def content_suffix(path: Path) -> str | None:
         return ".txt" if options.format == "text" else ".csv"
     with suppress(OSError, LocalError):  # The file's reader reports it.
         status = file_of(path).stat()
-        return _detect(path.absolute(), (status.st_size, status.st_mtime_ns))
+        return _detect(path.absolute(), (status.st_size, status.st_ctime_ns))
     return None
 
 

@@ -145,7 +145,8 @@ class FinetuneSpec(JobSpec, frozen=True, kw_only=True):
         int | UnsetType,
         Setting(
             Integer(2, SEQUENCE_MAX),
-            "Truncate conversations, and split texts, at this many tokens.",
+            "Maximum tokens of an example. A conversation is cut after its last whole answer that fits, and a text is "
+            "split.",
             group=Heading.DATA,
             default_text="the context length",
             aliases=("max_seq_length",),

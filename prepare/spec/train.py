@@ -140,7 +140,11 @@ class TrainSpec(ModuleSpec, frozen=True, kw_only=True):
     ] = UNSET
     max_length: Annotated[
         int | UnsetType,
-        Setting(Integer(1, 2**20), "Truncate conversations at this many tokens.", group=Heading.DATA),
+        Setting(
+            Integer(1, 2**20),
+            "Cut conversations to their whole answers within this many tokens.",
+            group=Heading.DATA,
+        ),
     ] = UNSET
     trim_padding: Annotated[
         bool | UnsetType,

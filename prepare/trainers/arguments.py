@@ -1,7 +1,8 @@
 """Classifies the fields of `TrainingArguments` and its subclasses by what a job does with them.
 
 A field is honoured, has no effect on the result, is reported, or is refused. A field in none of these tables comes from
-another version or a subclass, and is reported unless it has its default value.
+another version of its library, and is refused unless it has its default value. The fields of the user's own subclass
+need no table, since only the user's code reads them.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from typing import Any
 
 from ...protocol.errors import LocalError
 
+_LIBRARIES = ("transformers", "trl", "sentence_transformers")
 HONOURED = frozenset(
     {
         # The Trainer's own loader, loss, optimizer and scheduler read these.
@@ -92,14 +94,12 @@ def check_arguments(arguments: Any) -> list[str]:
     if arguments.n_gpu > 1:
         fix = "set use_cpu=True or CUDA_VISIBLE_DEVICES=0, and give gpus=N"
         raise LocalError(f"splits each batch among {arguments.n_gpu} local GPUs", field="Trainer", fix=fix)
-    warnings = [f"{name} is not applied: {text}" for name, text in REPORTED.items() if getattr(arguments, name, None)]
     known_names = {*HONOURED, *WITHOUT_EFFECT, *REPORTED, *REFUSED}
-    for field in fields(arguments):
+    library_classes = (kind for kind in type(arguments).__mro__ if kind.__module__.partition(".")[0] in _LIBRARIES)
+    for field in fields(next(library_classes)):
         if field.init and field.name not in known_names and not _is_default(field, getattr(arguments, field.name)):
-            warnings.append(
-                f"{field.name} is unknown to cyxnode: it applies only if the Trainer's data, loss or optimizer reads it"
-            )
-    return warnings
+            raise LocalError("is unknown to cyxnode, and may change the weights", field=field.name, fix="leave it out")
+    return [f"{name} is not applied: {text}" for name, text in REPORTED.items() if getattr(arguments, name, None)]
 
 
 def _is_default(field: Field[Any], value: object) -> bool:

@@ -19,7 +19,6 @@ from ..capture.places import is_user_file
 from ..capture.python_state import PythonState
 from ..capture.step import Loss, TrainingStep
 
-_LIBRARIES = ("transformers", "sentence_transformers")
 _REPORTERS = {"TensorBoardCallback": "tensorboard", "WandbCallback": "wandb"}
 _REPLACED = frozenset(
     {
@@ -56,7 +55,7 @@ def check_callbacks(trainer: Any) -> list[str]:
     for callback in trainer.callback_handler.callbacks:
         name = type(callback).__name__
         if _is_from_library(callback):
-            if name in _REPLACED or name.endswith("ModelCardCallback"):
+            if _is_replaced(callback):
                 continue
         elif reason := next(_reasons_to_refuse(callback, trainer), None):
             fix = f"call trainer.remove_callback({name}); a collator or dataset can read trainer.state.epoch itself"
@@ -137,7 +136,14 @@ def reporters_of(trainer: Any) -> list[str]:
 
 
 def _is_from_library(callback: object) -> bool:
-    return type(callback).__module__.partition(".")[0] in _LIBRARIES
+    """Return whether a callback is one of transformers' own, or a harmless one of sentence-transformers."""
+    library = type(callback).__module__.partition(".")[0]
+    return library == "transformers" or (library == "sentence_transformers" and _is_replaced(callback))
+
+
+def _is_replaced(callback: object) -> bool:
+    name = type(callback).__name__
+    return name in _REPLACED or name.endswith("ModelCardCallback")
 
 
 def _reasons_to_refuse(callback: Any, trainer: Any) -> Iterator[str]:

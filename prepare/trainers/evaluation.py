@@ -28,6 +28,9 @@ def evaluation_settings(trainer: Any, overrides: Mapping[str, Any], steps: int) 
         if stopping.early_stopping_threshold:
             raise LocalError("is not supported", field="early_stopping_threshold", fix=f"leave it out, or {fix}")
         settings["patience"] = stopping.early_stopping_patience
+    if arguments.eval_delay and (settings.get("best") or settings.get("patience")):
+        message = "would change which weights are returned, and nodes evaluate from the start"
+        raise LocalError(message, field="eval_delay", fix="leave it out")
     if arguments.save_strategy == "epoch":
         settings["save_steps"] = "epoch"
     elif arguments.save_strategy == "best":

@@ -117,10 +117,12 @@ def _settings_of(original: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
     trainer.create_optimizer()
     trainer.create_scheduler(num_training_steps=steps)
     if settings["clip"] and _trains_outside_model(trainer):
-        warn("Trainer", ["max_grad_norm also counts and clips the loss's own weights, which the Trainer leaves out"])
+        message = "would also count and clip the loss's own weights, which the Trainer leaves out"
+        raise LocalError(message, field="max_grad_norm", fix="set max_grad_norm=0, or give clip=0 (--clip 0)")
     train = record_training(trainer, original, loader, steps)
     if train.has_filler and any(getattr(module, "track_running_stats", False) for module in trainer.model.modules()):
-        warn("Trainer", ["batch norm's running statistics count an epoch's last batch repeatedly, to fill its step"])
+        message = "does not divide an epoch's batches, so batch norm's statistics would count the last one repeatedly"
+        raise LocalError(message, field="gradient_accumulation_steps", fix="set it to 1, or to a number that does")
     loader = validation_loader(trainer, settings)
     validation = None if loader is None else record_validation(trainer, original, loader, train)
     for batches in filter(None, (train, validation)):

@@ -37,7 +37,7 @@ from support.processes.commands import (
 from support.processes.gates import Gate, Gates
 
 pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
+pytestmark = pytest.mark.long
 
 CREATE = ("network", "create", "--host", "127.0.0.1", "--listen", "127.0.0.1")
 UP = ("--skip-checks", "--no-mdns", "--listen", "127.0.0.1:0", "--device", "cpu")

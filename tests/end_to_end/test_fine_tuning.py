@@ -67,8 +67,7 @@ def test_all_weights_of_distilbert_are_fine_tuned_in_float32(tmp_path: Path) -> 
 
 
 def test_a_lora_of_smollm2_is_trained_in_bf16_on_weights_from_the_hub(tmp_path: Path) -> None:
-    output = run_example("lora_from_hub.py", SMOLLM2, tmp_path)
-    assert "no real step was run" in output
+    run_example("lora_from_hub.py", SMOLLM2, tmp_path)
     check_receipt(tmp_path / "adapter" / "run" / "receipt.json", "bf16")
 
     from peft import PeftModel

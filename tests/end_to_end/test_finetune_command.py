@@ -18,7 +18,7 @@ from support.processes.commands import EXAMPLES, HANG_S, in_process, job_file, s
 from support.training.data_jobs import RATE, plain_loop
 
 peft = pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
+pytestmark = pytest.mark.long
 SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"
 
 

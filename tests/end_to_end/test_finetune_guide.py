@@ -18,7 +18,7 @@ from support.programs.installed_programs import installed_program
 from support.programs.ollama_server import ollama_server, run_ollama
 
 peft = pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
+pytestmark = pytest.mark.long
 GUIDE = Path(__file__).parents[2] / "docs/guides/finetune.md"
 README = GUIDE.parents[2] / "README.md"
 WITHOUT_EXTRAS = """

@@ -10,7 +10,7 @@ from support.hubs.hub_server import serving, use_hub
 from support.processes.commands import in_process
 
 pytest.importorskip("transformers")
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
+pytestmark = pytest.mark.long
 JOB = """
 import cyxnode, torch
 from torch import nn

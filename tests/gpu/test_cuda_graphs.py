@@ -100,7 +100,6 @@ def test_graphs_give_the_bits_of_eager_launches(device, opened, name):
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:the model was captured from its shapes")
 @pytest.mark.parametrize(("attention_dropout", "dpo"), [(0.0, False), (0.2, False), (0.0, True)])
 def test_a_packed_qlora_that_recomputes_is_replayed_with_the_bits_of_an_eager_one_that_does_not(
     device, opened, tmp_path, monkeypatch, attention_dropout, dpo

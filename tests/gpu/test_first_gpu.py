@@ -15,7 +15,7 @@ from support.models.tiny_model import save_tiny_model
 from support.processes import commands
 from support.processes.commands import EXAMPLES, LOGGED, in_process, ready_line, started, until
 
-pytestmark = [pytest.mark.gpu, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
+pytestmark = pytest.mark.gpu
 CPU_CYXNODE = [str(Path(sys.prefix, "bin", "python")), *commands.CYXNODE[1:]]
 NO_GRAPHS = "trying again without CUDA graphs"
 PLAIN = "trying again in the plain mode"

@@ -15,7 +15,6 @@ from support.processes.gpu_network import WORKER, gpu_network
 
 pytestmark = [
     pytest.mark.gpu,
-    pytest.mark.filterwarnings("ignore:the model was captured from its shapes"),
     pytest.mark.time_limit(3_600),
 ]
 SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"

@@ -11,7 +11,7 @@ from support.models.tiny_model import save_tiny_model
 from support.processes.commands import EXAMPLES, in_process
 from support.processes.gpu_network import WORKER, gpu_network
 
-pytestmark = [pytest.mark.gpu, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
+pytestmark = pytest.mark.gpu
 SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"
 
 

@@ -102,7 +102,6 @@ def test_a_decision_is_sent_after_its_confirmation_and_a_refusal_is_shown(studio
         page.unroute_all(behavior="wait")
 
 
-@pytest.mark.filterwarnings("ignore:the model was captured from its shapes")
 def test_a_job_of_the_command_line_is_fetched_downloaded_exported_and_continued(studio, page, tmp_path, monkeypatch):
     from safetensors.numpy import load, load_file
 

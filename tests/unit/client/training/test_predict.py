@@ -100,7 +100,8 @@ class Worker:
         return iter([])
 
     def result(self, job: str) -> Result:
-        return Result(job, "settled", "out of range" if self.batches else "", 7, None, (), None, self.outputs)
+        status = "cancelled" if self.batches else "settled"
+        return Result(job, status, "out of range" if self.batches else "", 7, None, (), None, self.outputs)
 
 
 def test_remote_predictions_equal_local_ones(tmp_path: Path) -> None:
@@ -118,6 +119,25 @@ def test_remote_predictions_equal_local_ones(tmp_path: Path) -> None:
     bought = run.predict(tmp_path / "old.csv", budget=1, client=cast(Client, worker))
     assert torch.equal(bought.outputs, run.predict(tmp_path / "old.csv"))
     assert prepare_request(PredictJob(model=Mean(), data=x), budget="2 CYX").units == 4
+
+
+def test_predictions_of_an_untrained_module_are_not_bought() -> None:
+    def buy(module: nn.Module) -> None:
+        predict(module, torch.ones(4, 3), budget=1, client=cast(Client, Worker()))
+
+    torch.manual_seed(2**50)  # as in a program without a seed
+    module = nn.Sequential(nn.Linear(3, 8), nn.ReLU(), nn.Linear(8, 2))
+    with pytest.raises(LocalError, match="model: has the random weights"):
+        prepare_request(PredictJob(model=module, data=torch.ones(4, 3)))
+    with pytest.raises(LocalError, match="model: has the random weights"):
+        buy(module)
+    torch.manual_seed(0)
+    buy(module)
+    prepare(Job(model=module, data=(torch.randn(40, 3), torch.arange(40) % 2)))
+    run = run_of(module)
+    with pytest.raises(LocalError, match=r"job job: call run\.load_into"):
+        buy(module)
+    buy(run.load_into(module))
 
 
 def test_missing_outputs_are_reported() -> None:

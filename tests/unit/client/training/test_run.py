@@ -61,6 +61,12 @@ def test_save_writes_weights_metrics_and_receipt(run: Run, tmp_path: Path) -> No
     assert "settled for 1.500000 CYX" in repr(run) and "validation_loss 1.5" in repr(run)
 
 
+def test_save_keeps_another_model_in_its_folder(run: Run, tmp_path: Path) -> None:
+    (tmp_path / "model.safetensors").write_bytes(b"the base model")
+    run.save(run.save(tmp_path))
+    assert [path.read_bytes() for path in tmp_path.glob("*.previous*")] == [b"the base model"]
+
+
 def test_a_plot_has_one_panel_per_metric() -> None:
     (loss,) = panels(ROWS)
     assert loss.training == [(10, 2.0), (20, 1.0), (30, 0.5)]

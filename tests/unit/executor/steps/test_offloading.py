@@ -20,7 +20,7 @@ from support.models.tiny_model import conversations, save_tiny_model
 from support.training.training_orders import CPU
 
 pytest.importorskip("peft")
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
+pytestmark = pytest.mark.slow
 AMPLE = 10**12
 
 

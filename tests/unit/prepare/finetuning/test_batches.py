@@ -195,8 +195,8 @@ def test_a_mask_that_hides_more_than_padding_is_kept():
 
 @pytest.mark.parametrize(("config", "device"), [(LLAMA_8B, ""), (LLAMA_8B, "cuda")])
 def test_a_job_for_gpus_is_bf16_and_says_so(config, device):
-    with pytest.warns(UserWarning, match="computes in bf16"):
-        assert job_of([100] * 8, config, device).recipe.precision == "bf16"
+    job = job_of([100] * 8, config, device)
+    assert job.recipe.precision == "bf16" and "computes in bf16" in job.data.notes[-1]
     assert job_of([100] * 8, config, device, precision="float32").recipe.precision == "float32"
 
 

@@ -29,7 +29,6 @@ peft = pytest.importorskip("peft")
 transformers = pytest.importorskip("transformers")
 from support.models.model_families import FAMILIES, save_family  # noqa: E402
 
-pytestmark = pytest.mark.filterwarnings("ignore:the model was captured from its shapes")
 LAYERS_MAX = 64  # of Qwen 3 32B
 IN_BF16 = "llama", "qwen3-moe", "qwen3.5", "gemma3", "gemma4", "phi-longrope"  # the others add no kind of layer
 CHATS = [

@@ -34,7 +34,7 @@ lora_job = pytest.importorskip("cyxnode.prepare.finetuning.lora").lora_job
 pytestmark = [
     pytest.mark.filterwarnings("ignore:Found unexpected adapter keys"),  # the second names of an adapter for Qwen3.5
     pytest.mark.slow,
-    pytest.mark.filterwarnings("ignore:(the model was captured from its shapes|conversations are not packed)"),
+    pytest.mark.filterwarnings("ignore:conversations are not packed"),
     pytest.mark.filterwarnings("ignore::cyxnode.prepare.datasets.notes.DataWarning"),
 ]
 QUESTION = "Tide?"

@@ -23,7 +23,7 @@ from support.processes.commands import assert_one_line, in_process
 from support.training.training_orders import finished
 
 peft = pytest.importorskip("peft")
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
+pytestmark = pytest.mark.slow
 pytestmark += [pytest.mark.filterwarnings("ignore:.torch.jit.script_method")]  # bitsandbytes, when PEFT imports it
 CHATS = [json.loads(line) for line in conversations(4).splitlines()]
 
@@ -218,10 +218,11 @@ def test_models_that_cannot_be_fine_tuned_are_refused(folder, changes, problem):
 
 
 def test_validation_data_is_cut_like_the_training_data(folder):
-    long = [{"prompt": "Hi", "completion": "x" * 50}]
-    with pytest.warns(UserWarning, match="cut after 20 tokens"):
+    long = [{"prompt": "Hi", "completion": "x" * 50}, {"prompt": "Hi", "completion": "x" * 5}]
+    with pytest.warns(UserWarning, match="no whole answer fits into 20 tokens"):
         job, _ = job_of(folder, validation=long, max_length=20)
-    assert (job.data.train.batch(0)["position_ids"].max(), job.data.held_out.batch(0)["position_ids"].max()) == (9, 19)
+    assert job.data.train.batch(0)["position_ids"].max() == 9
+    assert job.data.held_out.batch(0)["position_ids"].max() < 19
 
 
 def test_another_adapter_in_the_planned_folder_is_kept(tmp_path):

@@ -34,7 +34,7 @@ from support.models.tiny_model import save_tiny_model
 from support.processes.commands import in_process
 from support.training.training_orders import CPU, finished, result_of
 
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
+pytestmark = pytest.mark.slow
 pytestmark += [pytest.mark.filterwarnings("ignore:.torch.jit.script_method")]  # bitsandbytes, when PEFT imports it
 TEXTS = [("Say 1.", " one", " an other"), ("Is it blue?", " Yes.", "\nNo, red."), ("2 + 2 = ", "a four", "5")]
 STANDARD = [{"prompt": prompt, "chosen": good, "rejected": bad} for prompt, good, bad in TEXTS]
@@ -191,7 +191,7 @@ def test_an_empty_prompt_is_named():
 
 def test_a_pair_whose_answers_differ_only_beyond_the_maximum_length_is_left_out():
     late = {"prompt": "Q", "chosen": "x" * 20 + "a", "rejected": "x" * 20 + "b"}
-    with pytest.warns(UserWarning, match=r"\(row 2\): (left out, because both answers are the same|cut after)"):
+    with pytest.warns(UserWarning, match=r"\(row 2\): left out, because no whole answer fits"):
         assert len(sequences([STANDARD[0], late], tokenizer_with(None), 20)) == 2
 
 

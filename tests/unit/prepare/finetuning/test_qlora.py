@@ -25,7 +25,7 @@ from support.models.tiny_model import conversations, save_tiny_model
 from support.training.training_orders import CPU, finished, result_of
 
 peft = pytest.importorskip("peft")
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
+pytestmark = pytest.mark.slow
 CHATS = [json.loads(line) for line in conversations(4).splitlines()]
 
 

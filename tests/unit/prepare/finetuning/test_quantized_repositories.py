@@ -29,7 +29,7 @@ pytest.importorskip("bitsandbytes")
 lora_job = pytest.importorskip("cyxnode.prepare.finetuning.lora").lora_job
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.filterwarnings("ignore:(the model was captured from its shapes|conversations are not packed)"),
+    pytest.mark.filterwarnings("ignore:conversations are not packed"),
     pytest.mark.filterwarnings("ignore::cyxnode.prepare.datasets.notes.DataWarning"),
 ]
 CHATS = [{"prompt": "Tide?", "completion": "low"}]

@@ -45,8 +45,10 @@ def weights(**settings):
         {"batch_size": 12, "data": (X, PADDED), "accumulation": 2, "clip": 0.2},
         {"batch_size": 12, "loss": nn.CrossEntropyLoss(torch.tensor([1.0, 5.0, 0.2]))},
         {"data": DataLoader(TensorDataset(X, Y), 12), "loss": nn.MultiMarginLoss()},  # the last batch has 11
+        {"batch_size": 12, "loss": nn.CrossEntropyLoss(reduction="sum"), "accumulation": 2},
+        {"data": DataLoader(TensorDataset(X, Y), 12), "loss": lambda output, y: (output[:, 0] - y).abs().sum() / 9},
     ],
-    ids=["plain", "padding", "class weights", "loader"],
+    ids=["plain", "padding", "class weights", "loader", "sum", "own sum"],
 )
 def test_three_gpus_train_the_weights_of_one(settings):
     torch.testing.assert_close(weights(gpus=3, **settings), weights(**settings), rtol=1e-5, atol=1e-6)
@@ -65,15 +67,16 @@ def test_the_trainers_batch_size_is_that_of_each_gpu():
     assert (order.ranks, order.steps) == (2, 2 * (59 // 10))
 
 
-def test_a_job_file_names_its_gpus_unless_it_uses_the_name_itself_and_the_flag_wins(tmp_path):
+def test_a_job_file_names_its_gpus_and_the_flag_wins(tmp_path):
     path = tmp_path / "job.py"
     start = "import torch\nmodel = torch.nn.Linear(1, 1)\ndata = 'a.csv'\ngpus = 2\n"
     path.write_text(start + "per_device_train_batch_size = 3")
     jobs = [read_job(path, {"gpus": flag})[0] for flag in (None, 4, 1)]
     assert [(job.recipe.gpus, job.batch_size) for job in jobs] == [(2, 6), (4, 12), (1, 3)]
     path.write_text(start + "batch_size = 8 * gpus")
-    with pytest.warns(UserWarning, match="pass --gpus 2"):
-        assert read_job(path)[0].recipe.gpus == 1
+    assert read_job(path)[0].recipe.gpus == 2
+    path.write_text(start + "gpus = 0; batch_size = 8 * max(1, gpus)")
+    assert read_job(path)[0].recipe.gpus == 1
 
 
 @pytest.mark.parametrize(

@@ -32,7 +32,7 @@ from support.processes.commands import in_process
 from support.training.training_orders import CPU, finished
 
 constants = pytest.importorskip("huggingface_hub.constants")
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
+pytestmark = pytest.mark.slow
 DATA = torch.linspace(-1, 1, 64).reshape(8, 8), torch.arange(8) % 2
 TOKENS = np.random.default_rng(1).integers(0, 64, (4, 6))
 LLAMA = {"vocab_size": 64, "hidden_size": 32, "intermediate_size": 64, "num_hidden_layers": 1, "num_attention_heads": 2}
@@ -83,10 +83,9 @@ def trained(hub, job: Job) -> bytes:
     return bytes(finished(check_order(prepared.order, with_files(hub, prepared.order, prepared.blobs)))[2].weights)
 
 
-def test_shapes_train_like_the_loaded_model_and_the_buyer_is_told(hub, tmp_path) -> None:
+def test_shapes_train_like_the_loaded_model(hub, tmp_path) -> None:
     module = shapes()
-    with pytest.warns(UserWarning, match="no real step was run"):
-        weights = trained(hub, job_of(module))
+    weights = trained(hub, job_of(module))
     assert weights == trained(hub, job_of(loaded(hub)))
     run = Run(module, Result("job", "settled", "", 0, weights, (), None), [])
     for target in module, loaded(hub):

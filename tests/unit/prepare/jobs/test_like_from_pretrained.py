@@ -20,7 +20,6 @@ peft = pytest.importorskip("peft")
 transformers = pytest.importorskip("transformers")
 from support.models.model_families import FAMILIES, TEXT  # noqa: E402
 
-pytestmark = pytest.mark.filterwarnings("ignore:the model was captured from its shapes")
 SMALL = TEXT | {"num_hidden_layers": 1}
 ENCODER = {key: SMALL[key] for key in SMALL.keys() - {"head_dim", "num_key_value_heads"}}
 TOKENS = torch.arange(12).reshape(2, 6)

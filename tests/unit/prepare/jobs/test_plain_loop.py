@@ -211,7 +211,7 @@ def test_a_scheduler_of_transformers_steps_with_the_optimizer():
     model = network()
     optimizer = optim.AdamW(model.parameters(), 0.05)
     scheduler = pytest.importorskip("transformers").get_scheduler("cosine", optimizer, 3, STEPS)
-    with pytest.warns(UserWarning, match="configured for 12 steps, but the job has 8"):
+    with pytest.raises(LocalError, match="is made for 12 steps, but the job has 8"):
         ordered(model, scheduler=scheduler, epochs=2)
     checked = ordered(model, scheduler=scheduler, epochs=EPOCHS)
     loop(checked, model, optimizer, scheduler)
@@ -321,8 +321,8 @@ def test_the_buffers_of_a_module_that_the_loss_uses_are_loaded_and_saved(tmp_pat
 def test_the_parameters_of_a_loss_are_trained_if_the_optimizer_has_them(tmp_path):
     model = network()
     loss = Scaled()
-    with pytest.warns(UserWarning, match="parameter scale is not trained"):
-        assert trained(ordered(model, loss=loss)).keys() == model.state_dict().keys()
+    with pytest.raises(LocalError, match=r"loss\.scale: would not be trained"):
+        ordered(model, loss=loss)
     optimizer = optim.Adam([{"params": model.parameters()}, {"params": loss.parameters(), "lr": 0.1}])
     prepared = prepare(
         job_from_settings({"model": model, "data": (X, Y), "batch_size": 6, "loss": loss, "optimizer": optimizer})
@@ -503,8 +503,8 @@ def test_the_advice_on_an_optimizer_with_state_works():
     assert ordered(model, **names).order.steps == PER_EPOCH
 
 
-def test_a_setting_of_the_other_optimizer_gets_a_warning():
-    with pytest.warns(UserWarning, match="momentum has no effect with optimizer='adamw'"):
+def test_a_setting_of_the_other_optimizer_is_refused():
+    with pytest.raises(LocalError, match="momentum: has no effect with optimizer='adamw'"):
         ordered(network(), momentum=0.9)
 
 

@@ -74,19 +74,14 @@ def test_a_cross_encoder_is_refused_as_such(make_trainer, tmp_path):
         trainer_settings(CrossEncoderTrainer(CrossEncoder(str(tmp_path), local_files_only=True), options, dataset), {})
 
 
-def test_a_loss_with_weights_differs_only_by_clipping_them_too(make_trainer):
+def test_a_loss_with_weights_is_trained_unless_they_would_be_clipped(make_trainer):
     from sentence_transformers.sentence_transformer.losses import SoftmaxLoss
 
     rows = [{**pair, "label": day % 2} for day, pair in enumerate(PAIRS)]
-    make_job = partial(make_trainer, rows, lambda model: SoftmaxLoss(model, 16, 2), max_grad_norm=0.1)
-
-    def make_reference():
-        trainer = make_job()
-        trainer._clip_grad_norm = lambda _: torch.nn.utils.clip_grad_norm_(trainer.loss.parameters(), 0.1)
-        return trainer
-
-    with pytest.warns(UserWarning, match="max_grad_norm also counts and clips"):
-        assert_trains_like_local(make_job, make_reference)
+    make_job = partial(make_trainer, rows, lambda model: SoftmaxLoss(model, 16, 2))
+    with pytest.raises(LocalError, match="max_grad_norm: would also count and clip"):
+        assert_trains_like_local(partial(make_job, max_grad_norm=0.1))
+    assert_trains_like_local(partial(make_job, max_grad_norm=0))
 
 
 def test_the_loss_with_a_table(make_trainer):

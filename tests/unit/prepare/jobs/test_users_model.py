@@ -2,6 +2,7 @@
 
 import copy
 import sys
+from contextlib import nullcontext
 
 import pytest
 import torch
@@ -118,25 +119,24 @@ class LightningModule(nn.Linear):
 class Lit(LightningModule):
     def training_step(self, batch, _):
         x, y = batch
-        return functional.cross_entropy(self(x), y) + self.global_step
+        return functional.cross_entropy(self(x), y)
 
     def configure_optimizers(self):
         return torch.optim.SGD(self.parameters(), 0.1)
 
-    def on_train_epoch_end(self):
-        self.weight.data.clamp_(0)
 
-
-def test_what_lightning_would_call_is_named_and_the_advice_works(recwarn):
+def test_what_lightning_would_call_is_refused_and_the_advice_works():
     model = Lit(4, 2)
-    prepared(model)
-    hook_names = "training_step", "configure_optimizers", "on_train_epoch_end", "global_step"
-    assert all(name in str(one.message) for name, one in zip(hook_names, recwarn, strict=True))
-    recwarn.clear()
     advised = {"loss": lambda module, batch: module.training_step(batch, 0), "optimizer": model.configure_optimizers()}
+    for given, method in ("optimizer", "training_step"), ("loss", "configure_optimizers"):
+        with pytest.raises(LocalError, match=f"model.{method}: is not called"):
+            prepare(job_from_settings({"model": model, "data": (X, Y), given: advised[given]}))
     weights = load(weights_of(prepared(model, **advised)))
     torch.testing.assert_close(weights, dict(plain_loop(model).state_dict()))
-    assert len(recwarn) == 2
+    for method in "on_train_epoch_end", "penalty":
+        steering = type("Steering", (Lit,), {method: lambda self: self.global_step})(4, 2)
+        with pytest.raises(LocalError, match=f"model.{method}: "):
+            prepared(steering, loss=advised["loss"], optimizer="sgd")
 
 
 JOB = """
@@ -167,25 +167,79 @@ def trained_file(folder, features):
     "features",
     [
         "nn.Buffer(torch.randn(4, 4))",
-        "nn.Buffer(torch.randn(4, 4) * random.random(), persistent=False)",
+        "nn.Buffer(torch.eye(4) * random.random())",
         "nn.Parameter(torch.tensor(np.random.rand(4, 4)).float(), requires_grad=False)",
-        "torch.randn(4, 4)",
+        "nn.Buffer(torch.tensor(np.random.default_rng().random((4, 4))).float())",
+        "nn.Parameter(torch.randn(4, 4)); optimizer = torch.optim.SGD([model.weight], 0.1)",
+        "nn.Buffer(torch.eye(4)); model.unused = nn.Linear(2, 2); model.mask = nn.Buffer(torch.rand(99) < 0.5)",
+        "nn.Buffer(__import__('random_features').FEATURES)",
+        "nn.Buffer(torch.randn(4, 4)); allow_local_training = True; torch.optim.SGD(model.parameters()).step()",
     ],
 )
-def test_a_job_file_rebuilds_its_random_frozen_tensors(tmp_path, features):
-    expected = trained_file(tmp_path, features)(X)
-    assert torch.equal(read_trained_job(tmp_path / "job.py", tmp_path / "weights")[0].model(X), expected)
+def test_a_result_has_the_frozen_tensors_that_its_file_does_not_rebuild(tmp_path, features, monkeypatch):
+    monkeypatch.delitem(sys.modules, "random_features", raising=False)
+    (tmp_path / "random_features.py").write_text("import torch\nFEATURES = torch.randn(4, 4)")
+    expected = trained_file(tmp_path, features)
+    sys.modules.pop("random_features", None)
+    model = read_job(tmp_path / "job.py")[0].model
+    model.load_state_dict(load((tmp_path / "weights").read_bytes()), strict=False)
+    torch.testing.assert_close(model.state_dict(), expected.state_dict(), rtol=0, atol=0)
+    assert torch.equal(read_trained_job(tmp_path / "job.py", tmp_path / "weights")[0].model(X), expected(X))
 
 
-def test_frozen_tensors_that_cannot_be_rebuilt_are_refused(tmp_path):
-    trained_file(tmp_path, "nn.Buffer(torch.tensor(np.random.default_rng().random((4, 4))).float())")
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "features", ["torch.load(__file__ + '.pt')", "torch.randn(4, 4, generator=torch.manual_seed(1))"]
+)
+def test_a_result_leaves_out_what_its_file_rebuilds(tmp_path, features):
+    torch.save(torch.randn(4, 4), tmp_path / "job.py.pt")
+    trained_file(tmp_path, f"nn.Buffer({features})")
+    assert "features" not in load((tmp_path / "weights").read_bytes())
+    (tmp_path / "job.py").write_text(JOB.format("nn.Buffer(torch.ones(4, 4))"))
     with pytest.raises(LocalError, match=r"model\.features: is frozen.*other values than in the training"):
         read_predictions(tmp_path / "job.py", tmp_path / "weights", None, None, {})
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "features",
+    [
+        "nn.Buffer(torch.randn(4, 4), persistent=False)",
+        "torch.randn(4, 4)",
+        "None; OTHER = torch.randn(4, 4); Features.forward = lambda self, x: nn.Linear.forward(self, x @ OTHER)",
+    ],
+)
+def test_a_random_tensor_that_no_state_dict_can_restore_is_refused(tmp_path, features):
+    with pytest.raises(LocalError, match=r"(features|OTHER): is random.*fix: .*torch.manual_seed"):
+        trained_file(tmp_path, features)
+
+
+SEEDED = "torch.manual_seed(0); model.reset_parameters()"
+
+
+@pytest.mark.parametrize(
+    ("ending", "last_result", "is_refused"),
+    [
+        ("", None, True),
+        ("epochs = 3", None, True),
+        (f"{SEEDED}; epochs = 3", None, True),
+        (SEEDED, "last.safetensors", True),
+        (SEEDED, None, False),
+        ("model.load_state_dict(torch.load(__file__ + '.pt')); epochs = 3", "last.safetensors", False),
+        ("model.load_state_dict(torch.load(__file__ + '.pt')); model.unused = nn.Linear(1, 1)", None, False),
+    ],
+)
+def test_predictions_of_an_untrained_model_are_refused(tmp_path, ending, last_result, is_refused):
+    torch.save(nn.Linear(4, 2).state_dict(), tmp_path / "job.py.pt")
+    (job := tmp_path / "job.py").write_text(JOB.format("torch.eye(4)") + ending)
+    refusal = pytest.raises(LocalError, match=f"weights: is not given.*--weights {last_result or 'FILE'}")
+    with refusal if is_refused else nullcontext():
+        read_predictions(job, None, None, None, {}, last_result=last_result)
+
+
 def test_a_job_file_gets_no_arguments_and_needs_no_batch_size(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "argv", ["cyxnode", "submit"])
-    (job := tmp_path / "job.py").write_text(JOB.format("torch.eye(4)"))
+    (job := tmp_path / "job.py").write_text(JOB.format("torch.eye(4)") + SEEDED)
     assert read_predictions(job, None, None, None, {}).units == 1 and sys.argv == ["cyxnode", "submit"]
     job.write_text("import argparse\np = argparse.ArgumentParser()\np.add_argument('path')\np.parse_args()")
     with pytest.raises(LocalError, match=r"job\.py:4: .*command line arguments after --"):

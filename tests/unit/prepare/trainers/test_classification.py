@@ -27,14 +27,17 @@ def test_every_field_is_in_exactly_one_class() -> None:
     assert [field.name for field in all_fields if names.count(field.name) != 1] == []
 
 
-def test_an_unknown_field_is_named_unless_it_has_its_default(tmp_path) -> None:
+def test_an_unknown_field_is_refused_unless_it_is_the_users_or_has_its_default(tmp_path) -> None:
     @dataclass
     class OwnArguments(TrainingArguments):
         temperature: float = 1.0
         margin: float = 0.0
 
-    (warning,) = arguments.check_arguments(OwnArguments(str(tmp_path), use_cpu=True, margin=0.5))
-    assert warning.startswith("margin is unknown")
+    assert arguments.check_arguments(OwnArguments(str(tmp_path), use_cpu=True, margin=0.5)) == []
+    OwnArguments.__module__ = "trl.trainer"
+    assert arguments.check_arguments(OwnArguments(str(tmp_path), use_cpu=True)) == []
+    with pytest.raises(LocalError, match="margin: is unknown"):
+        arguments.check_arguments(OwnArguments(str(tmp_path), use_cpu=True, margin=0.5))
 
 
 @pytest.mark.parametrize(

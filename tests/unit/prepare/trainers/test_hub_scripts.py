@@ -31,7 +31,7 @@ from support.models.quantized_models import quantize_folder
 from support.training.trainer_jobs import language_model, prepare_trainer, sft_trainer
 from support.training.training_orders import CPU, finished
 
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:the model was captured from its shapes")]
+pytestmark = pytest.mark.slow
 SCRIPT = """
 import torch
 from datasets import Dataset
