@@ -87,8 +87,13 @@ def add_encoding_notes(examples: Sequence[Example], record: ChatRecord, changes:
         changes.add(note.replace("{", "{{").replace("}", "}}"), record, True)
 
 
-def truncate_examples(examples: list[Example], record: ChatRecord, changes: Changes) -> list[Example]:
-    """Cut examples to the maximum length, and drop those left without labels. Raises ConversationError."""
+def truncate_examples(
+    examples: list[Example], record: ChatRecord, changes: Changes, *, is_pair: bool = False
+) -> list[Example]:
+    """Cut each example after its last whole answer that fits, and drop those without one. Raises ConversationError.
+
+    An answer without its stop token would teach the model not to stop. A pair is kept only if no answer loses anything.
+    """
     length = changes.length
     longest = max(len(example.tokens) for example in examples)
     if length is None and longest > SEQUENCE_MAX:
@@ -97,24 +102,33 @@ def truncate_examples(examples: list[Example], record: ChatRecord, changes: Chan
         raise ConversationError(" has no answer to learn", "add an assistant's message that is not empty")
     if length is None or longest <= length:
         return examples
-    trainable = [
-        Example(example.tokens[:length], example.labels[:length], answers=example.answers)
-        for example in examples
-        if _is_trainable(example.labels[:length])
-    ]
+    answer_ends = [_answer_ends(example.labels) for example in examples]
+    loses_answer = any(ends[-1] > length for ends in answer_ends)
+    kept = []
+    for example, ends in zip(examples, answer_ends, strict=True):
+        if len(example.tokens) <= length:
+            kept.append(example)
+        elif end := max((end for end in ends if end <= length), default=0):
+            kept.append(Example(example.tokens[:end], example.labels[:end], answers=example.answers))
+    if is_pair and loses_answer:
+        kept = []
     changes.longest = max(changes.longest, longest)
     changes.uncut = [example.tokens for example in examples]
-    changes.add(SKIPPED, record, not trainable)
-    changes.add(
-        _TRUNCATED, record, bool(trainable) and any(_is_trainable(example.labels[length - 1 :]) for example in examples)
-    )
-    if not trainable:
-        prompt = min(
-            next(index for index, label in enumerate(example.labels) if index and label != IGNORED)
-            for example in examples
-        )
-        changes.shortest_prompt = min(prompt, changes.shortest_prompt or prompt)
-    return trainable
+    changes.add(SKIPPED, record, not kept)
+    changes.add(_TRUNCATED, record, bool(kept) and loses_answer)
+    if not kept:
+        needed = max(ends[-1] for ends in answer_ends) if is_pair else min(ends[0] for ends in answer_ends)
+        changes.shortest_needed = min(needed, changes.shortest_needed or needed)
+    return kept
+
+
+def _answer_ends(labels: Sequence[int]) -> list[int]:
+    """Return the position after each answer, which is a run of labelled tokens."""
+    return [
+        end
+        for end in range(2, len(labels) + 1)
+        if labels[end - 1] != IGNORED and (end == len(labels) or labels[end] == IGNORED)
+    ]
 
 
 def _is_trainable(labels: Sequence[int]) -> bool:
@@ -122,11 +136,8 @@ def _is_trainable(labels: Sequence[int]) -> bool:
     return any(label != IGNORED for label in labels[1:])
 
 
-SKIPPED = "left out, because no answer begins within the first {length} tokens; the longest has {longest}"
-_TRUNCATED = (
-    "cut after {length} tokens, which removes later answers, or the end of an answer with its stop token; the longest "
-    "has {longest}"
-)
+SKIPPED = "left out, because no whole answer fits into {length} tokens; the longest has {longest}"
+_TRUNCATED = "cut after the last whole answer that fits into {length} tokens; the longest has {longest}"
 _WINDOWS = "split into consecutive examples of up to {length} tokens; the longest has {longest}"
 _NO_ROLE = "columns without a role are not used"
 _NO_TEXT = "left out, because the text is empty"
@@ -152,7 +163,8 @@ class Changes:
 
     length: int | None
     longest: int = 0  # tokens of the longest conversation that was cut
-    shortest_prompt: int | None = None  # The shortest prompt among the conversations that were dropped.
+    shortest_needed: int | None = None  # The least length that would keep one of the dropped conversations.
+    is_length_chosen: bool = True  # False if `length` is the model's context, which the user has not asked to cut at.
     labels: LabelColumn = field(default_factory=LabelColumn)
     uncut: list[list[int]] | None = None  # The current record's whole sequences, if they were cut or split.
     content: str | Sequence[ChatTranscript] = ""  # The current record's text or conversations.
@@ -186,6 +198,14 @@ class Changes:
     def affects_current(self, change: str) -> bool:
         """Return whether `change` was added for the current record."""
         return self._last.get(change) == self._total
+
+    def context_problem(self) -> str:
+        """Return why the source cannot be trained on, if the model's context takes answers from most records."""
+        count = sum(self._counts.get(change, 0) for change in (SKIPPED, _TRUNCATED))
+        if self.is_length_chosen or 2 * count <= self._total:
+            return ""
+        problem = f"{count} of {self._total} {self._first[0]}s would lose answers beyond the model's context"
+        return f"{problem} of {self.length} tokens; the longest has {self.longest}"
 
     def places(self, change: str) -> str:
         return ", ".join(self._places[change]) + (", …" if self._counts[change] > _PLACES_SHOWN else "")

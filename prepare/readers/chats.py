@@ -93,14 +93,18 @@ class RecordEncoder:
         if place := changes.labels.first_bad_answer:
             fix = f"{PREFERENCE_FIX}; if the column label means something else, remove it"
             raise LocatedError(place, " is preference data: its label marks a bad answer", field=name, fix=fix)
+        if examples and (problem := changes.context_problem()):
+            fix = f"use a model with a longer context, or accept the loss with --max-length {changes.length}"
+            raise LocalError(problem, field=name, fix=fix)
         if examples:
             return
         if self.skipped:
             first = self.skipped[0]
             raise LocalError(f"has no valid row; the first error is: {first.message}", field=name, fix=first.fix)
-        if changes.shortest_prompt is not None:
-            message = f"no answer begins within the first {changes.length} tokens ({changes.places(SKIPPED)})"
-            raise LocalError(message, field=name, fix=f"raise the maximum length above {changes.shortest_prompt}")
+        if changes.shortest_needed is not None:
+            message = f"no whole answer fits into {changes.length} tokens ({changes.places(SKIPPED)})"
+            remedy = "raise the maximum length to" if changes.is_length_chosen else "use a model with a context of"
+            raise LocalError(message, field=name, fix=f"{remedy} at least {changes.shortest_needed}")
         if changes.notes():
             raise LocalError(f"has nothing to learn: {changes.notes()[0]}", field=name, fix="check these records")
         raise LocalError("has no examples", field=name, fix="provide at least one")
@@ -135,7 +139,7 @@ def chat_tokens(
     rules: RowRules = NO_RULES,
     on_example: Callable[[ChatRecord], None] | None = None,
 ) -> TokenExamples:
-    """Tokenize all records into one stream in a temporary file, each cut after `length` tokens. Raises LocalError."""
+    """Tokenize all records into one stream in a temporary file, each within `length` tokens. Raises LocalError."""
     name = source_label(source)
     if tokenizer is None:
         fix = "give the tokenizer, or its folder"

@@ -40,6 +40,7 @@ class ObjectiveChoice:
         if objective is not self._objective:
             problem = f" is for {objective.title}, and {self._chosen_by} is for {self._objective.title}"
             raise ConversationError(problem, "train with one objective at a time")
+        changes.is_length_chosen = bool(self._settings.max_length)
         examples = objective.examples(record, encoder, changes)
         self.prompting = encoder.prompting
         return examples

@@ -103,7 +103,7 @@ def _encode_pair(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> 
             examples += encode_conversation(conversation, record, encoder, changes, conversations)
     if len(examples) != 2:
         raise ConversationError(": the chat template rewrites earlier turns of an answer", "give answers of one turn")
-    examples = truncate_examples(_align_label_starts(examples), record, changes)
+    examples = truncate_examples(_align_label_starts(examples), record, changes, is_pair=True)
     equal = len(examples) == 2 and examples[0].tokens == examples[1].tokens
     changes.add(_EQUAL, record, equal)
     return [tuple(examples)] if len(examples) == 2 and not equal else []

@@ -113,9 +113,12 @@ def test_the_history_beside_a_pair_is_reported_unless_it_repeats_the_pair():
     ],
 )
 def test_what_a_template_rewrites_is_reported_even_in_a_truncated_record(expression, text, problem):
-    records = [{"messages": [user(question), assistant("A" * 99)]} for question in ("Q", text)]
+    records = [
+        {"messages": [user(question), assistant("A"), user("Q"), assistant("A" * 99)]} for question in ("Q", text)
+    ]
+    records += 2 * [{"messages": [user("Q"), assistant("A")]}]
     (note,) = audit_notes(records, tokenizer_rendering(expression), length=60)
-    assert note.startswith("1 of 2 conversations (row 2)")
+    assert note.startswith("1 of 4 conversations (row 2)")
     assert problem in note
 
 

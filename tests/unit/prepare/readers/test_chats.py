@@ -56,11 +56,12 @@ def test_conversations_that_lose_an_answer_to_the_length_are_named(tmp_path: Pat
     path = write(tmp_path / "chats.jsonl", ["Hi", "Y"], ["Hi", "Yes"], ["Hello", "Yo"], ["?", "Y", "?", "No"])
     with pytest.warns(DataWarning) as caught_warnings:
         columns = load(path, tokenizer=Letters(), length=7)
-    assert [spelled(row) for row in columns["labels"].tolist()] == ["_____Y.", "_____Ye", "____Y._"]
-    cut, skipped = (str(one.message) for one in caught_warnings)
-    assert "2 of 4 conversations (line 3, line 7): cut after 7 tokens" in cut
-    assert "1 of 4 conversations (line 5): left out" in skipped
-    with pytest.raises(LocalError, match=r"no answer begins within the first 3 tokens \(line 1, .*above 4"):
+    assert [spelled(row) for row in columns["labels"].tolist()] == ["_____Y.", "____Y._"]
+    assert spelled(columns["input_ids"].tolist()[1]) == "u?.aY.\0"
+    skipped, cut = (str(one.message) for one in caught_warnings)
+    assert "1 of 4 conversations (line 7): cut after the last whole answer that fits into 7 tokens" in cut
+    assert "2 of 4 conversations (line 3, line 5): left out" in skipped
+    with pytest.raises(LocalError, match=r"no whole answer fits into 3 tokens \(line 1, .*at least 6"):
         load(path, tokenizer=Letters(), length=3)
 
 
