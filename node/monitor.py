@@ -8,7 +8,6 @@ from pathlib import Path
 
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import Route
 
 from ..bootstrap.discovery import Discovery
 from ..client.compose import Endpoints, as_measured_transport
@@ -23,9 +22,10 @@ from .metrics_server import open_metrics
 from .status.diagnosis import RuleHealth
 from .status.earnings import EarningsSync
 from .status.home import HomeReader
+from .status.key_file import ensure_key
 from .status.network import NetworkWatcher
 from .status.node import NodeObserver
-from .status.page.web import dashboard_routes, json_response
+from .status.page.web import dashboard_routes, json_response, keyed_route
 from .status.record import EarningsRecord
 from .status.running import NODE_PATH, publish_url
 
@@ -65,7 +65,8 @@ async def open_monitor(
         gauges = Gauges(
             as_measured_transport(context.wire.transport), node.presence, node, discovery, read_machine, observer
         )
-        routes = [*dashboard_routes(reader), Route(NODE_PATH, report)]
+        key = ensure_key(folder)
+        routes = [*dashboard_routes(reader, key), keyed_route(NODE_PATH, report, key)]
         async with open_metrics(listen or ANY_PORT, gauges, routes) as url:
             with publish_url(folder, url):
                 yield observer, url

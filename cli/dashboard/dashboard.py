@@ -59,7 +59,7 @@ def dashboard(
     until_stdin_closes: bool,
 ) -> None:
     """Serve a web page with the slots, jobs, loss curves, earnings and balances of all identities in the home, and
-    the members of its network. It works with or without a running node or chain, and only this machine can open it."""
+    the members of its network. It works with or without a running node or chain, and only you can open it."""
     if grafana:
         click.echo(files("cyxnode.node.status").joinpath("grafana.json").read_text("utf-8"), nl=False)
         return
@@ -70,18 +70,24 @@ def dashboard(
     async def serve(stop: trio.Event) -> None:
         from ...common.http_server import listen_or_fall_back, serve_asgi, url_of
         from ...node.status.home import HomeReader
+        from ...node.status.key_file import KEY_FILE, ensure_key
         from ...node.status.network import NetworkWatcher
+        from ...node.status.page.key import address_text, key_link
         from ...node.status.page.web import LIMITS, dashboard_routes, loopback_app
+        from ..sign_in import sign_in
 
         listeners = await listen_or_fall_back("127.0.0.1", port, PORT)
         url = url_of(listeners)
+        key = ensure_key(home)
+        key_file = (home / KEY_FILE).absolute()
         async with trio.open_nursery() as nursery:
             watcher = NetworkWatcher(home, rpc, program, bootstrap)
-            app = loopback_app(dashboard_routes(HomeReader(home, nursery, rpc, program, network=watcher)))
+            app = loopback_app(dashboard_routes(HomeReader(home, nursery, rpc, program, network=watcher), key))
             nursery.start_soon(serve_asgi, app, listeners, LIMITS)
-            print_ready(as_json, f"dashboard {url} (Ctrl-C stops it)", url=url)
+            text = f"dashboard {address_text(url, key, key_file)}\n  Ctrl-C stops it"
+            print_ready(as_json, text, url=url, key_file=str(key_file))
             if open_browser and has_browser():
-                open_in_browser(url)
+                nursery.start_soon(sign_in, key_link(url, key), open_in_browser)
             await stop.wait()
             nursery.cancel_scope.cancel()
 

@@ -15,6 +15,7 @@ from ...client.programs import RUN_FOLDER
 from ...ledger.locks import LOCK_TRIES, FileLock, acquire_past_probes
 from ...protocol.errors import TransientError
 from ...protocol.hosts import is_loopback
+from .key_file import read_key
 from .limits import NODE_REPORT_MAX_BYTES, NODE_TIMEOUT_S
 from .status import NodeReport
 
@@ -52,15 +53,17 @@ def node_url(folder: Path) -> str:
         return ""
 
 
-async def ask_node(url: str) -> NodeReport:
+async def ask_node(url: str, folder: Path) -> NodeReport:
     """Fetch a local node's report, without proxies or TLS certificates. Raises TransientError if that fails."""
     body = bytearray()
+    headers = {"x-api-key": read_key(folder)}
     try:
         with trio.fail_after(NODE_TIMEOUT_S):
             async with (
                 httpx2.AsyncClient(trust_env=False, verify=False) as client,
-                client.stream("GET", url + NODE_PATH) as response,
+                client.stream("GET", url + NODE_PATH, headers=headers) as response,
             ):
+                response.raise_for_status()
                 async for part in response.aiter_raw():
                     body += part
                     if len(body) > NODE_REPORT_MAX_BYTES:

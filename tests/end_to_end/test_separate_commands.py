@@ -21,6 +21,7 @@ import pytest
 
 from cyxnode.client.requester.client import Client
 from cyxnode.ledger.identity_journal import open_buyer_journal
+from cyxnode.node.status.page.key import read_key
 from cyxnode.node.status.running import node_url
 from support.gateway.browsers import CONTRAST, FITS_WIDTH, open_browser
 from support.harness.patience import HANG_S
@@ -278,7 +279,8 @@ def test_status_wallet_metrics_and_the_page_agree_with_the_chain(network: Networ
             page.set_default_timeout(HANG_S * 1_000)
             page.on("console", lambda balances: wrong.append(balances.text))
             page.on("pageerror", lambda error: wrong.append(str(error)))
-            page.goto(f"{served_by}/#/runs")
+            key = read_key(network.home if served_by == url else network.home / "a")
+            page.goto(f"{served_by}/#/runs?key={key}")
             page.get_by_role("radio", name="Bought").click()
             page.get_by_role("link", name=name).click()
             page.get_by_role("region", name="Details").get_by_text(end["job_id"]).wait_for()

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from cyxnode.client.network.roster import DeviceRow
 from cyxnode.client.record.activity import JobActivity
 from cyxnode.client.requester.queue import ProviderQueue, QueuedJob
+from cyxnode.node.status.page.key import key_link, read_key
 from cyxnode.node.status.status import (
     Amounts,
     Balances,
@@ -136,9 +137,27 @@ def full_status():
 
 
 @pytest.fixture(scope="module")
-def dashboard(tmp_path_factory):
-    with started(tmp_path_factory.mktemp("dashboard"), "dashboard", "--port", "0", "--json") as process:
-        yield ready_line(process)["url"]
+def server(tmp_path_factory):
+    home = tmp_path_factory.mktemp("dashboard")
+    with started(home, "dashboard", "--port", "0", "--json") as process:
+        yield ready_line(process)["url"], read_key(home)
+
+
+@pytest.fixture
+def dashboard(server, page):
+    """The dashboard's URL, after the page has signed in there."""
+    page.goto(key_link(*server))
+    page.wait_for_selector(".app-access", state="attached")
+    page.goto("about:blank")
+    return server[0]
+
+
+def test_the_page_asks_for_the_key(server, page):
+    url, key = server
+    page.goto(url)
+    page.get_by_label("API key").fill(key)
+    page.get_by_role("button", name="Sign in").click()
+    page.wait_for_selector(".app-access", state="attached")
 
 
 @pytest.fixture

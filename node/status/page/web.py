@@ -1,5 +1,5 @@
 """The dashboard over HTTP: its files, and the status that they show. A node, a gateway and `cyxnode dashboard` serve
-the same routes.
+the same routes. The page's files are public, and all that it shows needs a key.
 
 The page loads nothing from elsewhere. Its content security policy allows only its own scripts and calls to this port,
 so text from a peer that found its way into the page as markup could still do nothing.
@@ -8,8 +8,9 @@ so text from a peer that found its way into the page as markup could still do no
 from __future__ import annotations
 
 import re
+import secrets
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 
 import msgspec
@@ -26,11 +27,13 @@ from ....common.http_server import HttpLimits
 from ....protocol.callers import refusal_reason
 from ....protocol.errors import CyxError, LocalError
 from ..home import HomeReader
+from ..key_file import KEY_FILE
 from ..limits import JOBS_SHOWN, JOBS_SHOWN_MAX
 from .bundle import Bundle, BundleError
 
 BUNDLE = Bundle()
 STATUS_PATH = "/dashboard/status"
+ACCESS_PATH = "/dashboard/access"
 ASSETS_PREFIX = "/assets/"
 LICENSES_PATH = "/licenses.txt"
 ASSET_NAME = re.compile(r"[\w-][\w.-]{0,200}\.(css|js)", re.ASCII)
@@ -131,8 +134,28 @@ def jobs_limit(request: Request) -> int:
     return int(text)
 
 
-def dashboard_routes(reader: HomeReader) -> list[Route]:
-    return [Route("/", index), Route(STATUS_PATH, partial(_status, reader)), *ASSET_ROUTES]
+def dashboard_routes(reader: HomeReader, key: str) -> list[Route]:
+    async def access(request: Request) -> Response:
+        return json_response({"is_valid": _has_key(request, key)})
+
+    status = keyed_route(STATUS_PATH, partial(_status, reader), key)
+    return [Route("/", index), status, Route(ACCESS_PATH, access), *ASSET_ROUTES]
+
+
+def keyed_route(path: str, endpoint: Callable[[Request], Awaitable[Response]], key: str) -> Route:
+    """Return a route that answers only the requests that carry `key`."""
+
+    async def guarded(request: Request) -> Response:
+        if _has_key(request, key):
+            return await endpoint(request)
+        return PlainTextResponse(f"send the key in the file {KEY_FILE} as a bearer token\n", 401, headers=HEADERS)
+
+    return Route(path, guarded)
+
+
+def _has_key(request: Request, key: str) -> bool:
+    secret = request.headers.get("authorization", "").removeprefix("Bearer ").strip()
+    return secrets.compare_digest((secret or request.headers.get("x-api-key", "")).encode(), key.encode())
 
 
 def loopback_app(routes: Sequence[Route]) -> ASGIApp:

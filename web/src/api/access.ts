@@ -1,6 +1,6 @@
 // What the server allows this page. The server enforces it; the page only avoids offering what would be refused.
 
-import { api, keyRefusals, online } from "./client";
+import { api, keyRefusals, online, request } from "./client";
 import { type ApiError, toApiError } from "./errors";
 import { apiKey, rememberKey } from "./key";
 import type { Schemas } from "./routes";
@@ -23,7 +23,7 @@ const RETRY_MS = 2000;
 const isGateway = document.documentElement.hasAttribute("data-gateway") || import.meta.env.DEV;
 
 export const access = new Store<AccessReport>({
-  level: isGateway ? "unknown" : "readonly",
+  level: "unknown",
   key_name: "",
   workspace: "",
 });
@@ -37,12 +37,18 @@ export function useAccess(): Access {
 
 let retryTimer: ReturnType<typeof setTimeout> | undefined;
 
+/** Ask a node's port or `cyxnode dashboard`, which have one key and only show the status. */
+async function dashboardAccess(): Promise<AccessReport> {
+  const { is_valid: isValid } = (await (await request("/dashboard/access")).json()) as { is_valid: boolean };
+  return { level: isValid ? "readonly" : "none", key_name: "", workspace: "" };
+}
+
 export async function checkAccess(): Promise<void> {
   const key = apiKey.get();
   try {
-    const report = await api.get("/v1/studio/access");
+    const report = await (isGateway ? api.get("/v1/studio/access") : dashboardAccess());
     if (key !== apiKey.get()) return;
-    if (report.key_name) rememberKey();
+    if (report.key_name || report.level === "readonly") rememberKey();
     accessError.set(null);
     access.set(report);
   } catch (error) {
@@ -54,7 +60,6 @@ export async function checkAccess(): Promise<void> {
 
 /** Check the access now, and again whenever the key changes or is refused, or the server comes back. */
 export function watchAccess(): void {
-  if (!isGateway) return;
   const check = () => void checkAccess();
   apiKey.subscribe(check);
   keyRefusals.subscribe(check);

@@ -33,8 +33,8 @@ export function SignIn() {
         <Stack>
           <h1>Sign in</h1>
           <p className="muted">
-            Open the link that <code>cyxnode studio</code> or <code>cyxnode gateway</code> printed, or paste a key.
-            Without a terminal, the studio prints the name of its key file instead of a link.
+            Open the link that the <code>cyxnode</code> command printed, or paste a key. Without a terminal, the studio
+            and the dashboard print the name of their key file instead of a link.
           </p>
           <Field label="API key" error={error} help="This browser keeps the key until you sign out.">
             <Input

@@ -101,9 +101,9 @@ async def test_a_batch_does_not_reach_the_group(tmp_path, autojump_clock):
                 assert (await post_internally(inner_app(app), key, path, b"{}"))[0] == status
 
 
-async def test_a_keyless_port_has_no_route_that_changes_anything(tmp_path, autojump_clock):
+async def test_a_dashboards_port_has_no_route_that_changes_anything(tmp_path, autojump_clock):
     async with opened_with_stopped_clock(tmp_path / "buyer", autojump_clock) as world:
-        routes = dashboard_routes(HomeReader(tmp_path))
+        routes = dashboard_routes(HomeReader(tmp_path), "key")
         assert {method for method, _ in requests_of(routes)} == {"GET", "HEAD"}
         requests = set(requests_of(inner_app(gateway(world.context)).routes)) - set(requests_of(routes))
         client = client_of(loopback_app(routes), world.context.keys.add("owner", sees_all=True))

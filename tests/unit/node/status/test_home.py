@@ -64,8 +64,10 @@ async def test_a_damaged_record_is_named_and_hides_nothing_else(home):
 
 
 async def test_only_this_machine_and_its_own_pages_are_served(home):
-    transport = httpx2.ASGITransport(loopback_app(dashboard_routes(HomeReader(home))))
-    async with httpx2.AsyncClient(transport=transport, base_url="http://127.0.0.1:1") as client:
+    transport = httpx2.ASGITransport(loopback_app(dashboard_routes(HomeReader(home), "key")))
+    async with httpx2.AsyncClient(
+        transport=transport, base_url="http://127.0.0.1:1", headers={"x-api-key": "key"}
+    ) as client:
         for path in ("/", "/dashboard/status", "/licenses.txt"):
             assert "default-src 'none'" in (await client.get(path)).headers["content-security-policy"]
             for headers in ({"host": "example.org"}, {"origin": "https://example.org"}, {"origin": "null"}):

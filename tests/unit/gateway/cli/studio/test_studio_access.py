@@ -6,9 +6,10 @@ import httpx
 import pytest
 import trio
 
+from cyxnode.cli import sign_in
 from cyxnode.cli.browser import has_browser
 from cyxnode.gateway.cli.gateway.keys import keys_of
-from cyxnode.gateway.cli.studio import sign_in, studio
+from cyxnode.gateway.cli.studio import studio
 from cyxnode.gateway.cli.studio.access import KEY_FILE, KEY_NAME, listen, owner_key
 from cyxnode.protocol.errors import LocalError
 from support.harness.patience import HANG_S, until

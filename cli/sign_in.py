@@ -16,9 +16,8 @@ import trio
 from starlette.responses import PlainTextResponse, RedirectResponse
 from starlette.types import Receive, Scope, Send
 
-from ....common.http_server import HttpLimits, open_listeners, serve_asgi, url_of
-from ....common.wsl import is_wsl2
-from .access import HOST
+from ..common.http_server import HttpLimits, open_listeners, serve_asgi, url_of
+from ..common.wsl import is_wsl2
 
 SIGN_IN_TIMEOUT_S = 120.0
 _LIMITS = HttpLimits(connections=16, idle_s=5.0, request_s=5.0, keep_alive=False)
@@ -36,13 +35,13 @@ async def sign_in(link: str, open_page: Callable[[str], None]) -> None:
             return
         is_valid = not is_used and secrets.compare_digest(scope["raw_path"], path.encode())
         if not (is_valid and _is_own_connection(scope["client"], scope["server"])):
-            await PlainTextResponse("Open the link that `cyxnode studio` has printed.\n", 403)(scope, receive, send)
+            await PlainTextResponse("Open the link that the command has printed.\n", 403)(scope, receive, send)
             return
         is_used = True
         await RedirectResponse(link, 303, {"cache-control": "no-store"})(scope, receive, send)
         lifetime.cancel()
 
-    listeners = await open_listeners(HOST, 0, field="browser")
+    listeners = await open_listeners("127.0.0.1", 0, field="browser")
     open_page(url_of(listeners) + path)
     with trio.move_on_after(SIGN_IN_TIMEOUT_S) as lifetime:
         await serve_asgi(redirect, listeners, _LIMITS)
