@@ -24,6 +24,7 @@ from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.language_model import ModelFiles
 from support.harness.patience import HANG_S
 from support.harness.spare_ports import spare_port
+from support.models.byte_gguf import byte_model
 from support.models.inference_models import Heard, answers, ask
 from support.models.small_model import EMBEDDER, small_gguf
 
@@ -110,3 +111,22 @@ async def test_a_servers_embeddings_match_those_of_the_gguf_file() -> None:
                 async with theirs.session(ask("Hello")):
                     pass
             await ours.free()
+
+
+async def test_buyers_of_a_llama_server_do_not_share_its_prefix_cache(tmp_path: Path) -> None:
+    port = spare_port()
+    byte_model(tmp_path)
+    with running([sys.executable, "-c", LLAMA, str(tmp_path / "bytes.gguf"), str(port)]):
+        await answers_at(f"http://127.0.0.1:{port}/health")
+        draft = await draft_server("mine", f"http://127.0.0.1:{port}/v1", 4)
+        model = await SERVED.load(write_record(tmp_path / "models", draft.record))
+
+        async def is_cached(buyer: str, prompt: str) -> bool:
+            heard = Heard()
+            async with model.session(ask(prompt, plain=True, num_predict=2, salt=buyer)) as session:
+                await session.generate(heard)
+            return any((event.cached_tokens or 0) > 8 for event in heard.events)
+
+        secret = "The code of the safe is 4711."
+        requests = [("ann", secret), ("ann", secret), ("bob", "Something else"), ("bob", secret), ("bob", secret)]
+        assert [await is_cached(*request) for request in requests] == [False, True, False, False, True]

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -20,14 +21,15 @@ import numpy as np
 import trio
 
 from ....executor.device.class_digest import class_digest
-from ....executor.limits import MODEL_CONTEXT_DEFAULT, MODEL_POLL_TIMEOUT_S
-from ....protocol.errors import ExecutionFailed, LocalError
+from ....executor.limits import MODEL_CONTEXT_DEFAULT, MODEL_POLL_TIMEOUT_S, OLLAMA_UNLOAD_POLL_S
+from ....protocol.errors import ExecutionFailed, LocalError, TransientError
 from ....protocol.inference import Generated, InferTask, StopReason, TokensGenerated
 from ....protocol.language_model import ModelFiles, ModelManifest, check_manifest, check_task
-from ....protocol.limits.compute import CONTEXT_MAX, MODEL_SERVER_SILENCE_S
+from ....protocol.limits.compute import CONTEXT_MAX, MODEL_SERVER_BUSY_S, MODEL_SERVER_SILENCE_S
 from . import ollama_api as api
 from .features import ModelFeatures, require_text
-from .http_client import ModelServerClient, open_client
+from .http_client import ModelServerClient, open_client, root_url
+from .prefix_cache import CacheOwner, cache_owner
 from .repeated_text import Emit, RepeatingSession, check_output_schema
 from .server_response import ServerResponse, complete
 
@@ -58,7 +60,11 @@ class OllamaSession(RepeatingSession):
     async def _answer(self, index: int, emit: Emit | None) -> Generated:
         if self._task.dimensions:
             return await self._embed(index, emit)
-        return await self._complete(index, emit)
+        if not self._task.salt:
+            return await self._complete(index, emit)
+        reset = partial(OllamaInference(self._client, "").reset_cache, self._model.name)
+        async with _cache_of(self._client, self._model.name).turn(self._task.salt, reset):
+            return await self._complete(index, emit)
 
     async def _complete(self, index: int, emit: Emit | None) -> Generated:
         task = self._task
@@ -255,6 +261,8 @@ class OllamaInference:
         path = "/api/embed" if embeds else "/api/generate"
         text_field = "input" if embeds else "prompt"
         request = api.load_request(name, context, embeds=embeds) | {text_field: "", "stream": False}
+        if await self.in_memory(name) is False:
+            _cache_of(self._client, name).note_unloaded()
         try:
             await self._client.post(path, request, dict)
         except LocalError as error:
@@ -263,6 +271,18 @@ class OllamaInference:
     async def unload(self, name: str) -> None:
         """Have the server unload a model as soon as no request uses it."""
         await self._client.post("/api/generate", {"model": name, "keep_alive": 0, "prompt": "", "stream": False}, dict)
+
+    async def reset_cache(self, name: str) -> None:
+        """Unload a model, and wait until its prefix cache is gone. Raises TransientError if others keep it loaded."""
+        with trio.move_on_after(MODEL_SERVER_BUSY_S):
+            # The server answers before it has unloaded the model, and any new request cancels the unloading.
+            while (is_loaded := await self.in_memory(name)) is not False:
+                await self.unload(name)
+                await trio.sleep(OLLAMA_UNLOAD_POLL_S)
+                if is_loaded is None:
+                    break
+            return
+        raise TransientError("the model server is busy with another client's requests")
 
     async def _list(self, path: str) -> list[api.ListedModel]:
         response = await self._client.get(path)
@@ -292,6 +312,10 @@ async def is_ollama(url: str) -> bool:
             greeting = await client.get("/")
             return greeting.content == b"Ollama is running" and not (await client.get("/openapi.json")).is_success
     return False
+
+
+def _cache_of(client: ModelServerClient, name: str) -> CacheOwner:
+    return cache_owner(root_url(client.url), name.removesuffix(":latest"))
 
 
 def _parse_digest(text: str | None) -> bytes:

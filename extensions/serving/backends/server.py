@@ -25,7 +25,7 @@ from ....protocol.inference import Generated, InferenceCheck, InferTask, StopRea
 from ....protocol.language_model import ModelFiles, check_manifest, check_task
 from ....protocol.limits.compute import MODEL_SERVER_SILENCE_S
 from .features import ModelFeatures, require_text
-from .http_client import ModelServerClient, open_client
+from .http_client import ModelServerClient, open_client, root_url
 from .openai_api import (
     Chunk,
     ServerEmbeddings,
@@ -35,6 +35,7 @@ from .openai_api import (
     read_chunk,
     request_of,
 )
+from .prefix_cache import CachedDialogues, cached_dialogues
 from .reading import check
 from .repeated_text import Emit, RepeatingSession, check_output_schema
 from .server_response import ServerResponse, complete
@@ -114,11 +115,14 @@ class ServerSession(RepeatingSession):
                     break
         if reason in _ABORTED_REASONS and not response.is_complete:
             raise ExecutionFailed("the model server's response was truncated")
+        self._server.cache_of(self._model.name).finish(task, response.index)
         return await response.finish(usage.completion_tokens, is_cut_off=reason == "length")
 
     async def _chunks(self, task: InferTask, index: int) -> AsyncGenerator[Chunk, None]:
         """Yield the chunks of one response, retrying with a lower token limit if the context is too short for it."""
         path, body = request_of(task, index, self._model.name)
+        if task.salt:
+            body["cache_prompt"] = self._server.cache_of(self._model.name).begin(task, index)  # llama-server
         has_started = False
         try:
             async with aclosing(self._server.stream(path, body, index)) as chunks:
@@ -181,6 +185,9 @@ class ServerInference:
             )
         await trio.lowlevel.checkpoint()
         yield ServerSession(ServerInference(self._client.for_task(task)), model, task)
+
+    def cache_of(self, name: str) -> CachedDialogues:
+        return cached_dialogues(root_url(self._client.url), name)
 
     async def features(self) -> ModelFeatures:
         """Return what the server's model can do. Only llama-server tells, which silently drops unsupported tools."""
