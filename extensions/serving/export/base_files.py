@@ -6,7 +6,6 @@ import json
 import math
 import shutil
 from collections import Counter
-from contextlib import suppress
 from dataclasses import dataclass
 from fnmatch import fnmatch
 from pathlib import Path
@@ -29,6 +28,7 @@ from ....protocol.errors import LocalError
 INDEX_FILE = "model.safetensors.index.json"
 _SINGLE_FILE = "model.safetensors"
 TEMPLATES_FOLDER = "additional_chat_templates"
+_TEMPLATES = f"{TEMPLATES_FOLDER}/*.jinja"
 _WEIGHT_SUFFIXES = "safetensors bin pt pth ckpt gguf onnx onnx_data h5 msgpack ot tflite npz nemo index.json"
 # Other copies of the weights would lack the update, and some programs prefer them.
 _NOT_COPIED = [".*", *(f"*.{suffix}" for suffix in _WEIGHT_SUFFIXES.split())]
@@ -89,8 +89,8 @@ class BaseFiles:
         config_file = self._base.file("config.json")
         source = self.weights_folder if config_file is None else Path(config_file).parent
         if not self._base.is_local:
-            self._download_all_but_weights()
-        for path in [*source.iterdir(), *source.glob(f"{TEMPLATES_FOLDER}/*.jinja")]:
+            self._download_all_but_weights(source)
+        for path in [*source.iterdir(), *source.glob(_TEMPLATES)]:
             if path.is_file() and _is_copied(path.name):
                 copy = target / path.relative_to(source)
                 copy.parent.mkdir(exist_ok=True)
@@ -98,15 +98,22 @@ class BaseFiles:
         if self._base.quantization:
             shutil.copyfile(self.weights_folder / "config.json", target / "config.json")
 
-    def _download_all_but_weights(self) -> None:
+    def _download_all_but_weights(self, cached: Path) -> None:
+        """Raises LocalError unless every file that the repository lists for the copy is on this machine."""
+        fix = f"try again when the hub can be reached, or export only the cached files with --base {cached}"
+        names = [name for name in self._repository_files(fix) if _is_copied(name) or fnmatch(name, _TEMPLATES)]
+        if missing := [name for name in names if self._base.file(name) is None]:
+            problem = f"these files of {self._base.name} cannot be downloaded: {', '.join(missing)}"
+            raise LocalError(problem, field="base", fix=fix)
+
+    def _repository_files(self, fix: str) -> list[str]:
         from huggingface_hub import list_repo_files
 
-        names = ["preprocessor_config.json", "processor_config.json", "video_preprocessor_config.json"]
-        # Offline, the cache has what loading the model needs. The HTTP client's errors share no base class.
-        with suppress(Exception):
-            names = list_repo_files(self._base.name, revision=self._base.revision)
-        for name in filter(_is_copied, names):
-            self._base.file(name)
+        try:
+            return list(list_repo_files(self._base.name, revision=self._base.revision))
+        except Exception as error:  # The HTTP client's errors share no base class.
+            problem = f"the files of {self._base.name} cannot be listed, so some could be missing: {cause_of(error)}"
+            raise LocalError(problem, field="base", fix=fix) from None
 
 
 def read_settings(path: Path) -> dict[str, Any]:
