@@ -79,7 +79,7 @@ class GatewayContext:
     def market_of(self, key: Key) -> Market:
         """Return the market with the key's own fine-tuned models in it."""
         own_models = KeyModels(KeyRuns(self.keys, key), self.session, self.market.hosts, self._adapters)
-        return replace(self.market, own_models=own_models)
+        return replace(self.market, own_models=own_models, may_use_token=key.sees_all)
 
     async def answer(self, key: Key, request: InferenceRequest, stream: ResponseStream) -> CompletedResponse:
         """Route an inference request, charge it to `key`, and record its receipt and timing.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import cache
@@ -45,19 +45,17 @@ class Finetuning:
         *,
         as_flags: bool = False,
         gpu_precision: GpuPrecision | None = None,
-        check_upload: Callable[[str], None] | None = None,
     ) -> None:
         """Read the data and capture the model. Raises LocalError.
 
         `objects` are the keywords that a spec cannot hold. The default precision of a large job comes from
-        `gpu_precision`, or else from the network of `client`. `check_upload` can refuse to upload a hub repository.
+        `gpu_precision`, or else from the network of `client`.
         """
         self.spec = spec
         self.objects = dict(objects or {})
         spec.check_complete(self.objects)
         self._client = client
         self._as_flags = as_flags
-        self._check_upload = check_upload
         self._gpu_precision = cache(gpu_precision or self._network_precision)
         job, self.terms, self.config = self._job(spec)
         self.prepared = prepare(job)
@@ -107,9 +105,7 @@ class Finetuning:
     def _job(self, spec: FinetuneSpec) -> tuple[Job, dict[str, Any], dict[str, Any]]:
         objects = dict(self.objects)
         data = objects.pop("data", spec.data)
-        return lora_job(
-            spec.value("model"), data, spec, objects, check_by_shapes, self._gpu_precision, self._check_upload
-        )
+        return lora_job(spec.value("model"), data, spec, objects, check_by_shapes, self._gpu_precision)
 
     def _network_precision(self) -> Precision:
         return "bf16" if self._client is None else in_session(self._client, JobSession.gpu_precision, self.spec.terms())

@@ -122,17 +122,12 @@ class ModelService:
             adapter = ""
         else:
             from ...client.training.finetuning import Finetuning
-            from .hub_access import check_hub_access, check_upload
+            from .hub_access import check_hub_access
 
             assert isinstance(spec, FinetuneSpec)
             if not task.is_owner:
                 check_hub_access(spec)
-            self._finetuning = Finetuning(
-                spec,
-                None,
-                gpu_precision=lambda: task.gpu_precision,
-                check_upload=None if task.is_owner else check_upload,
-            )
+            self._finetuning = Finetuning(spec, None, gpu_precision=lambda: task.gpu_precision)
             prepared = self._finetuning.prepared
             terms = self._finetuning.terms
             resolved = self._finetuning.resolved

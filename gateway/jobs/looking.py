@@ -22,6 +22,7 @@ from ...client.requester.session import JobSession
 from ...client.requester.status_words import jobs_api_status
 from ...client.requester.summary import JobSummary
 from ...client.requester.worker_figures import saved_worker_figures
+from ...protocol.errors import LocalError
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.receipts import Receipt
@@ -64,7 +65,13 @@ class VisibleJobs:
         Raises Refused with 404 if it is not visible.
         """
         name = request.path_params["name"]
-        summary = await self.session.summary(name)
+        own_ids = [name] if self.key.sees_all else [job for job in self.keys.jobs(self.key) if job.startswith(name)]
+        try:
+            summary = await self.session.summary(own_ids[0] if len(own_ids) == 1 else name)
+        except LocalError as error:
+            if self.key.sees_all or error.field != "job_id":
+                raise
+            summary = None  # The error of an ambiguous name lists the jobs of all keys.
         if summary is None or not self._filter_visible([summary]):
             raise Refused(404, f"there is no job {name[:64]}", field="job_id", fix="see GET /v1/jobs")
         return summary

@@ -11,6 +11,7 @@ import trio
 from starlette.requests import Request
 
 from ...client.requester.packed import read_packed
+from ...client.requester.stored_limits import TRAIN, stored_limits, under_stored_limits, with_stored_limits
 from ...extensions.serving.buyer.asking import ModelProviders, absence_after_wait, inference_request, restrict_to
 from ...prepare.spec.graph_request import graph_request_schema, graph_spec
 from ...protocol.errors import LocalError
@@ -20,6 +21,7 @@ from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.terms import JobTerms, terms_of
 from ...scheduler.buyer.waiting import with_deadline
 from ..auth.keys import Key
+from ..auth.orders import Orders
 from ..dialects.sampling import SamplingFields, Temperature
 from ..dialects.tasks import Text, output_token_limit, parse_output_schema, validate_task
 from ..files.files import Files
@@ -70,15 +72,15 @@ def _graph_schema() -> dict[str, Any]:
 
 
 @route("POST", "/v1/jobs", JOB, TRAINING, BodySchema("GraphJobRequest", _graph_schema), status=202, works_offline=False)
-async def submit(runner: Runner, request: Request, key: Key) -> SubmittedJob:
+async def submit(runner: Runner, market: Market, request: Request, key: Key) -> SubmittedJob:
     """Submit an inference or training job. Returns its `job_id` just before the job is announced."""
     fields = await read_object(request)
     if fields.keys() & {"model_definition", "dataset_uri"}:
         return await _submit_graph(runner, key, fields)
     if fields.get("type") == "training":
-        job = await _training_request(runner.market, runner.runs_of(key).files, TRAINING.parse(fields))
+        job = await _training_request(runner, runner.runs_of(key).files, TRAINING.parse(fields))
     else:
-        job = await _prompts_request(runner.market, JOB.parse(fields), request)
+        job = await _prompts_request(market, runner.orders, key, JOB.parse(fields), request)
     starts_in_s = await runner.market.service.providers.earliest_start_s(job)
     return _accepted(runner, await runner.orders.place(key, job), starts_in_s)
 
@@ -113,13 +115,14 @@ async def _submit_graph(runner: Runner, key: Key, fields: dict[str, Any]) -> Sub
     return job
 
 
-async def _training_request(market: Market, files: Files, body: TrainingFields) -> JobRequest:
+async def _training_request(runner: Runner, files: Files, body: TrainingFields) -> JobRequest:
     job = await trio.to_thread.run_sync(read_packed, files.path(files.records.get(body.file)))
-    terms = job.terms.updated(terms_given(body)).restricted_to(market.only)
+    limits = stored_limits(runner.orders.session.folder.parent, TRAIN, terms_given(body))
+    terms = under_stored_limits(job.terms.updated(terms_given(body)), limits).restricted_to(runner.market.only)
     return replace(job, terms=replace(terms, budget=terms.budget or job.terms.budget))
 
 
-async def _prompts_request(market: Market, body: JobFields, request: Request) -> JobRequest:
+async def _prompts_request(market: Market, orders: Orders, key: Key, body: JobFields, request: Request) -> JobRequest:
     if body.type not in ("inference", "infer"):
         raise LocalError("is not a supported job type", field="type", fix="inference or training")
     task = InferTask(
@@ -127,13 +130,19 @@ async def _prompts_request(market: Market, body: JobFields, request: Request) ->
         system=body.system,
         form=await parse_output_schema(body.response_format, "response_format"),
         num_predict=output_token_limit(body.max_tokens),
+        salt=key.digest,  # Different keys never share a worker's prefix cache.
         **body.sampling,
     )
-    terms = with_deadline(terms_of(terms_given(body)), market.service.party.wire.clock)
+    given = with_stored_limits(orders.session.folder.parent, ("submit", "infer"), terms_given(body))
+    terms = with_deadline(terms_of(given), market.service.party.wire.clock)
     providers = await _find_model(market, body.model, terms, request)
     terms = terms.restricted_to(providers.sellers.only)
     sellers = await market.service.resolve(terms.sellers)
     providers = replace(providers, sellers=replace(providers.sellers, only=sellers.only))
+    if providers.hosted is not None:
+        async with orders.budgets.reserve(key, 1):  # A key without a budget must not make a node load anything.
+            pass
+        providers = await market.hosts.prepare(providers.hosted, providers.sellers)
     task = msgspec.structs.replace(task, num_predict=min(task.num_predict, providers.context))
     return inference_request(providers, validate_task(task, "prompt"), terms)
 

@@ -40,31 +40,31 @@ class ResponseHistory:
     count: int = 0
     tokens: int = 0
     cost_micro_cyx: int = 0
-    _recent: deque[ResponseRecord] = field(default_factory=lambda: deque(maxlen=ANSWERS_LISTED_MAX))
+    _recent: deque[tuple[str, ResponseRecord]] = field(default_factory=lambda: deque(maxlen=ANSWERS_LISTED_MAX))
+    """Each record follows its key's digest, since a later key may get the name of a removed one."""
 
     def add(self, key: Key, model: str, response: CompletedResponse, *, first_s: float, took_s: float) -> None:
         """Record a completed response."""
         self.count += 1
         self.tokens += response.generated_tokens
         self.cost_micro_cyx += response.cost
-        self._recent.appendleft(
-            ResponseRecord(
-                at_ms=time.time_ns() // 1_000_000,
-                key=key.name,
-                model=model,
-                worker=base58(response.worker),
-                job_id=base58(response.job),
-                receipt_id=response.receipt,
-                prompt_tokens=response.prompt_tokens,
-                generated_tokens=response.generated_tokens,
-                cost_micro_cyx=response.cost,
-                first_ms=round(first_s * 1_000),
-                ms=round(took_s * 1_000),
-            )
+        record = ResponseRecord(
+            at_ms=time.time_ns() // 1_000_000,
+            key=key.name,
+            model=model,
+            worker=base58(response.worker),
+            job_id=base58(response.job),
+            receipt_id=response.receipt,
+            prompt_tokens=response.prompt_tokens,
+            generated_tokens=response.generated_tokens,
+            cost_micro_cyx=response.cost,
+            first_ms=round(first_s * 1_000),
+            ms=round(took_s * 1_000),
         )
+        self._recent.appendleft((key.digest, record))
 
     def visible_to(self, key: Key) -> list[ResponseRecord]:
-        return [record for record in self._recent if key.sees_all or record.key == key.name]
+        return [record for digest, record in self._recent if key.sees_all or digest == key.digest]
 
 
 @route("GET", "/v1/answers")

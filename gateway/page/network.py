@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 from heapq import nsmallest
 
@@ -49,8 +50,9 @@ class MarketNode(Struct, kw_only=True):
 
 class MarketReport(Struct, kw_only=True):
     identity: str
-    balance_cyx: str
-    locked_micro_cyx: int
+    balance_cyx: str | None
+    locked_micro_cyx: int | None
+    budget_left_micro_cyx: int | None
     spent_today_micro_cyx: int
     usd_per_cyx: float | None
     models: list[MarketModel]
@@ -60,15 +62,20 @@ class MarketReport(Struct, kw_only=True):
 
 @route("GET", "/v1/network")
 async def network(market: Market, own_nodes: OwnNodes, budgets: Budgets, key: Key) -> MarketReport:
-    """Return the market and the wallet's balance. Only an owner key sees the owner's nodes and the total spending."""
+    """Return the market, and what is left of the key's budget, or null if it has none.
+
+    Only an owner key sees the wallet's balance, the owner's nodes and the total spending.
+    """
     session = own_nodes.session
     models = await replace(market, own_models=None).models()  # A key's own fine-tunes have no offers.
     nodes = session.service.presence.alive()
-    balance = await session.balance()
+    balance = await session.balance() if key.sees_all else None
+    budget_left = budgets.remaining(key)
     return MarketReport(
         identity=base58(session.service.party.me),
-        balance_cyx=format_cyx(MicroCyx(balance.micro_cyx)),
-        locked_micro_cyx=balance.locked_micro_cyx,
+        balance_cyx=None if balance is None else format_cyx(MicroCyx(balance.micro_cyx)),
+        locked_micro_cyx=None if balance is None else balance.locked_micro_cyx,
+        budget_left_micro_cyx=None if budget_left == math.inf else max(0, int(budget_left)),
         spent_today_micro_cyx=budgets.spent(budgets.gateway_account if key.sees_all else key).today,
         usd_per_cyx=market.usd_per_cyx or None,
         models=[_market_model(providers, market.latencies) for providers in models],

@@ -48,8 +48,8 @@ class OwnModels(Protocol):
     def names(self) -> Mapping[str, HostedModel | None]:
         """Return their names, each with its model if that has been read."""
 
-    async def find(self, text: str, *, is_served: bool) -> HostedModel | None:
-        """Return the model of this name, if there is one and it comes before a served model of the same name."""
+    async def find(self, text: str) -> HostedModel | str | None:
+        """Return the model of this name, or None. For one that its owner has published, return its id."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +68,7 @@ class Market:
     token_estimator: TokenEstimator = field(default_factory=TokenEstimator)
     latencies: LatencyHistory = field(default_factory=LatencyHistory)
     own_models: OwnModels | None = None  # set in the copy that serves one request
+    may_use_token: bool = True  # whether that request's key may use the owner's Hugging Face token
     _preparations: Preparations = field(default_factory=Preparations)
     _survey_lock: trio.Lock = field(default_factory=trio.Lock)
     _recent_survey: Cache[None, bool] = field(default_factory=lambda: Cache(1, MODEL_SEARCH_INTERVAL_S))
@@ -88,7 +89,7 @@ class Market:
         served_names = {model.name for model in models}
         for name, adapter in ({} if self.own_models is None else self.own_models.names()).items():
             if name not in served_names:
-                nodes = {} if adapter is None else self.hosts.known(adapter, Sellers()).nodes
+                nodes = {} if adapter is None else self._known(adapter, Sellers()).nodes
                 models.append(ModelProviders(name, sha256(name.encode()).digest(), nodes))
         return tuple(models)
 
@@ -99,11 +100,14 @@ class Market:
 
         Raises Refused, listing the available names, if no node serves it. Raises LocalError if the name is ambiguous,
         if `vectors` disagrees with whether it is an embedding model, or if `judged` is set and jurors cannot verify it.
-        With `for_job`, a model that a node would have to prepare on request is refused.
+        With `for_job`, the hub is not searched. The key's own models come before served ones of the same name.
         """
         await self.service.presence.refresh_models()
-        providers = self._resolve(name)
-        providers = await self._find_own(name, is_served=providers is not None) or providers
+        stem, sellers = self._split_node(name)
+        own_model = None if self.own_models is None else await self.own_models.find(stem)
+        if isinstance(own_model, str):
+            name = own_model + name.removesuffix(":latest").removeprefix(stem)
+        providers = self._hosted(own_model, sellers) if isinstance(own_model, HostedModel) else self._resolve(name)
         if providers is None:  # the model may be newer than the last survey
             await self._force_survey()
             providers = self._resolve(name) or (None if vectors or for_job else await self._find_on_hub(name))
@@ -111,20 +115,14 @@ class Market:
             if mismatch := outdated_text(self.service.party.wire, outdated_servers(self.service, name)):
                 raise Refused(404, mismatch, field="model", fix=UPDATE_FIX)
             fix = alternative_models(self._offers(), vectors=bool(vectors))
-            if self.own_models is not None and not (vectors or for_job):
+            if self.own_models is not None and not vectors:
                 fix += f"; {OWN_MODEL_HINT}"
             raise Refused(404, f"no node serves {name[:96]!r}", field="model", fix=fix)
-        judged = judged or (for_job and providers.hosted is not None)
         return (
             providers
             if vectors is None
             else check_model_kind(providers, self._offers(), vectors=vectors, judged=judged)
         )
-
-    async def _find_own(self, name: str, *, is_served: bool) -> ModelProviders | None:
-        name, sellers = self._split_node(name)
-        model = None if self.own_models is None else await self.own_models.find(name, is_served=is_served)
-        return None if model is None else self._hosted(model, sellers)
 
     async def _find_on_hub(self, name: str) -> ModelProviders | None:
         name, sellers = self._split_node(name)
@@ -132,16 +130,23 @@ class Market:
             if (model := hub_model(name, has_members=self.service.party.policy.downloads_on_request)) is None:
                 return None
             providers = self._hosted(model, sellers)
-            if not providers.nodes:
-                await self.hosts.check(model, providers.sellers)
+            if not providers.nodes and providers.hosted is not None:
+                await self.hosts.check(providers.hosted, providers.sellers)
         except LocalError as error:
             raise Refused(404, error.message, field="model", fix=error.fix) from None
         return providers
 
     def _hosted(self, model: HostedModel, sellers: Sellers) -> ModelProviders:
         """Return a hosted model for the request's node, or else for the permitted nodes that its training had."""
+        if model.is_private and any(nodes and nodes.isdisjoint(model.only) for nodes in (sellers.only, self.only)):
+            raise LocalError(
+                "is served only by the nodes of the gateway's home", field="model", fix="permit one of them"
+            )
         sellers = Sellers(only=sellers.only or model.only & self.only)
-        return self.hosts.known(model, sellers.restricted_to(self.only))
+        return self._known(model, sellers.restricted_to(self.only))
+
+    def _known(self, model: HostedModel, sellers: Sellers) -> ModelProviders:
+        return self.hosts.known(replace(model, may_use_token=self.may_use_token), sellers)
 
     @staticmethod
     def _split_node(name: str) -> tuple[str, Sellers]:

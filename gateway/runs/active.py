@@ -13,21 +13,21 @@ import structlog
 import trio
 from msgspec.structs import replace
 
-from ...client.profile import load_key
 from ...client.record.reader import DEAD_STEP_SETTING, with_dead_step_rule
 from ...client.record.store import CASES_DOCUMENT, RunRecord
 from ...client.requester.adapter import plan_of_folder, plan_of_job
 from ...client.requester.finishing import SAVED
-from ...client.requester.result import Result
 from ...client.runs.driver import Driver, RunOutcome
 from ...client.runs.events import RunEvent, Submitted
 from ...client.runs.hosts import SessionHost
 from ...client.runs.plan import RunPlan
-from ...extensions.serving.buyer.chat.adapter_folder import has_hub_base
-from ...extensions.serving.models.home_registry import is_model_registered, register_model
+from ...extensions.serving.buyer.chat.adapter_folder import has_hub_base, read_adapter
+from ...extensions.serving.buyer.chat.job_adapter import with_origin
+from ...extensions.serving.models.home_registry import home_identities, register_model, registered_model
 from ...prepare.datasets.eval_cases import TRAINED_DOCUMENT
 from ...prepare.spec import SPECS, FinetuneSpec, JobSpec
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
+from ...scheduler.buyer.auction.sellers import Sellers
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.log.blocker import RUNNING, JobPaused
 from ...scheduler.buyer.log.phases import Outcome
@@ -41,7 +41,6 @@ from .results import new_checkpoint, store_checkpoint, store_result
 from .stored import KeyRuns, StoredRun
 from .verdicts import with_applied_settings
 
-OFFER_TIMEOUT_S = 60  # for a local node to offer a newly registered model
 log = structlog.get_logger()
 
 
@@ -255,44 +254,43 @@ class ActiveRun:
                 new_checkpoint(_steps(outcome, self.run.spec.get("nodes", 1)), file_id)
             ]
             self._update(result_files=[file_id], checkpoints=checkpoints)
-        if result.status == "failed":
+        if result.outcome is Outcome.FAILED:
             raise ExecutionFailed(f"the job failed: {result.reason}; result_files has the partial result")
         if result.reason:
             self._warn(f"the run ended early: {result.reason}")
-        is_served = self.run.route == "fine_tuning" and self._runs.key.sees_all and self.run.status != "cancelled"
-        self._end(result.outcome, status="succeeded", served_model=await self._serve(result) if is_served else None)
+        if self.run.route == "fine_tuning" and self._runs.key.sees_all and self.run.status != "cancelled":
+            await self._make_usable(Path(result.files["adapter"]))
+        self._end(result.outcome, status="succeeded")
 
-    async def _serve(self, result: Result) -> str | None:
-        """Register the fine-tuned model for this home's nodes, and return its name once one of them serves it.
+    async def _make_usable(self, adapter: Path) -> None:
+        """Register the merged fine-tune as a private model of this home, unless nodes take its adapter on request.
 
-        The adapter is already stored, so a failure only adds a warning and returns None.
+        The adapter is already stored, so a failure only adds a warning.
         """
         name = model_name(self.run)
         home = self._session.folder.parent
+        if registered_model(home, name) is not None:  # That happened before a restart.
+            return
         await self._market.refresh()
-        if has_hub_base(Path(result.files["adapter"])) and not self._has_live_node(home):
-            return None  # Any node serves it on request.
-        self._write_record(lambda record: record.add_note(f"adding {name} to the local model registry"))
+        has_live_node = not home_identities(home).isdisjoint(self._session.service.presence.alive())
+        if has_hub_base(adapter) and (not has_live_node or await self._is_taken_on_request(adapter)):
+            return
+        self._write_record(lambda record: record.add_note(f"adding {name} to this home's private models"))
         try:
-            if not is_model_registered(home, name):  # It may have been registered before a restart.
-                async with self._slots.capturing[FinetuneSpec.kind]:
-                    await register_model(home, name, result.files["adapter"])
-            for _ in range(OFFER_TIMEOUT_S):
-                if any(model.name == name for model in await self._market.models()):
-                    return name
-                await trio.sleep(1)  # Nodes poll their registry.
-            self._warn(f"no local node serves {name} yet: start one with the same --home")
+            async with self._slots.capturing[FinetuneSpec.kind]:
+                self._update(merged_model=await register_model(home, name, adapter, private=True))
         except CyxError as error:
             self._warn(str(error))
-        return None
 
-    def _has_live_node(self, home: Path) -> bool:
-        alive = self._session.service.presence.alive()
-        for path in home.glob("*/key.json"):
-            with suppress(LocalError):  # An identity with an unreadable key runs no node.
-                if load_key(path).node_id in alive:
-                    return True
-        return False
+    async def _is_taken_on_request(self, adapter: Path) -> bool:
+        try:
+            model = await trio.to_thread.run_sync(read_adapter, adapter, self.run.id)
+            model = with_origin(model, self._session.job_index.lookup(self.run.jobs[-1]))
+            await self._market.hosts.check(model, Sellers(only=model.only or self._market.only))
+        except CyxError as error:
+            log.info("no node takes the adapter on request", run=self.run.id, cause=str(error))
+            return False
+        return True
 
     def _warn(self, text: str) -> None:
         text = self._runs.without_paths(text)

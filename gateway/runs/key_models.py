@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 import trio
@@ -12,9 +13,11 @@ from ...client.requester.session import JobSession
 from ...extensions.serving.buyer.asking import HostedModel
 from ...extensions.serving.buyer.chat.adapter_folder import read_adapter
 from ...extensions.serving.buyer.chat.hosts import Hosts
-from ...extensions.serving.buyer.chat.job_adapter import AdapterName, find_job, job_adapter, with_origin
+from ...extensions.serving.buyer.chat.job_adapter import AdapterName, find_adapter_job, job_adapter, with_origin
+from ...extensions.serving.buyer.chat.naming import private_model, published_id
 from ...prepare.spec import FinetuneSpec
 from ...protocol.errors import LocalError, TransientError
+from ...scheduler.buyer.log.job_log import JobLog
 from ..files.files import File
 from ..refusals import Refused
 from .adapters import PREFIX, adapter_file_ids, find_adapter, model_name, unpack_adapter
@@ -47,21 +50,41 @@ class KeyModels:
         existing_ids = {file.id for file in self.runs.files.records.all()} if file_ids else set()
         return {name: self.stored.cache.get(file_id) for name, file_id in file_ids.items() if file_id in existing_ids}
 
-    async def find(self, text: str, *, is_served: bool) -> HostedModel | None:
+    async def find(self, text: str) -> HostedModel | str | None:
         """Return the key's model of this name, or None. Raises LocalError if it exists but cannot be served.
 
-        If a node serves the same name, only an `ft:` name or a whole id counts, so no node can take those over.
+        If the owner has also added a public model under that name, the result is that model's id.
         """
         name = AdapterName.parse(text)
-        if is_served and not (text.startswith((PREFIX, "ftjob-")) or self.session.job_index.is_id(name.source)):
-            return None
-        runs = [run for run in await trio.to_thread.run_sync(self._finetunings) if _is_named(run, name.source)]
+        is_owner = self.runs.key.sees_all
+        home = self.session.folder.parent
+        finetunings = await trio.to_thread.run_sync(self._finetunings) if self.runs.records.count() else []
+        runs = [run for run in finetunings if _is_named(run, name.source)]
+        job_log = find_adapter_job(self.session.job_index, name.source) if is_owner and not runs else None
+        if not runs and job_log is None:
+            return private_model(home, text) if is_owner and text.startswith(PREFIX) else None
+        if is_owner and (model_id := published_id(home, text)) is not None:
+            return model_id
+        if job_log is not None:
+            return await self._of_job(job_log, name)
         if len(runs) > 1:
             fix = f"give a model name such as {model_name(runs[0])}"
             raise LocalError(f"{name.source[:96]!r} matches {len(runs)} runs", field="model", fix=fix)
-        if runs:
-            return None if is_served and runs[0].served_model == text else await self._of_run(runs[0], name)
-        return await self._of_job(name) if self.runs.key.sees_all else None
+        (run,) = runs
+        if is_owner and name.source == text:
+            for merged_name in filter(None, (run.merged_model, model_name(run))):
+                if (merged := private_model(home, merged_name)) is not None:
+                    return await self._of_merged(run, name, merged)
+            if run.merged_model and (model_id := published_id(home, run.merged_model)) is not None:
+                return model_id
+        return await self._of_run(run, name)
+
+    async def _of_merged(self, run: StoredRun, name: AdapterName, merged: HostedModel) -> HostedModel:
+        """Return a run's private model. While its home's nodes are off, other nodes may serve its adapter."""
+        if merged.only.isdisjoint(self.session.service.presence.alive()):
+            with suppress(LocalError):  # The request then says that a node of the home has to run.
+                return await self._of_run(run, name)
+        return replace(merged, name=name.text)
 
     async def _of_run(self, run: StoredRun, name: AdapterName) -> HostedModel:
         file_ids = adapter_file_ids(run)
@@ -86,9 +109,7 @@ class KeyModels:
         except LocalError as error:
             raise LocalError(self.runs.without_paths(error.message), field="model", fix=error.fix) from None
 
-    async def _of_job(self, name: AdapterName) -> HostedModel | None:
-        if (job_log := find_job(self.session.job_index, name.source)) is None:
-            return None
+    async def _of_job(self, job_log: JobLog, name: AdapterName) -> HostedModel:
         if job_log.is_deleted:  # Its adapter may still be cached.
             raise Refused(404, "its run was deleted", field="model", fix="see GET /v1/models")
         if name.is_base and not job_log.ended:  # A checkpoint names the base too, so it need not wait for the result.

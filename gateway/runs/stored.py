@@ -75,7 +75,8 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
     verification: Verification | None = None
     """It is stored with the result. Until then, `with_verdict` reads it and `waiting` from the run's jobs."""
     waiting: str = ""
-    served_model: str | None = None
+    served_model: str | None = None  # the name under which an earlier release registered its model
+    merged_model: str = ""  # the id of its private model, whose record `models add` may rename
     error: dict[str, Any] | None = None
     finished_at: int | None = None
 

@@ -60,13 +60,12 @@ def lora_job(
     training: Mapping[str, Any],
     check: Callable[[Job, Mapping[str, Any]], None] | None = None,
     gpu_precision: GpuPrecision | None = None,
-    check_upload: Callable[[str], None] | None = None,
 ) -> tuple[Job, dict[str, Any], dict[str, Any]]:
     """Return the job, its terms by name, and the adapter's configuration. Raises LocalError.
 
     `training` holds further keywords of `finetune`, such as Python objects. The settings are validated first and the
     data next, because loading the model may take minutes. If the weights must be downloaded and then uploaded, `check`
-    is first called with a shapes-only job and its terms, and `check_upload` with the name of their repository.
+    is first called with a shapes-only job and its terms.
     """
     settings, objects = FinetuneSpec.from_keywords({**settings.given(), **training})
     options = resolve_aliases(settings.keywords() | objects)
@@ -115,8 +114,6 @@ def lora_job(
     precision = job.recipe.precision or "float32"
     base_module = None if settings.upload_base else base.with_hub_weights(precision)
     if base_module is None:
-        if check_upload is not None and not base.is_local:
-            check_upload(base.name)
         if check is not None and not base.is_local and base.quantization is None:
             check(
                 replace(job, model=_with_adapter(base.shapes(precision), settings, seed, objective, starting_adapter)),

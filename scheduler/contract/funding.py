@@ -53,13 +53,12 @@ async def fill_purse(
             error_type = FaucetEmpty
         wallet = await ledger.wallet(ledger.signer)
     if needed > escrow_balance + wallet.micro_cyx:
-        funds_text = f"the escrow balance and the wallet hold {format_cyx(escrow_balance + wallet.micro_cyx)} CYX"
+        funds_text = "and the escrow balance and the wallet hold less"  # A gateway passes this on to added keys.
         fix = f"use a smaller {field}, or {advice % 'CYX'}"
         raise error_type(f"{error_prefix} {format_cyx(needed)} CYX, {funds_text}", field=field, fix=fix)
     if rent and rent + FEES_KEPT_LAMPORTS > wallet.lamports:
         raise error_type(
-            f"a contract needs {format_sol(rent)} SOL, most of which is refunded; the wallet holds "
-            f"{format_sol(wallet.lamports)} SOL",
+            f"a contract needs {format_sol(rent)} SOL, most of which is refunded; the wallet holds too little",
             field="wallet",
             fix=advice % "SOL",
         )

@@ -106,10 +106,10 @@ def test_text_is_trained_repeated_and_continued_by_dpo(http):
 
 
 @pytest.mark.soak
-def test_only_the_owner_has_gated_weights_uploaded(gateway, http):
+def test_only_the_owner_trains_a_gated_model(gateway, http):
     body = {"model": "me/gated", "max_steps": 2}
     refused = finished(http, "/runs", body | {"data": upload(http, "a.jsonl", conversations(4))}, "failed")
-    assert (refused["error"]["param"], len(refused["jobs"])) == ("upload_base", 1)
+    assert (refused["error"]["param"], len(refused["jobs"])) == ("model", 0)
     http.headers["x-api-key"] = gateway["key"]
     run = finished(http, "/runs", body | {"data": upload(http, "a.jsonl", conversations(4))})
     assert (len(run["jobs"]), run["settings"]["upload_base"]) == (2, True)

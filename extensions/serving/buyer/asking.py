@@ -46,6 +46,7 @@ from ....scheduler.buyer.terms import JobTerms
 from ....scheduler.buyer.waiting import with_deadline
 from ....scheduler.peers.versions import refuse_outdated
 from ....scheduler.wire.party import Party
+from ..models.home_registry import PRIVATE_PREFIX
 
 OWN_MODEL_HINT = "for a fine-tuning of yours, give its job's id or run name"
 FIND_TIMEOUT_S = 10.0
@@ -70,6 +71,12 @@ class HostedModel:
     thinking: bool | UnsetType = UNSET  # the chat template's reasoning switch in training
     trainer: NodeId | None = None
     only: frozenset[NodeId] = frozenset()  # the nodes to which its training was limited
+    may_use_token: bool = True  # False for a gateway's added key, which gets no gated model on the owner's token
+
+    @property
+    def is_private(self) -> bool:
+        """Whether it is a private model of the buyer's own registry, which only that home's nodes have."""
+        return self.source.repository.startswith(PRIVATE_PREFIX)
 
 
 @dataclass(frozen=True, slots=True)
@@ -324,7 +331,7 @@ def inference_request(providers: ModelProviders, task: InferTask, terms: JobTerm
         return _unverified_request(providers, providers.fitted(task), terms)
     engines = Counter(offer.engine for offer in providers.nodes.values() if offer.judged)
     engine = max(engines, key=lambda name: (engines[name], name or ""), default=providers.offer.engine)
-    task = with_date(task) if engine else task
+    task = structs.replace(with_date(task) if engine else task, salt="")  # A verified job uses no prefix cache.
     order = AnswerOrder(model=providers.model, task=task, secret=os.urandom(32), engine=engine)
     work = max(work_mflop(task, offer) for offer in providers.nodes.values() if offer.engine == engine)
     size = OrderSize(work_mflop=work, state_bytes=4 * task.num_predict, memory_mb=1)
@@ -345,7 +352,6 @@ def _unverified_request(providers: ModelProviders, task: InferTask, terms: JobTe
     # Release 0.5.0 declines if its trial is much slower than this implies. Only tokens are paid, so the margin is free.
     work = round((CONVERSATION_S + units / units_per_s) * REFERENCE_MFLOP_PER_S)
     size = OrderSize(work_mflop=work, state_bytes=0, memory_mb=1, weighed_tokens=units)
-    task = structs.replace(task, salt=os.urandom(16).hex())  # The keys of one gateway must not share a prefix cache.
     return JobRequest(order, size, replace(terms, sellers=providers.sellers), model=providers.name, task=task)
 
 

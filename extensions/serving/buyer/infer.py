@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from typing import Annotated
 
 import msgspec
 from msgspec import Meta
 
-from ....client.requester.client import Client, in_session
+from ....client.requester.client import Client, home_of, in_session
 from ....client.requester.finishing import warn_of
 from ....client.requester.result import Result
 from ....client.requester.session import JobSession
+from ....client.requester.stored_limits import with_stored_limits
 from ....common.screen import print_notes
 from ....protocol.errors import LocalError
 from ....protocol.evidence.verification import NOT_VERIFIED
@@ -20,9 +22,12 @@ from ....protocol.inference import InferTask
 from ....protocol.language_model import check_task
 from ....protocol.limits.compute import PREDICT_MAX, PROMPTS_MAX, TEMPERATURE_MICRO_MAX
 from ....protocol.limits.shared import MICRO
+from ....scheduler.buyer.request import JobRequest
 from ....scheduler.buyer.terms import JobTerms, terms_of
-from ..models.home_registry import is_model_registered
-from .asking import prompts_draft, prompts_request
+from ..models.home_registry import registered_model
+from .asking import HostedModel, ModelProviders, check_model_kind, inference_request, prompts_draft, prompts_request
+from .chat.hosts import Hosts
+from .chat.naming import find_own_model
 
 
 class _Arguments(msgspec.Struct):
@@ -52,9 +57,10 @@ def infer(
 ) -> Result:
     """Buy completions of a served model as a job, and return its `Result` with `answers`, cost and receipt.
 
-    Jurors cannot verify a model on an Ollama or other server. Such a job is sold unverified with a warning, unless
-    `min_jurors` refuses that. The terms are those of `Client.submit`. Raises LocalError if the job cannot be announced;
-    a job that fails later says why in `reason`.
+    Your own run or adapter's folder comes before a served model of that name. Jurors cannot verify it, or a model on an
+    Ollama or other server. Such a job is sold unverified with a warning, unless `min_jurors` refuses that. The terms
+    are those of `Client.submit`. Raises LocalError if the job cannot be announced; a job that fails later says why in
+    `reason`. A response that `max_tokens` has cut off has the `stop_reason` "length".
     """
     fields = {
         "model": model,
@@ -77,21 +83,37 @@ def infer(
         seed=arguments.seed,
     )
     check_task(task)
-    limits = {"budget": budget, "max_cost": max_cost, "wait": wait}
-    terms = terms_of({"node": node, "no_jury": no_jury, "min_jurors": min_jurors, **limits})
-    result = in_session(client or Client(), _run_job, arguments.model, task, terms)
+    limits: dict[str, object] = {"budget": budget, "max_cost": max_cost, "wait": wait, "node": node}
+    limits |= {"no_jury": no_jury, "min_jurors": min_jurors}
+    client = client or Client()
+    terms = terms_of(with_stored_limits(home_of(client), ("submit", "infer"), limits))
+    result = in_session(client, _run_job, arguments.model, task, terms)
     if result.answers and result.verification.verdict == NOT_VERIFIED and not terms.no_jury:
         warn_of(f"this job is {result.verification} (min_jurors=1 refuses this)")
     return result
 
 
+async def named_request(
+    session: JobSession, model: str, task: InferTask, terms: JobTerms, on_wait: Callable[[str], None] | None
+) -> JobRequest:
+    """Build an inference job for the buyer's own model of this name, or else for the served one."""
+    service = session.service
+    own_model = await find_own_model(session, model)
+    if isinstance(own_model, HostedModel):
+        if terms.min_jurors:
+            check_model_kind(ModelProviders(model, b"", {}, hosted=own_model), service.presence.alive(), judged=True)
+        hosts = Hosts(service)
+        providers = await hosts.prepare(await hosts.store(own_model), await service.resolve(terms.sellers))
+        return inference_request(providers, task, terms)
+    is_registered = registered_model(session.folder.parent, model) is not None
+    request = await prompts_request(service, own_model or model, task, terms, on_wait, is_registered=is_registered)
+    return replace(request, model=model)
+
+
 async def _run_job(session: JobSession, model: str, task: InferTask, terms: JobTerms) -> Result:
-    is_registered = is_model_registered(session.folder.parent, model)
     with prompts_draft(session.service.party, model, task, terms) as draft:
         async with draft.unless_cancelled():
-            request = await prompts_request(
-                session.service, model, task, terms, lambda note: print_notes([note]), is_registered=is_registered
-            )
+            request = await named_request(session, model, task, terms, lambda note: print_notes([note]))
         job = await session.submit(request)
     async with session.cancelling_if_interrupted(job):
         return await session.result(job)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -34,7 +33,7 @@ class InferOptions(SubmitOptions):
 
     kind = "infer"
     model: str
-    prompt: str | None
+    prompt: tuple[str, ...]
     batch: Path | None
     system: str
     temperature: str
@@ -54,32 +53,17 @@ class InferOptions(SubmitOptions):
         )
 
 
-class _PromptOption(click.Option):
-    """Keeps the last of several values, as every option does, but warns that the others are dropped."""
-
-    def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
-        parser.add_option(obj=self, opts=self.opts, dest=self.name, action="append")
-
-    def handle_parse_result(
-        self, ctx: click.Context, opts: Mapping[str, Any], args: list[str]
-    ) -> tuple[Any, list[str]]:
-        if prompts := opts.get("prompt"):
-            if len(prompts) > 1 and not ctx.resilient_parsing:
-                fix = "give --batch a file with one prompt per line"
-                click.echo(f"warning: only the last of {len(prompts)} --prompt values is sent (fix: {fix})", err=True)
-            opts = {**opts, "prompt": prompts[-1]}
-        return super().handle_parse_result(ctx, opts, args)
-
-
 @click.command("infer")
 @click.option(
-    "--model", required=True, help="Model name as listed by `cyxnode market models`, or at least 8 digits of its id."
+    "--model",
+    required=True,
+    help="Model name as listed by `cyxnode market models`, or at least 8 digits of its id. Your own fine-tuning or "
+    "adapter's folder of that name comes first, and is not verified.",
 )
 @click.option(
     "--prompt",
-    cls=_PromptOption,
-    default=None,
-    help="The prompt (default, and with '-': standard input). For several, use --batch.",
+    multiple=True,
+    help="The prompt (default, and with '-': standard input). Repeat it for several prompts.",
 )
 @click.option(
     "--batch",
@@ -103,7 +87,9 @@ def submit_infer(options: InferOptions) -> int:
     """Buy completions that jurors verify, if there are any. The worker and its jurors can read the prompts and
     responses, and so can their replacements after a failover. A model on an Ollama or other server is sold
     unverified on any network, unless --min-jurors refuses that."""
-    model = parse_model(options.model)
+    from ..buyer.chat.naming import is_path, read_folder
+
+    model = read_folder(options.model).name if is_path(options.model) else parse_model(options.model)
     parse_budget(options.terms.get("budget"))
     task = options.task()
     if options.terms.get("wait"):
@@ -112,18 +98,20 @@ def submit_infer(options: InferOptions) -> int:
         options.begin_draft()
 
     async def make_request(service: BuyerService) -> JobRequest:
+        from ....client.requester.session import JobSession
         from ....scheduler.buyer.draft import current_draft
-        from ..buyer.asking import prompts_request
-        from ..models.home_registry import is_model_registered
+        from ....scheduler.wire.supervision import plain_nursery
+        from ..buyer.infer import named_request
 
         terms = replace(terms_of(options.terms), start_by_ms=options.start_by_ms)
         on_wait = None if options.estimate else partial(click.echo, err=True)
-        is_registered = is_model_registered(options.profile.home, model)
         draft = current_draft()
-        async with nullcontext() if draft is None else draft.unless_cancelled():
-            request = await prompts_request(service, model, task, terms, on_wait, is_registered=is_registered)
+        async with nullcontext() if draft is None else draft.unless_cancelled(), plain_nursery() as nursery:
+            session = JobSession(service, nursery, options.profile.identity()[1])
+            request = await named_request(session, model, task, terms, on_wait)
+            nursery.cancel_scope.cancel()
         if request.task is not None and (options.detach or options.pin):
-            message = "is not possible for a model on a server, whose responses are streamed to this process"
+            message = "is not possible for an adapter or a server's model, whose responses are streamed to this process"
             raise LocalError(message, field="detach" if options.detach else "pin", fix="leave it out")
         return request
 

@@ -10,6 +10,7 @@ import re
 import select
 import stat
 import sys
+from collections.abc import Sequence
 from decimal import Decimal, DecimalException
 from pathlib import Path
 from typing import BinaryIO
@@ -30,22 +31,27 @@ _MODEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:/-]*")
 _TEMPERATURE_FIX = f"write a number from 0 (greedy) to {TEMPERATURE_MICRO_MAX // MICRO} with at most six decimals"
 
 
-def read_prompts(prompt: str | None, batch: Path | None) -> tuple[str, ...]:
-    """Return `prompt`, or the lines of the file `batch`, or else standard input as one prompt. '-' also means standard
+def read_prompts(prompts: Sequence[str], batch: Path | None) -> tuple[str, ...]:
+    """Return `prompts`, or the lines of the file `batch`, or else standard input as one prompt. '-' also means standard
     input.
 
     Raises LocalError if there are too many prompts, or one is empty, too long or not UTF-8.
     """
-    if prompt is not None and batch is not None:
+    if prompts and batch is not None:
         raise LocalError("is given twice", field="prompt", fix="give --prompt or --batch")
     if batch is not None:
         return _parse_batch(_read_batch_file(batch))
-    if prompt not in (None, "-") and _has_piped_text():
+    if len(prompts) > PROMPTS_MAX:
+        raise LocalError(f"is given {len(prompts)} times", field="prompt", fix=f"at most {PROMPTS_MAX}")
+    if prompts.count("-") > 1:
+        raise LocalError("names standard input twice", field="prompt", fix="give '-' once, or use --batch -")
+    if prompts and "-" not in prompts and _has_piped_text():
         fix = "pipe the text alone and give the instruction as --system, or add </dev/null to ignore the input"
         raise LocalError("is given, and text is piped in too", field="prompt", fix=fix)
-    text = prompt if prompt is not None and prompt != "-" else _read_stdin()
-    _check_text(text, "prompt")
-    return (text,)
+    texts = tuple(_read_stdin() if prompt == "-" else prompt for prompt in prompts or ("-",))
+    for text in texts:
+        _check_text(text, "prompt")
+    return texts
 
 
 def is_model_name(text: str) -> bool:
@@ -56,8 +62,6 @@ def parse_model(text: str) -> str:
     """Validate and return a model's name, or a prefix of its id."""
     if not is_model_name(text):
         fix = f"letters, digits and . _ : / - ({MODEL_NAME_MAX_CHARS} at most), as `cyxnode market models` lists them"
-        if text.startswith((".", "/", "~")):
-            fix = "a job cannot use a folder; ask a provider to serve it with `cyxnode models add NAME --from FOLDER`"
         raise LocalError(f"{text[:MODEL_NAME_MAX_CHARS]!r} is not a valid model name", field="model", fix=fix)
     return text
 

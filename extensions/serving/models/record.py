@@ -8,6 +8,7 @@ untrusted: an invalid file is reported with its reason and does not affect the o
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -33,6 +34,7 @@ from ..gguf.shards import shard_names
 
 SHORT_ID_CHARS = 16
 NOT_CONVERTED = "is a record of release 0.1.0 (fix: `cyxnode models list` converts it, or says why it cannot)"
+FINE_TUNE_NAME = re.compile(r"ft:[^:]+:[^:]+:[0-9a-f]{8}")  # as a gateway names its fine-tunes
 _RECORD = ".json"
 _PROGRAM = ".program"
 _WEIGHTS = ".safetensors"
@@ -64,6 +66,13 @@ class ModelRecord(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     extends_context: bool | UnsetType = UNSET
     """Whether conversations may have a longer context than the manifest's, because the owner has not chosen one."""
     former_prompt_price: Amount | None = None  # release 0.1.0's price per 1,000 prompt tokens; only displayed
+    private: bool | UnsetType = UNSET
+    """See `is_private`. Earlier gateways registered their fine-tunes without it, so those are told by their names."""
+
+    @property
+    def is_private(self) -> bool:
+        """Whether the model is a gateway's fine-tune, which nodes sell only to the identities of their own home."""
+        return bool(FINE_TUNE_NAME.fullmatch(self.manifest.name)) if self.private is UNSET else self.private
 
     def price_at(self, tokens_per_s_micro: int) -> MicroCyx:
         """Return the price per 1,000 tokens at a given throughput.

@@ -80,10 +80,10 @@ class ModelRegistry:
         return self._faults
 
     def offers(self) -> tuple[ModelOffer, ...]:
-        """Return the current offers, sorted by name, and then those of the models that buyers have requested."""
-        registered = [offer for entry in self.served if (offer := entry.offer())]
-        hosted = [offer for entry in self._served.values() if entry.source and (offer := entry.offer())]
-        return (*registered[:MODELS_OFFERED_MAX], *hosted)
+        """Return the public offers, sorted by name, and then those of the models that buyers have requested."""
+        public = [offer for entry in self.served if not entry.is_private and (offer := entry.offer())]
+        requested = [entry for entry in self._served.values() if entry.source or entry.is_requested]
+        return (*public[:MODELS_OFFERED_MAX], *(offer for entry in requested if (offer := entry.offer())))
 
     def fits(self, pool: bytes, later_job_mb: int | None = None) -> bool:
         """Return whether the model of a pool can run beside the slot's current work, or beside a later job."""
@@ -92,7 +92,8 @@ class ModelRegistry:
 
     def unavailable_reason(self, entry: ServedModel) -> str:
         """Return why a model is not offered, or '' if it is."""
-        if not entry.reason and all(offer.model != entry.registered.id for offer in self.offers()):
+        is_offered = entry.is_private or any(offer.model == entry.registered.id for offer in self.offers())
+        if not entry.reason and not is_offered:
             return f"a node offers {MODELS_OFFERED_MAX} models at most, the first by name"
         return entry.reason
 
@@ -146,7 +147,13 @@ class ModelRegistry:
             for model, entry in tuple(self._served.items()):
                 if self._loaded_models.is_paused:
                     return
-                if model in self._seen or entry.source or entry.reason or entry.availability is None:
+                if (
+                    model in self._seen
+                    or entry.source
+                    or entry.is_private
+                    or entry.reason
+                    or entry.availability is None
+                ):
                     continue
                 self._seen.add(model)
                 if entry.loaded is None and self._loaded_models.has_capacity_for(entry.availability):

@@ -55,12 +55,17 @@ class ServedModel:
     shared: ServedModel | None = None  # the entry that is loaded in place of such a model
     variant: Variant = BASE_VARIANT
     context_choices: list[AvailableModel] = field(default_factory=list)  # see `chat_context.py`
+    is_requested: bool = False  # A private model has no offer until its home asks for it (`hosting/private.py`).
     cpu_notice: str = ""  # why the latest load left layers on the CPU, although the node has a GPU
 
     @property
     def process(self) -> ServedModel:
         """The entry that holds this model's memory."""
         return self.shared or self
+
+    @property
+    def is_private(self) -> bool:
+        return self.registered.record.is_private
 
     @contextmanager
     def in_use(self) -> Iterator[None]:
@@ -121,7 +126,7 @@ class ServedModel:
             price=record.price_at(self.speed.tokens_per_s_micro),
             tokens_per_s_micro=self.speed.tokens_per_s_micro,
             warm=self.process.warm,
-            engine=self.availability.engine if self.verifiable else "",
+            engine=self.availability.engine if self.verifiable and not self.is_private else "",
             dimensions=self.availability.dimensions,
             image_tokens=self.availability.image_tokens or UNSET,
             thinking=self.availability.thinking or UNSET,

@@ -43,6 +43,7 @@ def registry_lines(registry: ModelRegistry) -> list[str]:
         problem = registry.unavailable_reason(model)
         record = model.registered.record
         state = f"{price_text(record)}, {'warm' if model.warm else 'cold'}" if not problem else f"not served: {problem}"
+        state += ", private" * record.is_private
         lines.append(f"model {plain(record.manifest.name)} ({model.registered.short_id}): {plain(state)}")
     return lines + [f"model record {fault.path}: not served: {plain(fault.reason)}" for fault in registry.faults]
 
@@ -76,7 +77,7 @@ def model_json(registered: RegisteredModel) -> dict[str, Any]:
         "files": list(map(str, registered.files)),
         "folder": str(registered.folder),
     }
-    return with_standard_keys(fields)
+    return with_standard_keys(fields | ({"private": True} if record.is_private else {}))
 
 
 def model_location(registered: RegisteredModel) -> str:

@@ -115,5 +115,5 @@ class RegistryServing(ModelServing):
 
     def start(self, config: ProviderConfig, node: Node, served: ServedModels | None, hubs: Sequence[HttpHub]) -> None:
         registry = served.models if isinstance(served, RegistryOnSlot) else None
-        serve_on_demand(node, registry, hubs, config.on_demand, config.sandbox)
+        serve_on_demand(node, registry, hubs, config.on_demand, config.sandbox, config.profile.home)
         EarlyDownloader(node, hubs, config.on_demand).start()

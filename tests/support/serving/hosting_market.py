@@ -97,7 +97,7 @@ class Market:
 
 
 @asynccontextmanager
-async def market(hub, folder, mode="auto", *, members=True, memory=10**9, disk=10**9, token=""):
+async def market(hub, folder, mode="auto", *, members=True, memory=10**9, disk=10**9, token="", registries=()):
     async with open_world(Plan(seed=1, private=members)) as world:
         peer = world.new_peer("node", MACHINE, micro_cyx=STAKE)
         peer.store = file_store(folder, disk, peer.clock)
@@ -105,11 +105,11 @@ async def market(hub, folder, mode="auto", *, members=True, memory=10**9, disk=1
         hubs = [HttpHub(hub.url, [hub.url], HubToken(token) if token else None)]
         async with (
             ports.transport.run(),
-            open_registry([], {"gguf": LlamaSource()}, budget=memory) as registry,
+            open_registry(registries, {"gguf": LlamaSource()}, budget=memory) as registry,
             open_node(ports, _Compute(registry), peer.settings, registry) as node,
         ):
             node.data.hub = HubFetcher(hubs)
-            yield Market(world, node, serve_on_demand(node, registry, hubs, mode, "auto"), hub, folder)
+            yield Market(world, node, serve_on_demand(node, registry, hubs, mode, "auto", folder), hub, folder)
 
 
 class _Compute(ModelCompute):

@@ -32,10 +32,11 @@ from .....scheduler.peers.versions import refuse_outdated
 from .....scheduler.wire.protocols import HOSTING
 from .....scheduler.wire.supervision import plain_nursery
 from ..asking import FIND_TIMEOUT_S, POLL_INTERVAL_S, HostedModel, ModelProviders, Offers
-from .gated import access_proof
+from .gated import access_proof, check_public
 
 T = TypeVar("T")
 LAST_HOST = b"chat/host/"  # the journal's prefix for the node that last served a model
+GATED_MODEL = b"chat/gated/"  # and for a repository to which this buyer has proved its access
 _ACTIVITIES = {
     "waiting": "waits",
     "checking": "checks {}",
@@ -72,6 +73,7 @@ class _Preparation:
 
     lock: trio.Lock = field(default_factory=trio.Lock)
     access: bytes | None = None
+    is_public: bool = False  # The hub has said so.
     offers: dict[NodeId, ModelOffer] = field(default_factory=dict)
     ready_at: float = -math.inf
 
@@ -196,6 +198,8 @@ class Hosts:
             await find_named_nodes(presence, only)
         if (absence := absence_error(only, presence.alive())) is not None:
             refuse_outdated(presence.wire, only)
+            if model.is_private:
+                raise TransientError(f"only a node of this home serves {plain(model.name)}", fix="run cyxnode up")
             note = "" if sellers.only else "; the fine-tuning was limited to it, so name another node to use that"
             raise TransientError(f"{absence.message}{note}")
         providers = {
@@ -283,8 +287,14 @@ class Hosts:
         """Return a node's status for a model. Raises if the node refuses it, has failed or is busy for long."""
         preparation = self._preparation_of(model)
         request = HostRequest(model=source, start=start, access=preparation.access)
+        journal = self.service.party.journal
+        gated_key = GATED_MODEL + source.repository.lower().encode()
+        if journal.get(gated_key):  # A node that has seen the proof does not ask for it again.
+            await self._check_permitted(model)
         status = await self._send(node, request, within_s)
         if status.state == "gated":
+            await self._check_permitted(model)
+            journal.put(gated_key, b"1")
             preparation.access = await trio.to_thread.run_sync(access_proof, source, self.service.party.me)
             status = await self._send(node, structs.replace(request, access=preparation.access), within_s)
         if split_wait(status.reason)[1] is not None:
@@ -295,6 +305,13 @@ class Hosts:
         if status.state == "failed":
             raise TransientError(problem, fix=plain(status.fix))
         return status
+
+    async def _check_permitted(self, model: HostedModel) -> None:
+        """Raise LocalError if a model that may not use the buyer's token needs it."""
+        preparation = self._preparation_of(model)
+        if not (model.may_use_token or preparation.is_public):
+            await trio.to_thread.run_sync(check_public, model.source.repository)
+            preparation.is_public = True
 
     async def _send(self, node: NodeId, request: HostRequest, within_s: float) -> HostStatus:
         try:
@@ -321,12 +338,15 @@ class _NoAnswer(TransientError):
 
 
 def _key(model: HostedModel) -> bytes:
-    return sha256(msgspec.msgpack.encode(model.source)).digest()
+    return sha256(msgspec.msgpack.encode(model.source) + (b"" if model.may_use_token else b"public")).digest()
 
 
 def _limited(model: HostedModel, sellers: Sellers) -> Sellers:
-    """Keep an adapter on the nodes to which its training was limited, unless the user names nodes."""
-    return replace(sellers, only=sellers.only or model.only)
+    """Keep an adapter on the nodes to which its training was limited, unless the user names nodes.
+
+    No node of another home is ever asked for a private model.
+    """
+    return replace(sellers, only=model.only if model.is_private else sellers.only or model.only)
 
 
 def _most_hopeful(errors: list[CyxError]) -> CyxError:

@@ -56,6 +56,20 @@ def find_job(job_index: JobIndex, source: str) -> JobLog | None:
     return job_log if len(source) >= JOB_PREFIX_MIN_CHARS or job_log.placed.name == source else None
 
 
+def find_adapter_job(job_index: JobIndex, source: str) -> JobLog | None:
+    """Return the job that a model's name stands for. One that cannot have an adapter counts only by its whole id."""
+    if (job_log := find_job(job_index, source)) is None or (placed := job_log.placed) is None:
+        return None
+    may_have_adapter = placed.adapter or _is_share(job_log) or is_script(job_log.kind)
+    return job_log if may_have_adapter or job_index.is_id(source) else None
+
+
+def _is_share(job_log: JobLog) -> bool:
+    """Return whether a job is one node's part of a multi-node run."""
+    run = job_log.placed.run if job_log.placed is not None else None
+    return bool(run and RunLink.decode(run).round_index is not None)
+
+
 def job_of_folder(job_index: JobIndex, folder: Path) -> JobLog | None:
     """Return the latest job that wrote its adapter, or one of its checkpoints, to `folder`."""
     folder = folder.resolve()
@@ -82,7 +96,7 @@ def with_origin(adapter: HostedModel, job_log: JobLog | None) -> HostedModel:
 async def job_adapter(session: JobSession, job_log: JobLog, name: AdapterName) -> HostedModel:
     """Return a job's adapter or checkpoint, after waiting for it if the job still runs. Raises LocalError."""
     assert job_log.placed is not None
-    if job_log.placed.run and RunLink.decode(job_log.placed.run).round_index is not None:
+    if _is_share(job_log):
         folder = _combined_adapter(session.job_index, job_log, name)
         adapter = await trio.to_thread.run_sync(read_adapter, folder, name.text)
     elif job_log.placed.adapter:

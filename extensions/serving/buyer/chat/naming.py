@@ -1,9 +1,10 @@
-"""Decides what the model of a chat is: a folder, a served model, one of the buyer's jobs, or a model on the hub."""
+"""Decides what the model of a chat is: a folder, one of the buyer's jobs, a served model, or a model on the hub."""
 
 from __future__ import annotations
 
 import os
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import trio
@@ -11,14 +12,13 @@ import trio
 from .....client.limits import ID_SHOWN
 from .....client.requester.session import JobSession
 from .....common.screen import print_notes
-from .....common.text import plain
 from .....prepare.finetuning.settings import CONFIG
 from .....protocol.errors import LocalError
 from .....protocol.hub import REPOSITORY_PATTERN
 from .....protocol.messages.hosting import HubModel
 from .....scheduler.buyer.auction.sellers import Sellers
 from ...gguf.published import parse_published
-from ...models.home_registry import is_model_registered
+from ...models.home_registry import PRIVATE_PREFIX, home_identities, registered_model
 from ..asking import (
     FIND_REGISTERED_TIMEOUT_S,
     FIND_TIMEOUT_S,
@@ -30,7 +30,7 @@ from ..asking import (
     restrict_to,
 )
 from .adapter_folder import read_adapter
-from .job_adapter import AdapterName, find_job, job_adapter, job_of_folder, with_origin
+from .job_adapter import AdapterName, find_adapter_job, job_adapter, job_of_folder, with_origin
 
 
 def is_path(text: str) -> bool:
@@ -61,7 +61,7 @@ async def resolve_model(
 ) -> ModelProviders | HostedModel:
     """Return the model for a name, or for the result of `read_folder`. Raises LocalError if there is none.
 
-    A served model comes before a folder or a run of the same name. A path or a whole job id is never a served model.
+    The buyer's own models come first, so that no member gets their prompts by serving a model of the same name.
     """
     service = session.service
     with trio.move_on_after(FIND_TIMEOUT_S):
@@ -71,30 +71,58 @@ async def resolve_model(
             await service.presence.exchange.survey()
     if isinstance(model, HostedModel):
         return _with_job(session, model)
+    own_model = await find_own_model(session, model)
+    if isinstance(own_model, HostedModel):
+        return own_model
     name = AdapterName.parse(model)
-    is_registered = is_model_registered(session.folder.parent, model)
-    is_served = is_registered or model_named(model, restrict_to(service.presence.alive(), sellers.only)) is not None
-    if not is_served or session.job_index.is_id(name.source):
-        if (hosted_model := await _unserved_model(session, name)) is not None:
-            return hosted_model
-    elif not is_registered and _is_adapter(name):
-        print_notes([plain(f"{model} is a model that a node serves; for the folder, write ./{model}")])
+    is_registered = registered_model(session.folder.parent, model) is not None
+    if not is_registered and model_named(model, restrict_to(service.presence.alive(), sellers.only)) is None:
+        if await trio.to_thread.run_sync(os.path.exists, name.source):
+            return read_folder(model)  # It says why the path is no adapter.
+        if (on_hub := hub_model(model, has_members=service.party.policy.downloads_on_request)) is not None:
+            return on_hub
     timeout_s = FIND_REGISTERED_TIMEOUT_S if is_registered else FIND_TIMEOUT_S
-    return await find_model(service, model, only=sellers.only, within_s=timeout_s, takes_runs=True)
+    providers = await find_model(service, own_model or model, only=sellers.only, within_s=timeout_s, takes_runs=True)
+    return replace(providers, name=model)
 
 
-async def _unserved_model(session: JobSession, name: AdapterName) -> HostedModel | None:
-    if not _is_adapter(name) and (job_log := find_job(session.job_index, name.source)) is not None:
-        if not job_log.ended:
-            print_notes([f"waiting for the adapter of job {job_log.name[:ID_SHOWN]}; Ctrl-C leaves the job running"])
-        return await job_adapter(session, job_log, name)
-    if await trio.to_thread.run_sync(os.path.exists, name.source):
-        return _with_job(session, await trio.to_thread.run_sync(read_folder, name.text))
-    return hub_model(name.text, has_members=session.service.party.policy.downloads_on_request)
+async def find_own_model(session: JobSession, text: str) -> HostedModel | str | None:
+    """Return the buyer's own folder or run of this name, or None. Raises LocalError if it cannot be served.
+
+    If the buyer has also added a public model under that name, the result is that model's id.
+    """
+    home = session.folder.parent
+    name = AdapterName.parse(text)
+    is_folder = is_path(text) or _is_adapter(name)
+    job_log = None if is_folder else find_adapter_job(session.job_index, name.source)
+    if not is_folder and job_log is None:
+        return private_model(home, text)
+    if (model_id := published_id(home, text)) is not None:
+        return model_id
+    if job_log is None:
+        return _with_job(session, await trio.to_thread.run_sync(read_folder, text))
+    if not job_log.ended:
+        print_notes([f"waiting for the adapter of job {job_log.name[:ID_SHOWN]}; Ctrl-C leaves the job running"])
+    return await job_adapter(session, job_log, name)
+
+
+def published_id(home: Path, name: str) -> str | None:
+    """Return the id of the model that a home offers to everybody under this name, or None."""
+    model = registered_model(home, name)
+    return None if model is None or model.record.is_private else model.id.hex()
+
+
+def private_model(home: Path, name: str) -> HostedModel | None:
+    """Return the private model of this name or id in a home's registry, or None."""
+    model = registered_model(home, name)
+    if model is None or not model.record.is_private:
+        return None
+    return HostedModel(name, HubModel(repository=PRIVATE_PREFIX + model.id.hex()), only=home_identities(home))
 
 
 def _is_adapter(name: AdapterName) -> bool:
-    return os.path.isfile(_folder_of(name) / CONFIG)
+    folders = _folder_of(name), Path(name.source)  # A missing checkpoint of an adapter is an error.
+    return any(os.path.isfile(folder / CONFIG) for folder in folders)
 
 
 def _with_job(session: JobSession, adapter: HostedModel) -> HostedModel:

@@ -39,9 +39,6 @@ if TYPE_CHECKING:
     from ...conversations.buyer import Conversation
 
 
-NOT_VERIFIED_NOTE = "not verified: no juror checks a chat's responses; `cyxnode submit infer` asks for a jury"
-
-
 @dataclass(frozen=True, slots=True)
 class ChatOptions(BuyerOptions):
     """The options of `cyxnode chat`."""
@@ -149,7 +146,6 @@ class _Chat:
                 connector = ChatConnector(service, await resolve_model(session, model, sellers), sellers)
             await nursery.start(self._handle_interrupts, service)
             history = ChatHistory(self.options.system)
-            click.echo(NOT_VERIFIED_NOTE, err=True)
             try:
                 while not await self._chat_with_worker(connector, history):
                     click.echo("looking for another worker", err=True)

@@ -22,6 +22,7 @@ from .....common.options import Heading, included, option, options_from, setting
 from .....common.platforms import is_linux, needs_linux
 from .....common.text import plain
 from .....protocol.errors import LocalError
+from .....protocol.language_model import model_id
 from .....protocol.limits.conversation import CONVERSATIONS_MAX
 from .....protocol.units import parse_cyx
 from ...export.export import measurement_json, servable_model
@@ -29,6 +30,7 @@ from ...gguf.location import FILES, QUANTISATIONS, gguf_file, is_hub_file, is_se
 
 if TYPE_CHECKING:
     from ...models.adding import ModelDraft
+    from ...models.record import RegisteredModel
 
 
 _setting = partial(setting, env=False)
@@ -109,6 +111,7 @@ class AddOptions:
     no_try: bool = _setting(
         False, "Do not load the model to generate test tokens.", flag="--skip-test", former=("--no-try",)
     )
+    private: bool = included(click.option("--private", is_flag=True, hidden=True))  # for a gateway's fine-tunes
 
 
 @click.command(
@@ -121,7 +124,7 @@ class AddOptions:
 @options_from(AddOptions, "options")
 def add(options: AddOptions) -> None:
     """Add a language model to the local registry as MODEL. Running nodes offer it within seconds."""
-    from ...models.record import check_record, write_record
+    from ...models.record import FINE_TUNE_NAME, check_record, read_registry, remove_record, write_record
     from ...provider.model_text import model_json, price_text, registry_folder, speed_text
 
     if [options.place, options.torch, options.ollama].count(None) != 2:
@@ -134,7 +137,7 @@ def add(options: AddOptions) -> None:
     folder = registry_folder(options.home, options.name)
     response_parts = list[str]()
     measurement = dict[str, object]()
-    _check_name_unused(folder, options.model)
+    replaced = _private_namesake(folder, options.model)
 
     async def prepare() -> ModelDraft:
         draft = await _make_draft(options, price, measurement.update)
@@ -144,7 +147,14 @@ def add(options: AddOptions) -> None:
         return draft if options.no_try else await _test_model(draft, options, response_parts.append)
 
     draft = trio.run(prepare)
-    registered = write_record(folder, draft.record, program=draft.program, weights=draft.weights)
+    if options.private or FINE_TUNE_NAME.fullmatch(options.model):
+        draft = replace(draft, record=msgspec.structs.replace(draft.record, private=options.private))
+    # A model has one record, whatever its name, and a gateway must not replace one that the owner has added.
+    same_models = (model for model in read_registry([folder])[0] if model.id == model_id(draft.record.manifest))
+    registered = next(same_models, None) if options.private else None
+    registered = registered or write_record(folder, draft.record, program=draft.program, weights=draft.weights)
+    if replaced is not None and replaced.id != registered.id:
+        remove_record(replaced)
     if options.as_json:
         click.echo(json.dumps({**model_json(registered), **measurement, "said": "".join(response_parts)}))
         return
@@ -167,12 +177,15 @@ def add(options: AddOptions) -> None:
     click.echo(f"  try it with: cyxnode chat --model {options.model}")
 
 
-def _check_name_unused(folder: Path, model: str) -> None:
+def _private_namesake(folder: Path, name: str) -> RegisteredModel | None:
+    """Return the private model that a new one of this name replaces. Raises LocalError if a public one has the name."""
     from ...provider.legacy import read_migrated
 
-    if any(registered.record.manifest.name == model for registered in read_migrated([folder])[0]):
+    namesake = next((model for model in read_migrated([folder])[0] if model.record.manifest.name == name), None)
+    if namesake is not None and not namesake.record.is_private:
         fix = "choose another name, or: cyxnode models price, cyxnode models remove"
-        raise LocalError(f"{plain(model)} is already registered", field="model", fix=fix)
+        raise LocalError(f"{plain(name)} is already registered", field="model", fix=fix)
+    return namesake
 
 
 async def _make_draft(

@@ -53,7 +53,7 @@ def _table(registered: tuple[RegisteredModel, ...], devices: list[str]) -> list[
         record = model.record
         manifest = model.record.manifest
         state = missing_file_text(model) or speed_text(record.tokens_per_s_micro)
-        price = format_cyx(record.price_at(record.tokens_per_s_micro))
+        price = "private" if record.is_private else format_cyx(record.price_at(record.tokens_per_s_micro))
         details = manifest.quantisation, f"{manifest.context_length}{'+' if record.extends_context else ''}", price
         rows.append((manifest.name, model.short_id, manifest.kind, *details, size_text(model), state, device))
     return aligned(rows)

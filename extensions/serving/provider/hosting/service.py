@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from hashlib import sha256
 from importlib.util import find_spec
+from pathlib import Path
 
 import structlog
 import trio
@@ -36,12 +37,14 @@ from .....scheduler.wire.protocols import HOSTING
 from .....scheduler.wire.supervision import plain_nursery, supervised
 from .....scheduler.worker.awards.allowance import DailyAllowance
 from ...gguf.errors import NeedsGgufFile
+from ...models.home_registry import PRIVATE_PREFIX
 from ...models.hosted import HostedFiles, warm_up
 from ...models.registry import ModelRegistry
 from ...models.served import ServedModel
 from ...models.sharing import SharedProcesses
 from .early_conversion import EarlyConverter
 from .preparation import Preparation, Resources, check_allowance
+from .private import PrivateModels
 from .published import PublishedPreparation
 from .repository import Repositories, Repository
 
@@ -288,16 +291,26 @@ def _failure_status(model: HubModel, error: CyxError | OSError) -> HostStatus:
 
 
 def serve_on_demand(
-    node: Node, registry: ModelRegistry | None, hubs: Sequence[HttpHub], mode: OnDemand, sandbox: SandboxChoice
+    node: Node,
+    registry: ModelRegistry | None,
+    hubs: Sequence[HttpHub],
+    mode: OnDemand,
+    sandbox: SandboxChoice,
+    home: Path,
 ) -> HostingService | None:
     """Start answering HostRequests. A node that serves nothing on demand says why, and None is returned."""
 
     def pause_reason() -> str:
         return node.offers.pause_reason((main_slot(node.compute.slots),))
 
-    async def refuse(_: Signed[HostRequest]) -> HostStatus:
-        return HostStatus(state="refused", reason=reason, fix=fix)
+    async def answer(signed: Signed[HostRequest]) -> HostStatus:
+        if registry is not None and signed.message.model.repository.startswith(PRIVATE_PREFIX):
+            return await PrivateModels(node, registry, home).answer(signed.sender, signed.message.model)
+        if service is None:
+            return HostStatus(state="refused", reason=reason, fix=fix)
+        return await service.answer(signed)
 
+    service: HostingService | None = None
     if registry is None or not node.settings.provider:
         reason = "the node serves no language models"
         fix = "choose another node"
@@ -313,8 +326,6 @@ def serve_on_demand(
     else:
         resources = Resources(node.data, Repositories(hubs, node.data), registry, sandbox, pause_reason)
         service = HostingService(node, resources, mode)
-        node.party.wire.serve(HOSTING, HostRequest, service.answer)
         node.party.nursery.start_soon(service.early_converter.run)
-        return service
-    node.party.wire.serve(HOSTING, HostRequest, refuse)
-    return None
+    node.party.wire.serve(HOSTING, HostRequest, answer)
+    return service

@@ -45,27 +45,32 @@ async def test_a_process_that_dies_or_hangs_refuses_the_job(tmp_path, monkeypatc
     assert not (tmp_path / "capture").exists()
 
 
-def test_an_added_key_cannot_redirect_a_model_that_only_the_operator_reads(tmp_path, monkeypatch):
+def test_an_added_key_reaches_only_public_models_even_if_the_owner_has_cached_others(tmp_path, monkeypatch):
     pytest.importorskip("transformers")
-    from cyxnode.gateway.capture.hub_access import check_hub_access, check_upload
+    from huggingface_hub import hf_hub_download
 
-    for name in ("public", "gated", "private"):
+    from cyxnode.gateway.capture.hub_access import check_hub_access
+
+    bases = {"on-public": "me/public", "on-private": "me/private", "on-folder": str(tmp_path)}
+    for name in ("public", "gated", "private", *bases):
         (tmp_path / "me" / name).mkdir(parents=True)
         (tmp_path / "me" / name / "config.json").write_text("{}")
-    (tmp_path / "adapter_config.json").write_text(json.dumps({"base_model_name_or_path": "me/gated"}))
-    settings = {"upload_base": True, "node": base58(bytes(range(32))), "revision": "unreleased"}
+    for name, base in bases.items():
+        (tmp_path / "me" / name / "adapter_config.json").write_text(json.dumps({"base_model_name_or_path": base}))
+    settings = {"upload_base": True, "node": base58(bytes(range(32))), "revision": COMMIT}
     with serving(tmp_path) as hub:
         use_hub(hub, monkeypatch)
         monkeypatch.setenv("HF_TOKEN", "hf_test")
         hub.gated["me/gated"] = hub.private["me/private"] = "hf_test"
-        check_hub_access(FinetuneSpec(model="me/public", **settings))
-        for model in ("me/gated", "me/private", str(tmp_path)):
-            check_hub_access(FinetuneSpec(model=model, revision=COMMIT))
-            for name, value in settings.items():
-                with pytest.raises(LocalError, match=f"^{name}: needs the gateway owner's key"):
-                    check_hub_access(FinetuneSpec(model=model, **{name: value}))
-        check_upload("me/public")
-        check_upload("me/private")
+        for name in ("me/gated", "me/private"):
+            hf_hub_download(name, "config.json")
+        hub.requests.clear()
+        for model in ("me/public", "me/on-public", str(tmp_path / "me/on-public")):
+            check_hub_access(FinetuneSpec(model=model, **settings))
+        for model in ("me/gated", "me/private", "me/on-private", "me/on-folder", str(tmp_path / "me/on-private")):
+            with pytest.raises(LocalError, match=r"^model: .*(not a public model|local path)"):
+                check_hub_access(FinetuneSpec(model=model))
+        assert not any("authorization" in headers for headers in hub.requests)
         hub.status = 503
         with pytest.raises(LocalError, match="does not say whether"):
-            check_upload("me/gated")
+            check_hub_access(FinetuneSpec(model="me/private"))

@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 import json
+from io import BytesIO
 from pathlib import Path
+from types import SimpleNamespace
 
 import httpx
 import pytest
 import trio
 from trio.testing import MockClock
 
+from cyxnode.gateway.files.files import Files
+from cyxnode.gateway.jobs import submitting
 from cyxnode.protocol.evidence.receipt import verify_receipt
+from cyxnode.protocol.order import ConversationOrder
 from cyxnode.protocol.units import MicroCyx, NodeId, base58
+from cyxnode.scheduler.buyer.request import JobRequest, OrderSize
+from cyxnode.scheduler.buyer.terms import JobTerms
 from support.gateway.gateway_world import opened
 
 pytestmark = pytest.mark.slow
@@ -202,3 +209,18 @@ async def test_a_job_goes_to_the_node_that_it_names(tmp_path: Path, autojump_clo
             job = (await client.post("/v1/jobs", json=REQUEST | {"node": node})).json()["job_id"]
             await client.get(f"/v1/jobs/{job}/events")
             assert (await client.get(f"/v1/jobs/{job}")).json()["worker"] == node
+
+
+async def test_a_packed_job_has_the_stored_limits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "config.toml").write_text("[submit.train]\nmax_cost = 2\n")
+    order = ConversationOrder(model=bytes(32), secret=bytes(32))
+    job = JobRequest(order, OrderSize(work_mflop=1, state_bytes=0, memory_mb=1), JobTerms(budget=MicroCyx(7)))
+    monkeypatch.setattr(submitting, "read_packed", lambda path: job)
+    files = Files(tmp_path / "keys")
+    file = files.add("job.order", "training", BytesIO(b"packed"))
+    session = SimpleNamespace(folder=tmp_path / "buyer")
+    runner = SimpleNamespace(orders=SimpleNamespace(session=session), market=SimpleNamespace(only=frozenset()))
+    for given, max_cost in ({}, 2_000_000), ({"max_cost": 3}, 3_000_000):
+        body = submitting.TRAINING.parse({"type": "training", "file": file.id, **given})
+        terms = (await submitting._training_request(runner, files, body)).terms
+        assert (terms.budget, terms.max_cost) == (7, max_cost)

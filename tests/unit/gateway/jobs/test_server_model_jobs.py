@@ -180,3 +180,10 @@ async def test_an_absent_model_is_awaited_only_on_request(tmp_path, autojump_clo
 
         gateway.world.world.nursery.start_soon(start_provider)
         assert (await final_status(client, await submit(client, wait="5m")))["status"] == "completed"
+
+
+async def test_a_job_has_the_stored_limits_unless_it_gives_its_own(tmp_path, autojump_clock):
+    (tmp_path / "config.toml").write_text("[submit.infer]\nmin_jurors = 1\n")
+    async with opened(tmp_path / "buyer", SERVER_MODEL, nodes=1) as gateway, gateway.client() as client:
+        assert "as min_jurors demands" in (await client.post("/v1/jobs", json=ORDER)).text
+        await submit(client, no_jury=True)

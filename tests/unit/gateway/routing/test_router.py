@@ -97,7 +97,7 @@ async def test_concurrent_prompts_queue_when_funds_cover_one_contract(autojump_c
 async def test_insufficient_funds_give_status_402_immediately(autojump_clock: MockClock) -> None:
     async with open_router(budget=2 * BALANCE) as (here, _):
         start_time = trio.current_time()
-        with pytest.raises(Refused, match="the escrow balance and the wallet hold") as refused:
+        with pytest.raises(Refused, match="the escrow balance and the wallet hold less") as refused:
             await say(here, "a")
         assert refused.value.status == 402 and trio.current_time() < start_time + 5
 

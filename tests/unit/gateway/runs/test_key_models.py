@@ -6,7 +6,9 @@ from types import SimpleNamespace
 import httpx
 import pytest
 import trio
+from msgspec.structs import replace
 
+from cyxnode.extensions.serving.models.record import write_record
 from cyxnode.gateway.app import gateway
 from cyxnode.gateway.runs.adapters import store_adapter
 from cyxnode.gateway.runs.results import new_checkpoint
@@ -16,6 +18,8 @@ from cyxnode.protocol.messages.hosting import HostStatus
 from cyxnode.protocol.phrases.hints import with_wait
 from cyxnode.protocol.units import base58
 from support.gateway.gateway_world import opened
+from support.hubs.hub_server import serving, use_hub
+from support.serving.model_registries import gguf_record
 from support.serving.scripted_hosts import lora_tensors, run_threads_inline, save_adapter, scripted_hosts
 
 pytestmark = pytest.mark.slow
@@ -39,12 +43,12 @@ def _inline_threads(monkeypatch):
 
 
 @asynccontextmanager
-async def finetuned(folder, nodes=1):
+async def finetuned(folder, nodes=1, run_name="first"):
     """Yield a gateway whose key has a finished run with a checkpoint of step 2."""
     async with opened(folder, nodes=nodes, usd_per_cyx=1) as service:
         keys = service.context.keys
         runs = KeyRuns(keys, keys.authenticate(service.key))
-        spec = {"model": "me/Tiny", "run_name": "first"}
+        spec = {"model": "me/Tiny", "run_name": run_name}
         run = StoredRun(id=RUN, created_at=1, kind="finetune", spec=spec, given=[], jobs=[JOB], is_active=False)
         folders = [save_adapter(folder / f"adapter{value}", lora_tensors(value)) for value in (1, 2)]
         result, checkpoint = (store_adapter(path, RUN, run, runs.files) for path in folders)
@@ -167,3 +171,73 @@ async def test_a_published_gguf_is_requested_only_among_members(autojump_clock, 
         monkeypatch.setattr(type(host.node.party.policy), "downloads_on_request", True)
         assert (await chat(http, f"hf.co/a/b:q4_k_m:{base58(host.id)}")).status_code == 200
         assert (host.starts[0].model.repository, host.starts[0].model.gguf) == ("a/b", "Q4_K_M")
+
+
+async def test_a_keys_run_comes_before_a_served_model_of_its_name(autojump_clock, tmp_path):
+    async with finetuned(tmp_path, run_name="sim") as (http, setup):
+        (host,) = setup.hosts
+        requests = [
+            ("/v1/chat/completions", {"model": name, **MESSAGES}) for name in ("sim", "sim:latest", "sim:fastest")
+        ]
+        for path, body in requests:
+            assert (await http.post(path, json=body | {"max_tokens": 3})).status_code == 200
+            assert host.starts[-1].model.adapter.weights == setup.cids[0]
+            host.requests.clear()
+            await trio.sleep(11)
+        refusal = await http.post("/v1/jobs", json={"model": "sim", "prompt": "Hi", "min_jurors": 1})
+        assert refusal.status_code == 400 and "jurors cannot verify it" in refusal.text
+        assert (await chat(http, host.node.compute.offers()[0].model.hex()[:16])).status_code == 200
+        http.headers["x-api-key"] = setup.keys.add("other")
+        assert (await chat(http, "sim")).status_code == 200 and not host.requests
+
+
+async def test_an_added_key_gets_no_gated_model_even_after_the_owner(autojump_clock, tmp_path, monkeypatch):
+    (tmp_path / "me/gated").mkdir(parents=True)
+    (tmp_path / "me/gated/config.json").write_text("{}")
+    with serving(tmp_path) as hub:
+        use_hub(hub, monkeypatch)
+        monkeypatch.setenv("HF_TOKEN", "hf_test")
+        hub.gated["me/gated"] = "hf_test"
+        async with finetuned(tmp_path) as (http, setup):
+            (host,) = setup.hosts
+            monkeypatch.setattr(type(host.node.party.policy), "downloads_on_request", True)
+            host.steps = iter([HostStatus(state="gated")] * 2)
+            assert "not a public model" in (await chat(http, "me/gated")).text
+            assert not any(request.access for request in host.requests)
+            added_key = http.headers["x-api-key"]
+            http.headers["x-api-key"] = setup.keys.add("owner", sees_all=True)
+            assert (await chat(http, "me/gated")).status_code == 200 and host.starts[-1].access
+            http.headers["x-api-key"] = added_key
+            for name in ("me/gated", "ME/gated:latest", f"me/gated:{base58(host.id)}"):
+                assert "not a public model" in (await chat(http, name)).text
+
+
+async def test_an_added_key_sees_its_budget_and_no_balance_or_earlier_keys_responses(autojump_clock, tmp_path):
+    async with finetuned(tmp_path) as (http, setup):
+        assert (await chat(http, "sim")).status_code == 200
+        assert len((await http.get("/v1/answers")).json()["data"]) == 1
+        setup.keys.remove("test")
+        http.headers["x-api-key"] = setup.keys.add("test", budget=5_000_000)
+        assert not (await http.get("/v1/answers")).json()["data"]
+        report = (await http.get("/v1/network")).json()
+        assert [report[name] for name in ("balance_cyx", "locked_micro_cyx")] == [None, None]
+        assert report["budget_left_micro_cyx"] == 5_000_000
+        http.headers["x-api-key"] = setup.keys.add("owner", sees_all=True)
+        assert float((await http.get("/v1/network")).json()["balance_cyx"]) > 0
+
+
+async def test_a_private_model_keeps_its_name_for_the_owner_alone_also_once_it_is_published(tmp_path, autojump_clock):
+    async with opened(tmp_path / "buyer", nodes=1) as service:
+        keys = service.context.keys
+        owner, guest = (keys.authenticate(secret) for secret in (keys.add("owner", sees_all=True), service.key))
+        models = service.context.market_of(owner).own_models
+        registered = write_record(tmp_path / "models", gguf_record(NAME))
+        assert (await models.find(NAME)).is_private  # Its run has been removed.
+        assert await service.context.market_of(guest).own_models.find(NAME) is None
+        spec = {"model": str(tmp_path / "tiny")}
+        run = StoredRun(id=RUN, created_at=1, kind="finetune", spec=spec, given=[], merged_model=registered.id.hex())
+        KeyRuns(keys, owner).add(run)
+        assert [(await models.find(name)).is_private for name in (NAME, RUN)] == [True, True]
+        manifest = replace(registered.record.manifest, name="published")
+        write_record(tmp_path / "models", replace(registered.record, manifest=manifest))
+        assert await models.find(NAME) == registered.id.hex()

@@ -157,7 +157,7 @@ async def test_the_base_of_an_nf4_run_is_stored_beside_its_adapter(tmp_path):
     folder = save_adapter(tmp_path / "adapter")
     (folder / "base_quantization.json").write_text('{"quantize": "nf4", "precision": "float32"}')
     runs.update(run.id, result_files=[store_adapter(folder, "mine", run, runs.files)])
-    session = SimpleNamespace(job_index=SimpleNamespace(lookup=lambda _: None))
+    session = SimpleNamespace(folder=tmp_path, job_index=SimpleNamespace(lookup=lambda _: None))
     models = KeyModels(runs, session, SimpleNamespace(store=store), StoredAdapters())
-    tuned, base, base_again = [await models.find(run.id + end, is_served=False) for end in ("", ":base", ":base")]
+    tuned, base, base_again = [await models.find(run.id + end) for end in ("", ":base", ":base")]
     assert tuned.source != base.source == base_again.source and len(set(stored_weights)) == 2

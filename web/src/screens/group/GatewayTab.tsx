@@ -57,8 +57,9 @@ function Funds({ market }: { market: Market }) {
   );
   return (
     <div className="group-figures">
-      {money("Available", Number(market.balance_cyx) * MICRO)}
-      {money("Locked in contracts", market.locked_micro_cyx)}
+      {market.balance_cyx !== null && money("Available", Number(market.balance_cyx) * MICRO)}
+      {market.locked_micro_cyx !== null && money("Locked in contracts", market.locked_micro_cyx)}
+      {market.budget_left_micro_cyx !== null && money("Budget left", market.budget_left_micro_cyx)}
       {money("Spent here today", market.spent_today_micro_cyx, "including open conversations")}
       <Stat label="Nodes online" value={formatCount(market.nodes.length)} />
     </div>

@@ -99,11 +99,11 @@ def test_an_invalid_batch_file_is_refused(ask: Command, tmp_path: Path, data: by
 
 
 def test_prompts_are_read_as_they_are(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert read_prompts(" a\n", None) == (" a\n",)
+    assert read_prompts([" a\n"], None) == (" a\n",)
     monkeypatch.setattr(sys, "stdin", Stdin("grüß\nGott\n".encode()))
-    assert read_prompts(None, None) == ("grüß\nGott",)
+    assert read_prompts((), None) == ("grüß\nGott",)
     (tmp_path / "batch.txt").write_bytes(b"\xef\xbb\xbfone\r\n two\r\n")
-    assert read_prompts(None, tmp_path / "batch.txt") == ("one", " two")
+    assert read_prompts((), tmp_path / "batch.txt") == ("one", " two")
 
 
 def test_a_temperature_is_parsed_as_an_exact_decimal() -> None:
@@ -122,10 +122,12 @@ def test_piped_text_beside_a_prompt_is_never_dropped(monkeypatch: pytest.MonkeyP
         with os.fdopen(reading) as stdin:
             monkeypatch.setattr(sys, "stdin", stdin)
             with pytest.raises(LocalError, match=r"piped in too.*--system") if text else nullcontext():
-                assert read_prompts("Summarise:", None) == ("Summarise:",)
+                assert read_prompts(["Summarise:"], None) == ("Summarise:",)
 
 
-def test_the_last_of_several_prompts_counts_with_a_warning(ask: Command) -> None:
-    warning, error = ask(*MODEL, "--prompt", "a", "--prompt", "").err.splitlines()
-    assert warning.startswith("warning: only the last of 2 --prompt values") and "--batch" in warning
-    assert error.startswith("error: prompt: is empty")
+def test_every_prompt_is_sent_or_refused(ask: Command, monkeypatch: pytest.MonkeyPatch) -> None:
+    refused(ask(*MODEL, "--prompt", "", "--prompt", "a"), "prompt", "is empty")
+    refused(ask(*MODEL, "--prompt", "-", "--prompt", "-"), "prompt", "twice")
+    refused(ask(*MODEL, *(PROMPTS_MAX + 1) * ["--prompt", "a"]), "prompt", f"at most {PROMPTS_MAX}")
+    monkeypatch.setattr(sys, "stdin", Stdin(b"piped"))
+    assert read_prompts(["a", "-", "a"], None) == ("a", "piped", "a")

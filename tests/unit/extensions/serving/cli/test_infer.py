@@ -1,0 +1,15 @@
+"""`submit infer` marks the responses that a limit has cut off, and exits with an error after a failure."""
+
+import pytest
+
+from cyxnode.cli.submit.placing import WITHOUT_RESULT, conclude
+from cyxnode.cli.submit.render import JobView
+from cyxnode.client.requester.result import Result
+
+
+@pytest.mark.parametrize(("status", "code"), [("settled", 0), ("failed", WITHOUT_RESULT)])
+def test_cut_responses_are_marked(capsys, status, code):
+    answers = tuple({"text": reason.upper(), "stop_reason": reason} for reason in ("length", "end", "context"))
+    assert conclude(Result("job", status, "", 0, None, answers, None), JobView(), as_json=False) == code
+    marked = "LENGTH\n(cut off by --num-predict)\n\nEND\n\nCONTEXT\n(cut off by the model's context)\n"
+    assert capsys.readouterr().out.startswith(marked)
