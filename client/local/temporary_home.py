@@ -23,7 +23,7 @@ FOLDER = "local-homes"
 _NETWORK_ENTRY = re.compile(
     r"(home|members|program)\.json|(chain|bootstrap|node\d+)\.log|(bootstrap|network)\.\w+|chain(\.\w+)?|\.nodes|gguf|models"
 )
-_KEPT_OF_IDENTITY = ("results", "exports", "gateway-keys/*/files")
+_KEPT_OF_IDENTITY = ("results", "runs", "exports", "gateway-keys/*/files")
 
 
 @contextmanager

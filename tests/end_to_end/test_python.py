@@ -70,7 +70,7 @@ def test_the_local_network_leaves_no_process_and_only_its_results(program: dict[
     assert local_network_accounts == []
     until(lambda: not left_over(program["home"]), "all ended")
     assert not list(program["home"].glob("cyxnode*"))
-    assert {"/".join(path.parts[-2:]) for path in program["home"].glob("local-homes/*/*/*")} == {"requester/results"}
+    assert {path.name for path in program["home"].glob("local-homes/*/*/*")} == {"results", "runs"}
 
 
 BROKEN_OFF = """

@@ -64,7 +64,7 @@ def test_a_rerun_has_the_earlier_settings_with_todays_files_from_any_directory(g
     (project / ".gitignore").write_text("data/\n")
     (project / "data").mkdir()
     (project / "data/rows.txt").write_text("old")
-    options = "--include", "data", "-e", "MODE=fast", "-s", "TOKEN=abc", "--run-name", "sweep"
+    options = "--include", "data", "-e", "MODE=fast", "-s", "TOKEN=abc", "--node", "desktop", "--run-name", "sweep"
     first = output_of(group.laptop, "submit", "script", "show.py", *options, "--", "--lr", "1")
     assert first == "['--lr', '1'] fast cba old\n"
 
@@ -82,6 +82,12 @@ def test_a_rerun_has_the_earlier_settings_with_todays_files_from_any_directory(g
     for flags, cause in ((("--rank", "4"), "rank"), (("--continue", "--node", "desktop"), "conflicts")):
         refusal = in_process(group.laptop, "job", "rerun", "sweep-v3", *flags)
         assert refusal.returncode == 2 and cause in refusal.stderr
+    (group.laptop / "config.toml").write_text('[submit.script]\nmax_cost = "0.000001"\nnode = "nobody"\n')
+    try:
+        refusal = in_process(group.laptop, "job", "rerun", "sweep-v3")
+    finally:
+        (group.laptop / "config.toml").unlink()
+    assert refusal.returncode == 2 and "0.000001" in refusal.stderr and "nobody" not in refusal.stderr
 
 
 def test_a_continued_job_finds_all_earlier_files_and_the_edited_code(group, project):
@@ -91,6 +97,8 @@ def test_a_continued_job_finds_all_earlier_files_and_the_edited_code(group, proj
     assert first.stdout.startswith("version 1 [0, 0, 0] uploaded []\n")
     for text in ("--continue", "cyxnode-home/", "cyxnode-tmp/", "job discard"):
         assert text in first.stderr
+    refusal = in_process(group.laptop, "job", "rerun", "long", "--continue", "-e", "MY_API_KEY=abc")
+    assert refusal.returncode == 2 and "have not allowed them to read MY_API_KEY" in refusal.stderr
 
     (project / "count.py").write_text(COUNT.replace("version 1", "version 2"))
     second = answer(group.laptop, "job", "rerun", "long", "--continue", "--timeout", "1h", "--", "--last")

@@ -39,7 +39,7 @@ from ....protocol.script_text import path_problem
 from ....protocol.scripts import FileEntry
 from ..ports import CollectedFiles
 from . import limits
-from .inside.collector import FOLDERS
+from .inside.collector import BYTECODE, FOLDERS
 from .mounts import bubblewrap, inside_command
 from .process import memory_file, open_sandbox
 from .unpacking import INPUTS, OUTSIDE_PREFIXES
@@ -95,7 +95,8 @@ class JobFiles:
                 os.fsync(archive.fileno())
             write_atomically(self.folder / _LISTING, msgspec.json.encode(listing))
             for line in listing.left_out:
-                note(f"Left out of the result: {line}")
+                if not line.endswith(f"({BYTECODE})"):  # Most jobs have some, and the result names it.
+                    note(f"Left out of the result: {line}")
             if listing.archive:
                 reason = f"a result lists at most {script_limits.RESULT_FILES_MAX} files, and only plain names"
                 note(f"{listing.archive} holds {listing.archived_count} of the files, because {reason}.")

@@ -30,11 +30,12 @@ _RANDOM_NAME = re.compile(r"tmp/(tmp[a-z0-9_]{8}(\.[^/]*)?|tmp\.\w{10})")  # as 
 _GIT_INDEX = "files/.git/index"  # Even `git status` writes it.
 _LOGIN = "a login"
 _CACHE = "a cache"
+BYTECODE = "Python's bytecode"
 _UPLOADED_GIT = "the uploaded repository"
 _ENVIRONMENT = "a Python environment"
 _LINK = "a link, or not a regular file"
 _SPARSE_SCRATCH = "a sparse temporary file"
-_HARMLESS_REASONS = (_LOGIN, _CACHE, _UPLOADED_GIT, _ENVIRONMENT, _LINK, _SPARSE_SCRATCH)
+_HARMLESS_REASONS = (_LOGIN, _CACHE, BYTECODE, _UPLOADED_GIT, _ENVIRONMENT, _LINK, _SPARSE_SCRATCH)
 
 
 class _File(NamedTuple):
@@ -139,8 +140,10 @@ class Collector:
             reason = _UPLOADED_GIT
         elif LOGIN.fullmatch(source):
             reason = _LOGIN
-        elif CACHE.fullmatch(source) or name == "__pycache__":
+        elif CACHE.fullmatch(source):
             reason = _CACHE
+        elif name == "__pycache__":
+            reason = BYTECODE
         else:
             return False
         if self._has_written_file(source):

@@ -115,6 +115,7 @@ def main() -> None:
         sys.exit("cyxnode: a notebook takes no arguments; pass its settings with --env")
     notebook = read_notebook(path)
     os.environ["PWD"] = str(path.parent)
+    os.environ.setdefault("IPYTHONDIR", f"{sys.prefix}/ipython")  # In ~ or /tmp, these files would count as results.
     saved_at_s = time.monotonic()
     is_stopping = False
 
@@ -153,6 +154,7 @@ def main() -> None:
     manager.kernel_spec_manager.kernel_dirs = []
     manager.transport = "ipc"
     manager.ip = "/tmp/kernel"
+    manager.connection_file = f"{sys.prefix}/kernel.json"
     try:
         client.execute(cleanup_kc=False)
     except CellExecutionError:

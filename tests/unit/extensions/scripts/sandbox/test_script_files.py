@@ -57,8 +57,8 @@ async def test_the_result_holds_what_is_new_or_changed(tmp_path) -> None:
         "out/deep/copy": large,
         "env/scores": b"1",
     }
-    assert set(job.collected.left_out) == {"'env' (a Python environment)", "'__pycache__' (a cache)"}
-    assert "cyxnode: Left out of the result: 'env' (a Python environment)\n" in job.log
+    assert set(job.collected.left_out) == {"'env' (a Python environment)", "'__pycache__' (Python's bytecode)"}
+    assert job.log == "cyxnode: Left out of the result: 'env' (a Python environment)\n"
     assert not job.collected.lacking
 
 
