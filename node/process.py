@@ -11,41 +11,24 @@ import signal
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any
 
 import msgspec
 import psutil
 
 from ..client.programs import RUN_FOLDER
 from ..common.files import write_atomically
-from ..common.records import CACHE_FIX, read_json, reporting_damage
 from ..ledger.locks import FileLock, acquire_past_probes
 from ..protocol.errors import LocalError, file_errors
+from .status.process_record import LOCK_FILE, RECORD_FILE, Phase, ProcessRecord, read_record
+
+__all__ = ["DRAIN_MAX_S", "NodeIsRunning", "NodeProcess", "ProcessRecord"]
 
 DRAIN_MAX_S = 5 * 86_400  # longer than any claim stays open
-Phase = Literal["starting", "ready", "stopping"]
 
 
 class NodeIsRunning(LocalError):
     """Another process is already running the node of this identity."""
-
-
-class ProcessRecord(msgspec.Struct, frozen=True):
-    """The status of a node process.
-
-    `facts` holds the fields that it prints with --json when it is ready. Before that, they may say what it waits for.
-    `settings` holds the options with which it was started, by their keys in `config.toml`.
-    """
-
-    pid: int = 0
-    phase: Phase = "starting"
-    facts: dict[str, Any] = {}
-    settings: dict[str, Any] = {}
-
-    @property
-    def chain_outage(self) -> str:
-        """Why the node's start waits for its chain, or an empty string."""
-        return str(self.facts.get("waiting", "")) if self.phase == "starting" else ""
 
 
 class NodeProcess:
@@ -53,8 +36,8 @@ class NodeProcess:
 
     def __init__(self, identity: Path) -> None:
         self._folder = identity / RUN_FOLDER
-        self._lock = FileLock(self._folder / "node.lock")
-        self._record_path = self._folder / "node.json"
+        self._lock = FileLock(identity / LOCK_FILE)
+        self._record_path = identity / RECORD_FILE
         self._drain_path = self._folder / "node.drain"
 
     # In the node's own process
@@ -78,7 +61,7 @@ class NodeProcess:
     def enter(self, phase: Phase, facts: dict[str, Any] | None = None) -> None:
         """Publish the node's phase. Write errors are ignored, so that a full disk cannot prevent a graceful stop."""
         with suppress(LocalError):
-            record = self._read()
+            record = read_record(self._folder.parent)
             self._write(ProcessRecord(os.getpid(), phase, record.facts if facts is None else facts, record.settings))
 
     def drain_s(self) -> float:
@@ -92,7 +75,7 @@ class NodeProcess:
 
     def find(self) -> ProcessRecord | None:
         """Return the status of the running node, or None if none is running."""
-        return self._read() if self._lock.held_by_another() else None
+        return read_record(self._folder.parent) if self._lock.held_by_another() else None
 
     def has_run(self) -> bool:
         """Return whether a node was ever started with this identity."""
@@ -121,11 +104,6 @@ class NodeProcess:
             }
         except psutil.Error:
             return False
-
-    def _read(self) -> ProcessRecord:
-        with reporting_damage():
-            return read_json(self._record_path, ProcessRecord, CACHE_FIX) or ProcessRecord()
-        return ProcessRecord()
 
     def _write(self, record: ProcessRecord) -> None:
         with file_errors(self._record_path, field="home", fix="free some disk space"):

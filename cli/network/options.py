@@ -130,7 +130,7 @@ class NetworkOptions:
     )
     min_jurors: int | None = _remembered(
         "Minimum number of jurors per job, which the invite sets as the default for all members. With 0, a job is "
-        "sold unverified when no jury is online.",
+        "sold unverified if the network has no juror for it.",
         f"0; {JURORS_MIN} with --rpc or --open",
         type=click.IntRange(0, JURORS_MAX),
     )

@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from ...common.disk_space import is_disk_full
+from ...common.gpu_memory import NVML_ASSERTION, lacks_gpu_memory
 from ...common.panics import panics_as_errors
 from ...protocol.causes import headline_of
 from ...protocol.errors import DeviceFailed, DiskFull, ExecutionFailed, OrderAtFault, with_fix
@@ -27,8 +28,6 @@ CUDNN_MISMATCH = "CUDNN_STATUS_SUBLIBRARY_VERSION_MISMATCH"
 MIXED_CUDNN = f"PyTorch's cuDNN is mixed with another version on this machine ({CUDNN_MISMATCH})"
 MIXED_CUDNN_FIX = "uninstall the system's cuDNN, or take its folder out of LD_LIBRARY_PATH and ld.so.conf"
 _NO_MEMORY = re.compile(r"allocate|out of memory|bad_alloc|ALLOC_FAILED")
-# The allocator asks NVML while it words its out-of-memory error, and asserts if NVML refuses, as under MIG.
-_NVML_ASSERTION = re.compile(r"NVML_SUCCESS == .*CUDACachingAllocator\.cpp")
 _LIBRARY = re.compile(
     r"\b(CUDA|HIP|NCCL|NVRTC|NVML|cuDNN|cuFFT)\b|\b(CUDA|CUBLAS|CUDNN|CUFFT|CUSOLVER|CUSPARSE|NVRTC)_[A-Z]"
     r"|NVIDIA driver|deterministic implementation|could not (create|execute) a primitive$"
@@ -61,13 +60,7 @@ class AllocationFailed(DeviceFailed):
 def reports_no_memory(library_message: str) -> bool:
     """Return whether a message of PyTorch, CUDA or another library reports a failed allocation."""
     is_plain = "out of memory" in library_message or "OutOfMemoryError" in library_message
-    return is_plain or _NVML_ASSERTION.search(library_message) is not None
-
-
-def lacks_gpu_memory(error: BaseException) -> bool:
-    """Return whether PyTorch's allocator has refused an allocation. Use this instead of `torch.OutOfMemoryError`."""
-    is_plain = any(kind.__name__ == "OutOfMemoryError" for kind in type(error).__mro__)
-    return is_plain or (isinstance(error, RuntimeError) and _NVML_ASSERTION.search(str(error)) is not None)
+    return is_plain or NVML_ASSERTION.search(library_message) is not None
 
 
 def write_failure(message: str, error: OSError) -> DiskFull | ExecutionFailed:

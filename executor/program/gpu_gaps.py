@@ -9,7 +9,7 @@ import torch
 from torch import Tensor
 from torch.utils._pytree import tree_map, tree_map_only
 
-from ..device.failures import lacks_gpu_memory
+from ...common.gpu_memory import lacks_gpu_memory
 from .dataflow import Dataflow, family_of, operands, result_specs
 from .document import Graph, GraphNode, ProgramDocument
 

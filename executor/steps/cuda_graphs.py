@@ -25,8 +25,8 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from ...common.gpu_memory import lacks_gpu_memory
 from ...protocol.causes import headline_of
-from ..device.failures import lacks_gpu_memory
 from ..device.notices import Notice, Notify, ignore_notice
 from ..device.transfers import transfers_for
 from ..kernels.device import DeviceKernels

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import torch
 
-from ...executor.device.failures import lacks_gpu_memory
+from ...common.gpu_memory import lacks_gpu_memory
 from ...protocol.causes import headline_of
 from ...protocol.problems import Problem
 from .checks import Outcome

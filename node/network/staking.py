@@ -14,7 +14,6 @@ from ...protocol.errors import LocalError, with_fix
 from ...protocol.units import Lamports, MicroCyx, base58, format_cyx, format_sol
 
 if TYPE_CHECKING:
-    from ...ledger.client.ledger import LedgerClient
     from ...protocol.ports.ledger import Ledger
 
 START_LAMPORTS = 20_000_000  # rent of the escrow account and the juror registrations, and the first transaction fees
@@ -83,7 +82,7 @@ class StakePlan:
         ]
 
 
-async def plan_stake(ledger: LedgerClient, target: int) -> StakePlan:
+async def plan_stake(ledger: Ledger, target: int) -> StakePlan:
     """Read the node's funds from the chain and plan a stake of `target`. No transaction is sent."""
     node_id = ledger.signer
     terms = await ledger.config()

@@ -9,8 +9,6 @@ from ...protocol.errors import LocalError, file_errors
 
 PAUSE_FILE = "paused"  # in the identity's folder
 AFTER_JOB_FILE = "paused-after-job"
-PAUSED_NOW = "the owner has stopped work"
-PAUSED_AFTER_JOB = "the owner allows no further job"
 PauseState = Literal["none", "now", "after_job"]
 
 

@@ -18,10 +18,11 @@ from ...executor.device.usage import ForeignUsage, Usage, family_memory_bytes
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.slots import DeviceSlot
+from ..status.pauses import PAUSED_AFTER_JOB, PAUSED_NOW
 from .chosen_hours import hours_in_force
 from .config import OwnerConfig
 from .hours import Hours
-from .pausing import AFTER_JOB_FILE, PAUSE_FILE, PAUSED_AFTER_JOB, PAUSED_NOW
+from .pausing import AFTER_JOB_FILE, PAUSE_FILE
 
 POLL_INTERVAL_S = 0.5
 COOLING_CELSIUS = 5.0  # Work resumes this far below the temperature limit.

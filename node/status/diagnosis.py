@@ -12,8 +12,8 @@ from ...protocol.units import format_cyx, format_sol
 from ...scheduler.contract.decline_text import MORE_STAKE, decline_text
 from ...scheduler.worker.bidding.bid_log import BidOutcome
 from ...scheduler.worker.bidding.rule_pricing import SLOW_RULE_FIX
-from ..owner.pausing import PAUSED_AFTER_JOB, PAUSED_NOW
 from .limits import RECENT_MS
+from .pauses import PAUSED_AFTER_JOB, PAUSED_NOW
 from .status import Balances, Diagnosis, IdentityStatus
 
 LOW_LAMPORTS = 1_000_000  # the rent of a wallet, and about 20 transactions

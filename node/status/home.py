@@ -25,13 +25,13 @@ from ...protocol.evidence.verification import NOT_VERIFIED, Verification
 from ...protocol.job_kinds import traits
 from ...protocol.units import NodeId, base58
 from ...scheduler.wire.supervision import plain_nursery
-from ..process import NodeProcess, ProcessRecord
 from .bought import BoughtJobs
 from .diagnosis import OTHER_NETWORK, outages
 from .earnings import EarningsSync, now_ms, run_in_thread
 from .extension import script_consent
 from .limits import IDENTITIES_MAX, JOBS_SHOWN, SYNC_INTERVAL_S
 from .network import NetworkWatcher
+from .process_record import ProcessRecord, find_process
 from .record import RECORD_FILE, EarningsAccount, EarningsRecord
 from .running import ask_node, node_url
 from .status import OPEN_STATUSES, Diagnosis, IdentityStatus, JobRow, NodeReport, Spending, Status, total
@@ -282,8 +282,8 @@ class HomeReader:
         account = identity.record.latest()
         identity.last_rpc = identity.bought.endpoint or (account.state.rpc if account is not None else "")
         running = report if isinstance(report, NodeReport) else None
-        process = None if report is not None else NodeProcess(identity.folder).find()
-        report = report or (process and _between_states(process))
+        if report is None and (process := find_process(identity.folder)) is not None:
+            report = _between_states(process)
         is_node = report is not None or identity.bought.has_sold or (account is not None and account.state.is_node)
         if not is_node and account is None and not identity.bought.rows:
             return None

@@ -53,7 +53,7 @@ def test_services_wait_for_their_own_address_and_for_the_chain(world, tmp_path):
         network.wait_for("Jobs start")
         member.cyxnode(f"network join {founder.invite}")
         member.shell(DISCONNECT)
-        with member.running(f"{UP} --skip-checks", until="waiting for the chain") as node:
+        with member.running(f"{UP} --skip-checks", until="the node starts when it is back") as node:
             member.shell(CONNECT)
             node.wait_for("dashboard http")
             assert "1 online" in founder.cyxnode("network status")

@@ -51,7 +51,7 @@ def end_open_runs(session: JobSession, keys: Keys, invite: Invite) -> None:
     error = {"code": "failed", "message": REMOVED.text, "param": None, "fix": REMOVED.fix}
     for runs in (KeyRuns(keys, key) for key in keys.owners()):
         for run in runs.records.all():
-            job_logs = [job_log for job in run.jobs if (job_log := job_index.lookup(job)) is not None]
+            job_logs = list(filter(None, map(job_index.lookup, run.jobs)))
             # A run whose last job has delivered still has to store that result.
             is_lost = all(job_log.ended for job_log in job_logs) and not (job_logs and job_logs[-1].complete)
             if not (run.is_active and is_lost):

@@ -5,7 +5,8 @@ from unittest.mock import Mock
 import pytest
 import torch
 
-from cyxnode.executor.device.failures import device_failure, lacks_gpu_memory, reports_no_memory
+from cyxnode.common.gpu_memory import lacks_gpu_memory
+from cyxnode.executor.device.failures import device_failure, reports_no_memory
 from cyxnode.executor.program.gpu_gaps import with_cpu_fallback
 
 PLACE = 'INTERNAL ASSERT FAILED at "/pytorch/c10/cuda/CUDACachingAllocator.cpp":1377, please report a bug to PyTorch.'
