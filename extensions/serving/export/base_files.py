@@ -107,10 +107,10 @@ class BaseFiles:
             raise LocalError(problem, field="base", fix=fix)
 
     def _repository_files(self, fix: str) -> list[str]:
-        from huggingface_hub import list_repo_files
+        from huggingface_hub import HfApi
 
         try:
-            return list(list_repo_files(self._base.name, revision=self._base.revision))
+            return list(HfApi().list_repo_files(self._base.name, revision=self._base.revision))
         except Exception as error:  # The HTTP client's errors share no base class.
             problem = f"the files of {self._base.name} cannot be listed, so some could be missing: {cause_of(error)}"
             raise LocalError(problem, field="base", fix=fix) from None

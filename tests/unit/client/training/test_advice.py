@@ -33,7 +33,9 @@ def wide_model(tmp_path, monkeypatch):
 
 
 def chats(tokens):
-    return [{"messages": [{"role": "user", "content": "Go"}, {"role": "assistant", "content": "x" * tokens}]}] * 4
+    """Return conversations of about this length. A long one has several answers, after each of which it can be cut."""
+    turns = [{"role": "user", "content": "Go"}, {"role": "assistant", "content": "x" * min(tokens, 500)}]
+    return [{"messages": turns * max(1, tokens // 500)}] * 4
 
 
 def refusal_of(model, tokens, node, **training):

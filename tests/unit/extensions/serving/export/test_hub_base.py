@@ -23,7 +23,6 @@ def hub(tmp_path, monkeypatch):
     config.write_text(json.dumps(json.loads(config.read_text()) | {"base_model_name_or_path": "me/tiny"}))
     with serving(tmp_path / "hub") as server:
         use_hub(server, monkeypatch)
-        monkeypatch.setattr("huggingface_hub.list_repo_files", transformers.utils.hub._hf_api.list_repo_files)
         yield server
 
 
@@ -37,7 +36,7 @@ def test_a_failed_listing_fails_the_export_and_its_fix_works(hub, tmp_path):
 
 
 def test_a_listed_file_that_cannot_be_fetched_is_named(hub, tmp_path, monkeypatch):
-    monkeypatch.setattr("huggingface_hub.list_repo_files", lambda *_, **__: ["LICENSE", "NOTICE"])
+    monkeypatch.setattr("huggingface_hub.HfApi.list_repo_files", lambda *_, **__: ["LICENSE", "NOTICE"])
     with pytest.raises(LocalError, match=r"cannot be downloaded: NOTICE \("):
         cyxnode.export(tmp_path / "adapter", tmp_path / "merged")
     assert not (tmp_path / "merged").exists()
