@@ -28,7 +28,7 @@ def summarize_names(names: Sequence[str], limit: int = 3) -> str:
     return ", ".join(name[:60] for name in names[:limit]) + suffix
 
 
-def warn_of_joined_splits(source: str, validation_rows: int) -> None:
+def check_one_split(source: str, validation_rows: int) -> None:
     """Raise LocalError if a separate validation source has a training split too, which would flatter its loss."""
     if validation_rows:
         message = "is given as the validation set, and has a training split too"

@@ -18,8 +18,8 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.compute import SEQUENCE_MAX
 from ...protocol.precision import parse_precision
 from ...scheduler.buyer.terms import terms_of
-from ..datasets.eval_cases import EvalCase
-from ..datasets.notes import warn, warn_of_joined_splits
+from ..datasets.eval_cases import CASES_DEFAULT, EvalCase
+from ..datasets.notes import check_one_split, warn
 from ..datasets.store import resolve_source
 from ..datasets.token_examples import TokenExamples
 from ..jobs.aliases import resolve_aliases
@@ -34,7 +34,7 @@ from ..jobs.settings import JOB_NAMES, job_and_rest
 from ..readers.load import load_tokens
 from ..readers.model_columns import model_columns
 from ..spec import UNSET, FinetuneSpec
-from ..spec.finetune import ALL_LINEAR, CLIP, EPOCHS, LEARNING_RATE, RANK
+from ..spec.finetune import ALL_LINEAR, CLIP, EPOCHS, HOLD_OUT_PROMPTS_MIN, LEARNING_RATE, RANK
 from .adapter_files import DOCUMENTS_KEY, SOURCE_KEY
 from .base_model import BaseModel
 from .batches import plan_batches
@@ -144,9 +144,12 @@ def _with_validation(
     if validation is not None and not isinstance(validation, int | float):
         validation = tokenize_source(validation, job.tokenizer, length, choice, validation_index)
         _check_form(validation, choice.objective)
-        warn_of_joined_splits(validation.source, validation.held_out)
+        check_one_split(validation.source, validation.held_out)
     if index and (isinstance(train, Columns) or isinstance(validation, Columns)):
-        notes.append("hold_out is not applied, since the data is already tokenized")
+        # Tokens have no prompts to compare, but the split keeps equal examples on one side.
+        if validation is None and not train.held_out and train.rows >= HOLD_OUT_PROMPTS_MIN:
+            validation = min(0.1, CASES_DEFAULT / train.rows)
+        notes.append("hold_out compares only whole examples, since the data is already tokenized")
     elif index and validation_index and validation != 0:
         if isinstance(validation, TokenExamples):
             split = keep_apart(train, index, validation, validation_index)

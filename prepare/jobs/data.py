@@ -31,7 +31,7 @@ from ..capture.untouched import preserve_state
 from ..datasets.distinct_split import duplicate_groups, split_distinct
 from ..datasets.encoding import are_pixels, encoded_like, text_columns
 from ..datasets.eval_cases import EvalCase
-from ..datasets.notes import summarize_names, warn, warn_of_joined_splits
+from ..datasets.notes import check_one_split, summarize_names, warn
 from ..datasets.preprocessed import array_preprocessing, fit_table, is_scalar_table
 from ..datasets.preprocessing import Preprocessing
 from ..datasets.store import resolve_source
@@ -217,7 +217,7 @@ def _selected_columns(
     notes = unscaled_notes(job, train)
     if validation_fraction(job.validation) is None:
         validation_set = load_like(job.validation, train, with_target=True, **text_options(job))
-        warn_of_joined_splits(validation_set.source, validation_set.held_out)
+        check_one_split(validation_set.source, validation_set.held_out)
         notes += validation_column_notes(job, train)
     validation_set = None if validation_set is None else encoded_like(validation_set, train)
     return train, validation_set, notes
@@ -232,7 +232,7 @@ def _preprocessed_table(
         options = {"keep": list(columns), "categorical": list(columns.classes), "target_column": job.target}
         formats = formats_for_later_files(columns, columns.keys() - columns.classes.keys())
         validation_set = load_raw_table(resolve_source(job.validation), number_formats=formats, **options)
-        warn_of_joined_splits(validation_set.source, validation_set.held_out)
+        check_one_split(validation_set.source, validation_set.held_out)
     parts = [columns] if validation_set is None else [columns, validation_set]
     categorical = _column_names("categorical", job.categorical) or ()
     table = fit_table(parts, job.target, _column_names("inputs", job.inputs), categorical, job.skip_invalid)

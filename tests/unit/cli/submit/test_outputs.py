@@ -12,4 +12,4 @@ def test_another_file_of_that_name_is_kept(tmp_path):
     for _ in range(2):
         write_outputs(result, target)
     assert [path.read_text() for path in tmp_path.glob("*.previous*")] == ["the inputs"]
-    assert np.loadtxt(target).tolist() == [1, 1]
+    assert np.loadtxt(target, skiprows=1).tolist() == [1, 1]

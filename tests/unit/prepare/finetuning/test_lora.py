@@ -23,7 +23,7 @@ from support.processes.commands import assert_one_line, in_process
 from support.training.training_orders import finished
 
 peft = pytest.importorskip("peft")
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow]
 pytestmark += [pytest.mark.filterwarnings("ignore:.torch.jit.script_method")]  # bitsandbytes, when PEFT imports it
 CHATS = [json.loads(line) for line in conversations(4).splitlines()]
 
@@ -340,6 +340,6 @@ def test_a_hub_error_does_not_let_an_added_key_upload_a_gated_model(hub, tmp_pat
     hub.gated["me/tiny"] = "granted"
     (tmp_path / "chats.jsonl").write_bytes(conversations(4))
     spec = FinetuneSpec(model="me/tiny", data=str(tmp_path / "chats.jsonl"))
-    with pytest.warns(UserWarning, match="503"), pytest.raises(LocalError, match="needs the gateway owner's key"):
+    with pytest.raises(LocalError, match="only the owner's key may use gated"):
         ModelService().capture(CaptureTask(spec, is_owner=False))
     assert hub.sent_bytes == 0

@@ -34,7 +34,7 @@ from support.models.tiny_model import save_tiny_model
 from support.processes.commands import in_process
 from support.training.training_orders import CPU, finished, result_of
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow]
 pytestmark += [pytest.mark.filterwarnings("ignore:.torch.jit.script_method")]  # bitsandbytes, when PEFT imports it
 TEXTS = [("Say 1.", " one", " an other"), ("Is it blue?", " Yes.", "\nNo, red."), ("2 + 2 = ", "a four", "5")]
 STANDARD = [{"prompt": prompt, "chosen": good, "rejected": bad} for prompt, good, bad in TEXTS]
