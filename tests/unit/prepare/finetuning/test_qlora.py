@@ -33,6 +33,7 @@ CHATS = [json.loads(line) for line in conversations(4).splitlines()]
 def folder(tmp_path, monkeypatch):
     with serving(tmp_path) as server:
         use_hub(server, monkeypatch)
+        server.lists_files = True
         yield save_tiny_model(tmp_path / "me/tiny", layers=1)
 
 

@@ -40,6 +40,7 @@ LAYER = "model.layers.0.mlp.up_proj.weight"
 def folder(tmp_path, monkeypatch):
     with serving(tmp_path) as server:
         use_hub(server, monkeypatch)
+        server.lists_files = True
         yield tmp_path / "me/model"
 
 
