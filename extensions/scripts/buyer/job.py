@@ -38,7 +38,7 @@ from .ignoring import parse_patterns
 from .keys import has_home_key, is_identity
 from .leaks import check_command, check_files
 from .packing import PackedFolder, pack_folder
-from .preflight import check_program, input_values, missing_files
+from .preflight import check_inputs, check_program, input_values, missing_files
 from .program import Program, find_program
 from .project import is_personal, named_paths, project_need
 from .recipe import EarlierJob, Recipe, working_directory
@@ -190,10 +190,13 @@ def shortened_list(texts: Sequence[str]) -> str:
     return ", ".join(texts[:PATHS_SHOWN_MAX]) + more
 
 
-def check_script(job: ScriptJob, terms: JobTerms, home: Path, *, secret_env_file: Path | None = None) -> CheckedScript:
+def check_script(
+    job: ScriptJob, terms: JobTerms, home: Path, *, secret_env_file: Path | None = None, continues: bool = False
+) -> CheckedScript:
     """Check a job's settings, and choose its files. `home` is the cyxnode home. Raises LocalError.
 
-    `secret_env_file` is the file of variables from which a rerun has read secrets.
+    `secret_env_file` is the file of variables from which a rerun has read secrets. A job that `continues` another also
+    has that one's files.
     """
     if isinstance(job.args, str):
         raise LocalError("is one string", field="args", fix='give a list, such as ["--lr", "1e-4"]')
@@ -246,6 +249,8 @@ def check_script(job: ScriptJob, terms: JobTerms, home: Path, *, secret_env_file
     check_files(selection)
     _texts(arguments, "args", limits.ARGUMENTS_MAX - len(program.words))
     warnings = _find_mistakes(program, arguments, packages, variables | secrets, selection)
+    if not continues:
+        check_inputs(arguments, selection, program.start)
     commit = _add_git_snapshot(selection)
     if commit and COMMIT_VARIABLE not in variables | secrets and len(variables) < limits.VARIABLES_MAX:
         variables[COMMIT_VARIABLE] = commit

@@ -11,6 +11,7 @@ from importlib.machinery import PathFinder
 from itertools import pairwise
 from pathlib import Path
 
+from ....common.installer import shell_line
 from ....common.text import plain
 from ....protocol.errors import LocalError
 from .entry_point import EntryPoint
@@ -21,6 +22,8 @@ WARNINGS_MAX = 5  # of each kind
 PARENTS_SEARCHED = 3  # folders above the upload in which an imported module is looked for
 _JOB_FOLDERS = re.compile(r"/(job|content)/")
 _OUTPUT = re.compile(r"(?:^| )-*(?:o|out|(?:output|save|log|logging|cache)[-_]?(?:dir|path|file)?|out[-_]?dir)[ =](.+)")
+# An option with such a word may name a file that the script writes, and that a local run has left.
+_POSSIBLE_OUTPUT = re.compile(r"(?i)(?<![a-z])(o\b|out|save|log|cache|dest|result|report|export|write)")
 # Lines that Python 3.11 rejects and a later one may accept.
 _NEWER_SYNTAX = re.compile(
     r"""(?i:\b(r?[ft]|[ft]r))["']|\b(def|class)\s+\w+\s*\[|\btype\s+\w+\s*[=\[]|\bexcept\b.*,|\blazy\s|[\[({]\s*\*"""
@@ -45,6 +48,26 @@ def input_values(arguments: Sequence[str]) -> list[str]:
     """Return the parts of a command line that may be paths, except for those of options such as --output_dir."""
     outputs = {match[1] for pair in pairwise(["", *arguments]) if (match := _OUTPUT.search(" ".join(pair)))}
     return [value for value in dict.fromkeys(argument_values(arguments)) if value not in outputs]
+
+
+def check_inputs(arguments: Sequence[str], selection: Selection, start: str) -> None:
+    """Raise LocalError if an argument names a file that exists here and not in the upload, unless it is excluded.
+
+    A folder is not refused, since scripts often download their data into the one that they are given.
+    """
+    for previous, word in pairwise(["", *arguments]):
+        for value in argument_values([word]):
+            option = word.partition("=")[0] if value != word else previous if previous.startswith("-") else ""
+            path = Path(os.path.abspath(selection.folder / start / os.path.expanduser(value)))
+            relative_path = _relative(path, selection)
+            is_file = os.path.isfile(path) or (not os.path.exists(path) and os.path.isfile(value))
+            is_excluded = relative_path and selection.excluded.match_file(relative_path)
+            if not is_file or is_excluded or _POSSIBLE_OUTPUT.search(option):
+                continue
+            if fix := _why_missing(value, selection.folder / start, selection):
+                if relative_path and not selection.has(relative_path):
+                    fix += f"; or, if the script does not need it, add {shell_line('--exclude', relative_path)}"
+                raise LocalError(plain(f"the script will not find its argument {value}"), field="args", fix=plain(fix))
 
 
 def missing_files(

@@ -38,7 +38,9 @@ class ScriptChanges:
     gpus: int | None = None
 
 
-def check_rerun(recipe: Recipe, changes: ScriptChanges, terms: JobTerms, home: Path) -> CheckedScript:
+def check_rerun(
+    recipe: Recipe, changes: ScriptChanges, terms: JobTerms, home: Path, *, continues: bool = False
+) -> CheckedScript:
     """Check a job again in the directory from which it was submitted, with today's files. Raises LocalError."""
     directory = os.fsdecode(recipe.directory)
     if not os.path.isdir(directory):
@@ -46,9 +48,8 @@ def check_rerun(recipe: Recipe, changes: ScriptChanges, terms: JobTerms, home: P
         raise LocalError(plain(f"was submitted in {directory}, which is gone"), field="job_id", fix=fix)
     home = home.absolute()
     with chdir(directory):
-        return check_script(
-            _changed_job(recipe, changes), terms, home, secret_env_file=_path_of(recipe.secret_env_file)
-        )
+        job = _changed_job(recipe, changes)
+        return check_script(job, terms, home, secret_env_file=_path_of(recipe.secret_env_file), continues=continues)
 
 
 def _changed_job(recipe: Recipe, changes: ScriptChanges) -> ScriptJob:

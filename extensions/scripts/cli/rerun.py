@@ -61,7 +61,7 @@ def rerun_script(
         recipe = structs.replace(recipe, gpus=None)
     else:
         settings["gpus"] = changes.get("gpus")
-    checked = check_rerun(recipe, ScriptChanges(**settings), terms, options.profile.home)
+    checked = check_rerun(recipe, ScriptChanges(**settings), terms, options.profile.home, continues=flags.continues)
     if flags.continues:
         checked = continuing(checked, script, recipe)
     command_line = " ".join(map(shell_word, checked.order.command))

@@ -3,6 +3,7 @@
 import pytest
 
 from cyxnode.extensions.scripts.buyer import selection
+from cyxnode.protocol.errors import LocalError
 from support.harness.script_folders import check_command, write_files
 
 FILES = {
@@ -53,17 +54,21 @@ def test_a_named_input_is_sent_and_a_note_says_so(check, line, paths):
     assert any(note.startswith("sent because the command names it") for note in script.notes())
 
 
-@pytest.mark.parametrize(
-    "value", ["data", "private/a.local", "prod.env", "data/id_rsa", "data/link.csv", "../outside.csv"]
-)
-def test_a_key_a_link_a_folder_and_what_the_project_ignores_stay_at_home(check, value):
-    script = check(f"train.py --input {value}")
-    assert not extra_files(script) and f"will not find its argument {value}" in script.warnings[0]
+@pytest.mark.parametrize("value", ["private/a.local", "prod.env", "data/id_rsa", "data/link.csv", "../outside.csv"])
+def test_a_key_a_link_and_what_the_project_ignores_refuse_the_job(check, value):
+    with pytest.raises(LocalError, match=f"will not find its argument {value}"):
+        check(f"train.py --input {value}")
+
+
+def test_a_folder_stays_at_home_since_the_script_may_fill_it(check):
+    script = check("train.py --input data")
+    assert not extra_files(script) and "will not find its argument data" in script.warnings[0]
 
 
 def test_an_output_an_excluded_file_and_a_large_file_stay_at_home(check, monkeypatch):
     assert not extra_files(check("train.py --output model.pt --output_dir so-far"))
     assert not extra_files(check("train.py data/train.csv", exclude=["data"]))
     monkeypatch.setattr(selection, "LARGE_UPLOAD_BYTES", len(FILES[".gitignore"]) + 1)
-    script = check("train.py model.pt")
-    assert not script.is_large and "--include model.pt" in script.warnings[0]
+    with pytest.raises(LocalError) as refusal:
+        check("train.py model.pt")
+    assert "--include model.pt" in refusal.value.fix

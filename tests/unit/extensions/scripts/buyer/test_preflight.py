@@ -6,6 +6,8 @@ import sys
 import pytest
 
 from cyxnode import LocalError
+from cyxnode.extensions.scripts.buyer.rerun import ScriptChanges, check_rerun
+from cyxnode.scheduler.buyer.terms import JobTerms
 from support.harness.script_folders import check_command, write_files
 
 FILES = {
@@ -41,6 +43,11 @@ def check(tmp_path, monkeypatch):
         ("python trian.py", {}, "trian.py is not among"),
         ("python3 -X dev local.py", {}, "--include local.py"),
         ("python ../outside.csv", {}, "outside the folder"),
+        ("train.py data.path=../outside.csv", {}, "outside the folder"),
+        ("train.py {}/outside.csv", {}, "outside the folder"),
+        ("train.py {}/project/run.sh", {}, "write it as run.sh"),
+        ("train.py --holdout=local_data/a.csv", {}, "--include local_data/a.csv"),
+        ("bash run.sh --resume out/old.pt", {}, "--exclude out/old.pt"),
         ("python -m pkg.trian", {}, "pkg.trian is not among"),
         ("python -m pkg/train.py", {}, "write -m pkg.train"),
         ("python -m train.py", {}, "write -m train"),
@@ -70,9 +77,8 @@ def test_a_job_that_must_fail_is_refused(check, line, files, text):
         ("train.py", {"train.py": "import pkg", "pkg/__init__.py": "from . import a", "pkg/a.py": "("}, "a.py, line 1"),
         ("train.py", {"train.py": "open('local_data/a.csv')"}, "--include local_data/a.csv"),
         ("train.py --data local_data", {}, "--include local_data"),
-        ("train.py data.path=../outside.csv", {}, "outside the folder"),
-        ("train.py {}/outside.csv", {}, "outside the folder"),
-        ("train.py {}/project/run.sh", {}, "write it as run.sh"),
+        ("train.py --results_csv local_data/a.csv", {}, "--include local_data/a.csv"),
+        ("train.py trainer.save_to=out/old.pt", {}, "--include out/old.pt"),
         ("python -m local", {}, "--include local.py"),
         ("python -m trian", {}, "nor installed here"),
         ("torchrun --new-option hook.py train.py", {}, "hook.py is not among"),
@@ -135,6 +141,15 @@ def test_the_syntax_of_a_newer_python_is_not_refused(check, code):
     warnings = check("train.py", {"train.py": code})
     assert all("must be newer" in warning for warning in warnings)
     assert warnings or sys.version_info >= (3, 12)
+
+
+def test_a_file_that_the_user_excludes_or_an_earlier_job_may_have_is_not_refused(check, tmp_path):
+    check("train.py --resume out/old.pt", {}, exclude=["out/old.pt"])
+    recipe = check_command(tmp_path / "home", "train.py").recipe
+    rerun = (recipe, ScriptChanges(words=("--resume", "out/old.pt")), JobTerms(), tmp_path / "home")
+    check_rerun(*rerun, continues=True)
+    with pytest.raises(LocalError, match="will not find"):
+        check_rerun(*rerun)
 
 
 def test_offline_wandb_needs_no_host(check):

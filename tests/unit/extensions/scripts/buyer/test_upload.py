@@ -214,9 +214,9 @@ def test_names_arrive_as_they_are_spelled_or_are_refused(tmp_path):
 
 def test_ignored_data_is_named_and_can_be_included(tmp_path):
     folder = write_files(tmp_path, {".gitignore": "data/\n*.py\n", "data/a.csv": "1", "data/b.txt": "2", "big.bin": ""})
-    script = checked(folder, "--data=data/a.csv", exclude=["*.bin"])
-    assert set(script.selection.sizes) == {".gitignore", "train.py"}
-    assert "will not find its argument data/a.csv" in script.notes()[-1]
+    assert set(checked(folder, exclude=["*.bin"]).selection.sizes) == {".gitignore", "train.py"}
+    with pytest.raises(LocalError, match=r"will not find its argument data/a\.csv"):
+        checked(folder, "--data=data/a.csv")
     for pattern, count in {"data": 2, "data/*.csv": 1, "./data/a.csv": 1}.items():
         script = checked(folder, "--data=data/a.csv", include=[pattern])
         assert sum(path.startswith("data/") for path in script.selection.sizes) == count
