@@ -10,12 +10,14 @@ import signal
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
 import cyxnode.p2p  # noqa: F401 -- lets tests import libp2p without the packages that the installer skips
+from cyxnode.common.files import default_home
 from cyxnode.common.frame_stack import reserves_frames
 from cyxnode.ledger.contracts import layout
 
@@ -102,6 +104,18 @@ def pytest_stop_trace_log() -> None:
     trace_logger = logging.getLogger("torch.__trace")
     trace_logger.propagate = True
     trace_logger.handlers.clear()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def local_homes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Keep the local networks of this process, and the results that outlast them, out of the developer's home."""
+    own_home = default_home()
+
+    def home() -> Path:
+        return tmp_path_factory.getbasetemp() / "default-home" if default_home() == own_home else default_home()
+
+    with patch("cyxnode.client.local.temporary_home.default_home", home):
+        yield
 
 
 @pytest.fixture

@@ -18,10 +18,12 @@ from pathlib import Path
 from ...common.files import default_home, make_home
 from ...ledger.locks import FileLock
 from ...protocol.errors import file_errors
+from ..config import CONFIG_FILE
 
 FOLDER = "local-homes"
 _NETWORK_ENTRY = re.compile(
     r"(home|members|program)\.json|(chain|bootstrap|node\d+)\.log|(bootstrap|network)\.\w+|chain(\.\w+)?|\.nodes|gguf|models"
+    r"|config\.toml"
 )
 _KEPT_OF_IDENTITY = ("results", "runs", "exports", "gateway-keys/*/files")
 
@@ -40,6 +42,8 @@ def temporary_home(report: Callable[[str], None]) -> Iterator[Path]:
     lock = FileLock(parent / f"{home.name}.lock")
     lock.acquire()
     try:
+        with file_errors(home, field="home", fix="free some disk space"):
+            (home / CONFIG_FILE).touch()  # Otherwise that of the user's home would apply, with another network's nodes.
         yield home
     finally:
         _clean(lock)

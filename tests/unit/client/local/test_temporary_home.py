@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 from cyxnode.client.local.temporary_home import temporary_home
+from cyxnode.client.requester.stored_limits import TRAIN, stored_limits
 from support.harness.script_folders import write_files
 
 NETWORK_FILES = [
@@ -47,3 +48,14 @@ def test_the_home_of_a_killed_program_is_cleaned_and_a_running_one_is_not(home):
         killed.with_suffix(".lock").touch()
         with temporary_home(print):
             assert files_in(killed) == set(RESULTS) < files_in(running)
+
+
+def test_the_limits_for_the_users_own_network_do_not_apply(home):
+    (home / "config.toml").write_text('[submit.train]\nnode = "alice"\nno_jury = true\n')
+    with temporary_home(print) as folder:
+        assert stored_limits(folder, TRAIN, {}) == {}
+
+
+def test_a_test_without_a_home_of_its_own_stays_out_of_the_developers(tmp_path_factory):
+    with temporary_home(print) as folder:
+        assert folder.is_relative_to(tmp_path_factory.getbasetemp())
