@@ -34,8 +34,8 @@ A rerun keeps the seed, the model's revision and the working directory. A defaul
 derives, so `--rank 16` also changes an alpha that you did not give. Packed orders cannot be repeated, and neither can
 Python calls that were given a module or an optimizer object.
 
-A change in the data or the job file stops the command. Other inputs, such as the files that a script reads, only cause
-a warning, and not even that if a new setting could explain the difference.
+A change in the data or the job file stops the command. So does one in other inputs, such as the files that a job file
+reads, unless a new setting could explain the difference.
 
 A script is sent with its folder as it is now. ARGS are added to its arguments, or replace them if the first is the
 script or program itself. A secret's value is taken from your environment again.
