@@ -105,6 +105,18 @@ def test_train_applies_the_stored_limits(home, monkeypatch):
     assert (terms.max_cost, terms.sellers.names, terms.no_jury) == (2_500_000, ("lab-a",), True)
 
 
+@pytest.mark.parametrize(("given", "max_cost"), [({}, 4_000_000), ({"max_cost": 9}, 9_000_000)])
+def test_run_script_applies_the_stored_limits(home, monkeypatch, given, max_cost):
+    def make_request(job, terms, identity):
+        raise LookupError(terms.max_cost)
+
+    run_script = cyxnode.run_script
+    monkeypatch.setitem(run_script.__globals__, "check_reachable", lambda client: None)
+    monkeypatch.setitem(run_script.__globals__, "script_job_request", make_request)
+    with pytest.raises(LookupError, match=f"^{max_cost}$"):
+        run_script("run.py", client=cyxnode.Client(home=home), **given)
+
+
 @pytest.mark.slow
 async def test_a_run_of_the_gateway_gets_the_stored_limits(tmp_path, monkeypatch, autojump_clock):
     (folder := tmp_path / "requester").mkdir()

@@ -2,17 +2,19 @@
 
 import os
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from msgspec import structs
 
 from cyxnode import ScriptJob
-from cyxnode.extensions.scripts.buyer import packing
+from cyxnode.extensions.scripts.buyer import packing, rerun
 from cyxnode.extensions.scripts.buyer.job import check_script
 from cyxnode.extensions.scripts.buyer.recipe import EarlierJob, Recipe
 from cyxnode.extensions.scripts.worker.inputs import Upload
 from cyxnode.protocol import stored
-from cyxnode.protocol.scripts import read_manifest, read_upload_details
+from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.scripts import LACKS, ScriptExit, read_manifest, read_upload_details
 from cyxnode.scheduler.buyer.terms import JobTerms
 from support.harness.script_folders import write_files
 
@@ -47,3 +49,18 @@ def test_a_job_without_digests_is_continued_by_the_times(tmp_path):
     recipe = structs.replace(submit(folder)[0], file_digests=None)
     os.utime(folder / "edited", (2**32, 2**32))
     assert submit(folder, recipe)[1] == {"edited"}
+
+
+async def test_a_job_whose_result_lacks_files_is_continued_only_with_yes(monkeypatch):
+    async def fetch_result(*_):
+        return SimpleNamespace(exit=ScriptExit(cause="exited", code=1, detail=detail), left_out=())
+
+    monkeypatch.setattr(rerun, "fetch_script_result", fetch_result)
+    earlier = EarlierJob("run", bytes(32), bytes(32), 1, None)
+    detail = "the script exited with code 1"
+    await rerun.check_earlier_files(None, earlier, may_lack_files=False)
+    detail += f", {LACKS} 'model.pt'"
+    await rerun.check_earlier_files(None, earlier, may_lack_files=True)
+    with pytest.raises(LocalError, match=r"without 'model\.pt'") as refusal:
+        await rerun.check_earlier_files(None, earlier, may_lack_files=False)
+    assert "--yes" in refusal.value.fix

@@ -15,9 +15,10 @@ PATH = "runs/events.out.tfevents.1"
 def synchronise(tmp_path, monkeypatch):
     """Return a function that gives the worker's file a new content, and updates the local folder."""
     versions = []
+    listings = []
 
     async def ask_listing(*_):
-        return Listing(JOB, (ListedFile(PATH, len(versions[-1]), len(versions)),), is_final=False)
+        return listings[-1]
 
     async def ask_file_piece(wire, worker, job, path, offset, *, wants_digest=False):
         content = versions[-1]
@@ -27,8 +28,10 @@ def synchronise(tmp_path, monkeypatch):
     monkeypatch.setattr(sync, "ask_file_piece", ask_file_piece)
     folder_sync = sync.FolderSync(None, bytes(32), JOB, tmp_path, sync.DEFAULT_PATTERNS, _is_worker_checked=True)
 
-    async def update(content):
+    async def update(content, modified_ns=None, *, is_final=False):
         versions.append(content)
+        file = ListedFile(PATH, len(content), modified_ns or len(versions))
+        listings.append(Listing(JOB, (file,), is_final=is_final))
         await folder_sync.update()
 
     return update
@@ -48,3 +51,9 @@ async def test_a_file_that_was_rewritten_is_replaced(synchronise, tmp_path, new_
     await synchronise(b"abc")
     await synchronise(new_content)
     assert (tmp_path / PATH).read_bytes() == new_content
+
+
+async def test_the_last_listing_finds_a_change_that_has_kept_the_size_and_the_time(synchronise, tmp_path):
+    await synchronise(b"abc", modified_ns=1)
+    await synchronise(b"xyz", modified_ns=1, is_final=True)
+    assert (tmp_path / PATH).read_bytes() == b"xyz"
