@@ -81,16 +81,21 @@ def capture_graph(spec: GraphSpec) -> tuple[PreparedJob, JobTerms]:
     return replace(prepare(job), origin=Origin(spec, spec.resolved())), terms_of(terms)
 
 
-def read_training(path: Path, spec: TrainSpec | None = None) -> tuple[PreparedJob, JobTerms]:
+def read_training(
+    path: Path, spec: TrainSpec | None = None, *, script_continues: bool = False
+) -> tuple[PreparedJob, JobTerms]:
     """Run a job file and capture its training step. The settings of `spec` replace the file's values."""
-    prepared, terms, _ = capture_file((spec or TrainSpec()).updated({"job": path}))
+    prepared, terms, _ = capture_file((spec or TrainSpec()).updated({"job": path}), script_continues=script_continues)
     return prepared, terms
 
 
-def capture_file(spec: TrainSpec, seed: int | None = None) -> tuple[PreparedJob, JobTerms, TrainSpec]:
+def capture_file(
+    spec: TrainSpec, seed: int | None = None, *, script_continues: bool = False
+) -> tuple[PreparedJob, JobTerms, TrainSpec]:
     """Capture the job file that `spec` names. Return it with its terms and its resolved settings.
 
-    The file runs with `seed`, or else with a random one.
+    The file runs with `seed`, or else with a random one. `script_continues` says that a Trainer's script goes on after
+    the job, and so saves its frozen weights itself.
     """
     import torch
 
@@ -114,8 +119,9 @@ def capture_file(spec: TrainSpec, seed: int | None = None) -> tuple[PreparedJob,
     with seeded(seed), offering_script_job(path):
         job, terms = read_job(path, spec.keywords())
         record = FrozenRecord(job.model, seed, has_own_seed=torch.initial_seed() != seed)
-        # A graph has its own seed, and a Trainer saves its frozen weights itself.
-        attach = None if path.suffix.lower() in SUFFIXES or isinstance(job.data, TrainerData) else record
+        is_graph = path.suffix.lower() in SUFFIXES  # It has its own seed.
+        is_trainer = isinstance(job.data, TrainerData)
+        attach = None if is_graph or is_trainer else record
         try:
             prepared = prepare(job, attach)
         except NeedsWeights:
@@ -123,7 +129,8 @@ def capture_file(spec: TrainSpec, seed: int | None = None) -> tuple[PreparedJob,
                 raise
             load_deferred(job.model.parameters())
             prepared = prepare(job, attach)
-        if attach is not None and (kept := random_frozen(job.model, prepared.captured, rebuilder)):
+        needs_frozen = not (is_graph or (is_trainer and script_continues))
+        if needs_frozen and (kept := random_frozen(job.model, prepared.captured, rebuilder)):
             with warnings.catch_warnings(action="ignore"):  # The first capture has issued them.
                 if isinstance(job.data, Iterator) or isinstance(job.validation, Iterator):  # It is used up.
                     new_job = read_job(path, spec.keywords())[0]

@@ -175,7 +175,8 @@ def submit_job_file(spec: TrainSpec, options: TrainOptions) -> int:
         from ...prepare.request import read_training
     begin_phase(f"reading {job}")
     _, stored_limits = split_stored_limits(spec.given())
-    prepared, terms = read_training(job, spec.updated(dict.fromkeys(stored_limits)))
+    script_continues = not (options.detach or options.pack)
+    prepared, terms = read_training(job, spec.updated(dict.fromkeys(stored_limits)), script_continues=script_continues)
     if terms.wait_s and "wait" in stored_limits:
         options = replace(options, start_by_ms=0)  # That deadline followed from the stored wait.
     terms = under_stored_limits(terms, stored_limits)
