@@ -18,7 +18,7 @@ from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.messages.trade import Reason
 from ...protocol.problems import Problem
 from ...scheduler.buyer.draft import RunCancelled
-from ...scheduler.buyer.log.blocker import PAYMENT_CAUSES, JobStopped, blocker_after
+from ...scheduler.buyer.log.blocker import PAYMENT_CAUSES, JobPaused, blocker_after
 from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.buyer.recorder import EarlyStopping
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Stage
@@ -209,7 +209,7 @@ class Driver:
     async def _result(self, job: str, *, pin: bool) -> Result:
         try:
             return await self._host.result(job, pin=pin)
-        except JobStopped as error:
+        except JobPaused as error:
             if not self._previous_job:
                 raise
             # A round cannot be resumed later.
@@ -312,7 +312,7 @@ class Driver:
         try:
             return await self._run_jobs(requests, events)
         except LocalError as error:
-            await self.cancel()  # nobody could use the rest of a paused job
+            await self.cancel()  # Nobody could use the other shares.
             if error.field != "max_cost":
                 raise
             message = f"for each of {job_count} jobs, {error.message}"

@@ -38,6 +38,7 @@ from cyxnode.protocol.evidence.verification import FailedClaim, Verification
 from cyxnode.protocol.order import TrainOrder, encode_order
 from cyxnode.protocol.ports.compute import Order, WorkDone
 from cyxnode.protocol.units import base58
+from cyxnode.scheduler.buyer.log.blocker import JobPaused
 from cyxnode.scheduler.buyer.log.phases import Outcome
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
@@ -178,6 +179,20 @@ def test_a_lost_share_is_bought_again_and_the_weights_are_the_same(lost, bought_
     assert len(jobs) == 2 * NODES + len(lost) and result.cost_micro_cyx == 7 * len(jobs)
     orders = [request.order for request in market.wishes]
     assert [orders.index(order) for index, order in enumerate(orders) if order in orders[:index]] == bought_again
+
+
+@pytest.mark.parametrize(("paused_job", "lost"), [("4", ()), ("3", {1})], ids=["in round 2", "bought again"])
+def test_a_share_whose_worker_has_left_is_cancelled_and_bought_again(paused_job, lost) -> None:
+    class PausingMarket(Market):
+        def result(self, job: str) -> Result:
+            if job == paused_job and job not in self.cancelled:
+                raise JobPaused("no other worker accepts the job", field="job", fix="wait")
+            return super().result(job)
+
+    market = PausingMarket(lost, changes={int(paused_job): {"outcome": Outcome.CANCELLED}})
+    result = run(team_of(rounds=2), market)[0]
+    assert result.outcome == "completed" and market.cancelled == [paused_job]
+    assert result.weights == run(team_of(rounds=2), Market())[0].weights
 
 
 def test_a_share_that_is_bought_again_gets_what_is_left_of_its_limits() -> None:
