@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
+from ... import __version__
 from ...common.extensions import part_for_kind
 from ...common.options import Heading, option
 from ...common.text import plain
@@ -35,7 +36,7 @@ derives, so `--rank 16` also changes an alpha that you did not give. Packed orde
 Python calls that were given a module or an optimizer object.
 
 A change in the data or the job file stops the command. So does one in other inputs, such as the files that a job file
-reads, unless a new setting could explain the difference.
+reads, unless a new setting or another release could explain the difference.
 
 A script is sent with its folder as it is now. ARGS are added to its arguments, or replace them if the first is the
 script or program itself. A secret's value is taken from your environment again.
@@ -92,7 +93,8 @@ def rerun(
     def on_captured(prepared: PreparedJob) -> PreparedJob:
         if not modified and (names := plan.differing_inputs(prepared.order)):
             message = f"these inputs have changed since that run: {', '.join(names)}"
-            _check_change(message, "job", is_allowed=allow_changed)
+            # Another release may have prepared the same data differently.
+            _check_change(message, "job", is_allowed=allow_changed or plan.earlier.release != __version__)
         assert prepared.origin is not None
         return replace(prepared, origin=replace(prepared.origin, given=plan.given))
 
