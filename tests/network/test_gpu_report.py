@@ -84,7 +84,7 @@ def test_make_gpu_writes_a_report(device, monkeypatch, gpu_processes, tmp_path, 
         ("completion with llama.cpp", "skipped"),
         ("two ranks over NCCL", "skipped"),
     ]
-    assert "computed a gradient on" in rows[3][2] and "T4" in rows[3][2]
+    assert "computed a gradient on" in rows[4][2] and "T4" in rows[4][2]
     assert "the losses differ by 0.0%" in rows[-4][2]
     assert "the CPU build" in rows[-2][2] and "--llama cu1" in rows[-2][2]
     assert "- the farthest gradient in float32 takes" in (tmp_path / "report.md").read_text()
