@@ -26,10 +26,15 @@ def write_outputs(result: Path, target: Path) -> None:
     with file_errors(target, field="output", fix=fix):
         content = BytesIO()
         _convert(result, target.suffix, content)
-        if not target.is_relative_to("/dev") and not has_content(target, content.getbuffer()):
+        if _is_plain_file(target) and not has_content(target, content.getbuffer()):
             keep_previous(target.resolve())
         with output_file(target) as file:
             file.write(content.getbuffer())
+
+
+def _is_plain_file(target: Path) -> bool:
+    """Return whether a path is a regular file of its own, unlike /dev/stdout, which may lead to one."""
+    return target.is_file() and not target.is_relative_to("/dev/fd") and target.parent != Path("/dev")
 
 
 def _convert(result: Path, suffix: str, file: BinaryIO) -> None:

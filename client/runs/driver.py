@@ -216,7 +216,8 @@ class Driver:
             await self._emit(Note(f"job {job} is cancelled: {error.message}"))
             await self._host.cancel(job)
             result = await self._host.result(job, pin=pin)
-            self._abandoned_jobs.add(result.job)
+            if not self._is_cancelled:
+                self._abandoned_jobs.add(result.job)
             return replace(result, reason=error.message)
 
     async def _note_wait(self, job: str, update: JobUpdate) -> None:
@@ -285,7 +286,7 @@ class Driver:
             await self._emit(Note(f"the share of job {lost_job.job} is bought again: {lost_job.reason}"))
             try:
                 results += await self._run_jobs([request], events)
-            except LocalError as error:  # The other shares are paid, so the run ends with their weights.
+            except LocalError as error:  # The other shares are paid, so the run fails with their weights.
                 await self._emit(Note(f"the share of job {lost_job.job} cannot be bought again: {error}"))
                 break
         return results
@@ -303,7 +304,7 @@ class Driver:
         """Return the run's outcome after a round, and the reason if it is not complete."""
         incomplete = [result for result in results if result.outcome is not Outcome.COMPLETED or not result.weights]
         failed = [job for job in incomplete if job.outcome is not Outcome.CANCELLED or job.job in self._abandoned_jobs]
-        if failed and not self._is_cancelled:
+        if failed:
             cause = failed[0].reason or failed[0].status
             return Outcome.FAILED, f"round {index + 1} lacks examples of job {failed[0].job}: {cause}"
         return (Outcome.CANCELLED, "cancelled") if incomplete or self._is_cancelled else (Outcome.COMPLETED, "")

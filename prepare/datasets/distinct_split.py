@@ -1,8 +1,7 @@
 """Splits examples so that the training set has no duplicate of a validation example.
 
 Examples are compared by their inputs, and the `validation` fraction counts distinct ones. Data without duplicates is
-split exactly as `columns.split` does it. A separate `validation` file is not compared. A fine-tuning also compares
-single answers; see `finetuning/holding_out.py`.
+split exactly as `columns.split` does it. A fine-tuning also compares single answers; see `finetuning/holding_out.py`.
 """
 
 from __future__ import annotations
@@ -34,6 +33,27 @@ def split_distinct(
     groups = origins if groups is None else groups
     train_rows, validation_rows = split_rows(columns.rows, fraction, columns.source, groups=groups)
     return columns.take(train_rows), columns.take(validation_rows), notes
+
+
+def keep_apart(
+    train: Columns, validation: Columns, target: str | None, *, has_fixed_batches: bool
+) -> tuple[Columns, Columns, list[str]]:
+    """Leave the inputs of a separate validation set out of the training, and return both sets and notes.
+
+    If the training's batches are fixed, as by a DataLoader, the validation set loses the shared inputs instead.
+    """
+    names = [name for name in train if name in validation and name not in (target, "y")]
+    if not names:
+        return train, validation, []
+    train_digests, validation_digests = (_row_digests(part, names) for part in (train, validation))
+    first_rows = np.unique(train_digests, return_index=True)[1]
+    if len(first_rows) < DISTINCT_INPUTS_MIN and _are_categories(train, names, first_rows):
+        return train, validation, []
+    if has_fixed_batches:
+        validation, notes = _leave_out(validation, np.isin(validation_digests, train_digests), "validation", "training")
+    else:
+        train, notes = _leave_out(train, np.isin(train_digests, validation_digests), "training", "validation")
+    return train, validation, notes
 
 
 def duplicate_groups(
@@ -90,13 +110,17 @@ def _are_categories(columns: Columns, names: Sequence[str], groups: Array) -> bo
 def _without_shared(columns: Columns, groups: Array) -> tuple[Columns, Columns | None, list[str]]:
     """Keep the source's own validation split, and leave its inputs out of the training."""
     train, validation = split(columns)
-    is_shared = np.isin(groups[: train.rows], groups[train.rows :])
+    train, notes = _leave_out(train, np.isin(groups[: train.rows], groups[train.rows :]), "training", "validation")
+    return train, validation, notes
+
+
+def _leave_out(part: Columns, is_shared: Array, name: str, other_name: str) -> tuple[Columns, list[str]]:
     if not is_shared.any():
-        return train, validation, []
+        return part, []
     if is_shared.all():
-        return train, validation, ["the validation set has every training input, so it is no fair test"]
-    note = f"{is_shared.sum():,} training examples are left out, since the validation set has their inputs"
-    return train.take(np.flatnonzero(~is_shared)), validation, [note]
+        return part, [f"the {other_name} set has every {name} input, so it is no fair test"]
+    note = f"{is_shared.sum():,} {name} examples are left out, since the {other_name} set has their inputs"
+    return part.take(np.flatnonzero(~is_shared)), [note]
 
 
 def _row_digests(columns: Columns, names: Sequence[str]) -> Array:

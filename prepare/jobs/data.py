@@ -28,7 +28,7 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, STEPS_MAX
 from ...scheduler.buyer.terms import EPOCHS_MAX
 from ..capture.untouched import preserve_state
-from ..datasets.distinct_split import duplicate_groups, split_distinct
+from ..datasets.distinct_split import duplicate_groups, keep_apart, split_distinct
 from ..datasets.encoding import are_pixels, encoded_like, text_columns
 from ..datasets.eval_cases import EvalCase
 from ..datasets.notes import check_one_split, summarize_names, warn
@@ -190,6 +190,11 @@ def training_data(job: Job) -> TrainingData:
     for part in filter(None, (train, validation_set)):
         check_finite(part)
     plan = recording.plan and recording.plan.following(recording.columns, train)
+    if share is None and validation_set is not None:
+        train, validation_set, overlap_notes = keep_apart(
+            train, validation_set, job.target, has_fixed_batches=plan is not None
+        )
+        table_notes += overlap_notes
     batch_size = _batch_size_of(job, train.rows)
     notes = [*column_notes, *table_notes, *_encoding_notes(train), *recording.notes]
     if plan is None and (remainder := train.rows % (batch_size * training_length(job).accumulation)) not in (

@@ -72,7 +72,7 @@ def settings_in(variables: Mapping[str, Any], source: FileSource) -> dict[str, A
         field = f"{source.path}: {name}"
         is_read = name in source.read_names
         _check_trainer(value, field, is_read=is_read)
-        if name not in _SETTINGS:
+        if name not in _SETTINGS and not (is_read and name == "device"):  # Most programs move a model to theirs.
             _check_unused(name, value, field, _CORE_SETTINGS if is_read else _SETTINGS)
         if name in source.assigned_names and not is_read:
             meant = nearest(name, _SETTINGS | SYNONYMS.keys())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +12,9 @@ from torch.optim.lr_scheduler import LRScheduler
 
 from ...protocol.errors import LocalError
 from .schedulers import nested_schedulers
+
+_NESTING_MAX = 3  # as in Lightning's `[optimizer], [{"scheduler": scheduler}]`
+_CONTAINER_ITEMS_MAX = 32  # A larger one holds data.
 
 
 def unnamed_objects(
@@ -26,13 +29,13 @@ def unnamed_objects(
     pair = settings.get("optimizers")
     given = [*settings.values(), getattr(recipe, "optimizer", None), getattr(recipe, "scheduler", None)]
     given += pair if isinstance(pair, tuple | list) else []
-    objects = {name: value for name, value in variables.items() if isinstance(value, Optimizer | LRScheduler)}
-    parts = [part for value in objects.values() for part in list(nested_schedulers(value))[1:]]
+    objects = [(name, item) for name, value in variables.items() for item in _objects_in(value, _NESTING_MAX)]
+    parts = [part for _, value in objects for part in list(nested_schedulers(value))[1:]]
     optimizers = [_optimizer_of(value) for value in given if isinstance(value, Optimizer | LRScheduler)]
     known_ids = set(map(id, (*given, *parts, *optimizers)))
     model = settings.get("model", settings.get("MODEL"))
     found: dict[str, Any] = {}
-    for name, value in objects.items():
+    for name, value in objects:
         if id(value) in known_ids or _optimizer_of(value) in stepped:
             continue
         setting, kind = ("optimizer", Optimizer) if isinstance(value, Optimizer) else ("scheduler", LRScheduler)
@@ -45,6 +48,15 @@ def unnamed_objects(
         found[setting] = value
         known_ids.add(id(value))
     return found
+
+
+def _objects_in(value: Any, depth: int) -> Iterator[Optimizer | LRScheduler]:
+    """Yield a value that is an optimizer or a scheduler, or those in a small container."""
+    if isinstance(value, Optimizer | LRScheduler):
+        yield value
+    elif depth and type(value) in (dict, list, tuple) and len(value) <= _CONTAINER_ITEMS_MAX:
+        for item in value.values() if isinstance(value, dict) else value:
+            yield from _objects_in(item, depth - 1)
 
 
 def _optimizer_of(value: Optimizer | LRScheduler) -> Optimizer:

@@ -70,7 +70,9 @@ def test_the_local_network_leaves_no_process_and_only_its_results(program: dict[
     assert local_network_accounts == []
     until(lambda: not left_over(program["home"]), "all ended")
     assert not list(program["home"].glob("cyxnode*"))
-    assert {path.name for path in program["home"].glob("local-homes/*/*/*")} == {"results", "runs"}
+    assert {path.name for path in program["home"].glob("local-homes/*/requester/*")} == {"results", "runs"}
+    assert len(list(program["home"].glob("local-homes/*/*/model.safetensors"))) == 1, "what the program has saved there"
+    assert not list(program["home"].glob("local-homes/**/key.json"))
 
 
 BROKEN_OFF = """

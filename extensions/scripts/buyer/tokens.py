@@ -25,6 +25,7 @@ _END = r"(?![\w-])"
 _ASSIGNED = r"""[\\"'\]]{0,3}[ \t]{0,40}[=:, ][ \t]{0,40}[\\"']{0,2}"""
 _GAP = r"""(?:[\s"',+]|\\{1,2}[rn]){1,60}"""  # a line break, also inside JSON or between string literals
 _API_KEY = rf"(?i:key){_ASSIGNED}(?=[A-Za-z]{{0,31}}[0-9])[A-Za-z0-9]{{32,128}}{_END}"
+_HEX_KEY = rf"(?i:(?:api[_-]?)?(?:key|token)){_ASSIGNED}(?:(?:type=str, *)?default=[\"'])?[0-9a-f]{{32,40}}{_END}"
 _AWS_KEY = rf"(?i:key){_ASSIGNED}[A-Za-z0-9/+]{{40}}(?![\w/+])"
 
 
@@ -42,6 +43,8 @@ _KINDS = (
     _Kind("a GitLab token", ("glpat-",), r"[\w-]{20}"),
     _Kind("a Weights & Biases key", ("wandb_v1_",), r"\w{60}"),
     _Kind("a Weights & Biases key", ("wandb.", "wandb "), r"login\b[^\n]{1,40}?\b[0-9a-f]{40}\b"),
+    _Kind("a Weights & Biases key", ("wandb_", "WANDB_", "wandb-"), _HEX_KEY, starts_word=False),
+    _Kind("a Kaggle key", ("kaggle_", "KAGGLE_"), _HEX_KEY, starts_word=False),
     _Kind("a Slack token", ("xoxb-", "xoxp-", "xoxa-", "xoxs-"), r"[0-9]{8,}-[\w-]{20}"),
     _Kind("a PyPI token", ("pypi-",), r"AgE[\w-]{50}"),
     _Kind("an API key", ("sk-",), r"(?:proj|svcacct|admin|ant|or|None)-(?=[\w-]{0,39}[A-Z0-9])[\w-]{40}"),
