@@ -31,6 +31,7 @@ from ..options.paying import sends_no_transaction
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import chain_options, home_option, name_option
 from ..submit.options import term_options
+from ..submit.placing import WITHOUT_RESULT
 
 if TYPE_CHECKING:
     from ...scheduler.peers.service import PresenceService
@@ -59,9 +60,9 @@ def watch(
     bootstrap: SeedSources,
     as_json: bool,
     terms: dict[str, Any],
-) -> None:
+) -> int:
     """Follow the contract and progress of JOB_ID until it ends. Another buyer's job needs its full id. --report-to
-    gets the losses and the learning rate from now on."""
+    gets the losses and the learning rate from now on. The exit code is 7 if this home knows that the job has failed."""
     from rich.console import Console
 
     from ...client.network.admission import gate_of
@@ -103,11 +104,11 @@ def watch(
 
     async def main() -> None:
         async with open_wallet(rpc, program, key) as reader:
-            if await reader.ledger.contract(job) is None and (ending := _own_ending(job, home, name)):
+            if await reader.ledger.contract(job) is None and (outcome := _own_outcome(job, home, name)):
                 if as_json:
                     print_json(contract_json(None))
                 else:
-                    click.echo(ending)
+                    click.echo(f"ended: {outcome}; see `cyxnode job status {base58(job)}`")
                 return
             genesis = (await reader.ledger.config()).genesis
             transport = Libp2pTransport(key, gate=gate_of(home, key.node_id, program_id(program), temporary=True))
@@ -131,6 +132,7 @@ def watch(
 
     with open_reporters(terms.get("report_to", ()), name=base58(job)) as record:
         trio.run(main)
+    return WITHOUT_RESULT if _own_outcome(job, home, name) in ("failed", "unsold") else 0
 
 
 def _resolve(text: str, home: Path, name: str) -> JobId:
@@ -146,15 +148,13 @@ def _resolve(text: str, home: Path, name: str) -> JobId:
     return job_log.job
 
 
-def _own_ending(job: JobId, home: Path, name: str) -> str:
-    """Describe the end of the buyer's own job, or return "". The chain forgets a contract once it is settled."""
+def _own_outcome(job: JobId, home: Path, name: str) -> str:
+    """Return the outcome of the buyer's own job, or "". The chain forgets a contract once it is settled."""
     from ...client.requester.job_index import open_job_index
 
     with open_job_index(home, name) as job_index:
         job_log = job_index.lookup(base58(job))
-    if job_log is None or job_log.outcome is None:
-        return ""
-    return f"ended: {job_log.outcome}; see `cyxnode job status {base58(job)}`"
+    return "" if job_log is None else job_log.outcome or ""
 
 
 async def follow_contract(ledger: Ledger, job: JobId) -> AsyncIterator[Contract | None]:

@@ -15,6 +15,8 @@ from torch import nn
 from torch.optim.optimizer import Optimizer, register_optimizer_step_post_hook
 
 from ...common.hints import example_fix
+from ...common.screen import print_notes
+from ...common.text import plain
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import TERMS, JobTerms, terms_of
 from ..spec.graph_request import SUFFIXES, read_request
@@ -80,6 +82,10 @@ def _python_job(
         script = run_file(path, overrides.pop("script_args", ()), load_for_nodes, own_loops.check_step)
     source = FileSource(path)
     limits = limits_in(script.variables, source, given_terms)
+    for name in sorted(name for name in source.read_names & script.variables.keys() if name.lower() in limits):
+        if script.variables[name] is limits[name.lower()]:  # The file uses it, so it may not be meant as a limit.
+            limit = f"{name} = {script.variables[name]!r:.60}"
+            print_notes([plain(f"{path}: {limit} limits the job; rename it to _{name} if it is the file's own")])
     if "patience" in given_terms:  # It decides whether a Trainer or a DataLoader needs a validation set.
         overrides["patience"] = given_terms["patience"]
     if script.trainer is not None:

@@ -34,3 +34,9 @@ def test_an_optimizer_and_a_scheduler_in_a_container_apply(tmp_path, container):
     job, _ = job_of(tmp_path, OBJECTS.format(container) + "print(setup)")
     assert isinstance(job.recipe.optimizer, torch.optim.SGD)
     assert isinstance(job.recipe.scheduler, torch.optim.lr_scheduler.StepLR)
+
+
+@pytest.mark.parametrize(("lines", "is_noted"), [('region = "us"\nprint(region)', True), ('region = "us"', False)])
+def test_a_limit_that_the_file_also_uses_is_named_with_the_way_out(tmp_path, capsys, lines, is_noted):
+    assert job_of(tmp_path, lines)[1].region == "us"
+    assert ("region = 'us' limits the job; rename it to _region" in capsys.readouterr().err) == is_noted
