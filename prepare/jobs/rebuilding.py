@@ -22,6 +22,7 @@ from ..capture.placeholders import has_values
 from ..capture.places import is_user_file
 from ..trainers.discovery import run_file
 from .frozen_record import new_seed, seeded
+from .restoring import restoring_files
 from .script_loading import load_for_nodes
 
 
@@ -42,6 +43,8 @@ class Rebuilder:
         with ExitStack() as stack:
             stack.enter_context(seeded(new_seed()))
             stack.enter_context(self._importing_again())
+            stack.enter_context(restoring_files())
+            stack.enter_context(temporary_attributes([sys], stdin=io.StringIO()))  # Nobody would see the prompt.
             stack.enter_context(warnings.catch_warnings(action="ignore"))
             stack.enter_context(redirect_stdout(_discarding_stream()))
             stack.enter_context(redirect_stderr(_discarding_stream()))

@@ -1,9 +1,11 @@
 """A job trains the model that a plain loop would, leaves it alone, and its result rebuilds it."""
 
 import copy
+import io
 import sys
 from contextlib import nullcontext
 
+import numpy as np
 import pytest
 import torch
 from safetensors.torch import load
@@ -212,6 +214,45 @@ def test_a_result_leaves_out_what_its_file_rebuilds(tmp_path, features):
 def test_a_random_tensor_that_no_state_dict_can_restore_is_refused(tmp_path, features):
     with pytest.raises(LocalError, match=r"(features|OTHER): is random.*fix: .*torch.manual_seed"):
         trained_file(tmp_path, features)
+
+
+WRITING = """
+import os, pathlib, shutil, safetensors.torch
+os.chdir(os.path.dirname(__file__))
+shutil.rmtree("split", ignore_errors=True)
+os.mkdir("split")
+torch.save(model.features, "features.pt")
+safetensors.torch.save_file({"features": model.features}, "features.safetensors")
+np.save("split/features.npy", model.features.numpy())
+count = pathlib.Path("count")
+count.write_text(str(int(count.read_text()) + 1))
+with open("log", "a") as _log:
+    _log.write("run")
+model.fixed = nn.Buffer(torch.eye(4))
+"""
+
+
+def test_the_second_run_of_a_job_file_leaves_the_files_of_the_first(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "count").write_text("0")
+    (tmp_path / "job.py").write_text(JOB.format("nn.Buffer(torch.randn(4, 4))") + WRITING)
+    ready = read_training(tmp_path / "job.py")[0]
+    assert load(weights_of(ready)).keys() & {"features", "fixed"} == {"features"}
+    assert ((tmp_path / "count").read_text(), (tmp_path / "log").read_text()) == ("1", "run")
+    for saved in (
+        torch.load("features.pt"),
+        load((tmp_path / "features.safetensors").read_bytes())["features"],
+        torch.from_numpy(np.load("split/features.npy")),
+    ):
+        assert torch.equal(saved, ready.model.features)
+    assert not list(tmp_path.glob(".*"))
+
+
+def test_the_second_run_of_a_job_file_waits_for_no_input(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "stdin", io.StringIO("first\nsecond\n"))
+    (tmp_path / "job.py").write_text(JOB.format("nn.Buffer(torch.eye(4))") + "input('Name? ')")
+    read_training(tmp_path / "job.py")
+    assert sys.stdin.read() == "second\n"
 
 
 SEEDED = "torch.manual_seed(0); model.reset_parameters()"
