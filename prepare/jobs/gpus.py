@@ -65,7 +65,10 @@ def summing_over_gpus(job: Job, step: Step, batch: Mapping[str, Tensor]) -> Step
 
 
 def _is_sum(job: Job, step: Step, batch: Mapping[str, Tensor]) -> bool:
-    """Return whether the loss doubles when each example occurs twice."""
+    """Return whether the loss grows in proportion when each example is repeated.
+
+    Two copies would not tell: they add log 2 to a contrastive loss, which may double it.
+    """
     says_sum = getattr(job.loss, "reduction", None) == "sum"
     if says_sum or job.loss is None or isinstance(job.loss, str) or is_shapes_only(job.model):
         return says_sum
@@ -73,13 +76,15 @@ def _is_sum(job: Job, step: Step, batch: Mapping[str, Tensor]) -> bool:
     losses = []
     with preserve_state(wrapper), mixing_types(job.model), torch.no_grad():
         job.model.eval()
-        for copies in (1, 2):
+        for copies in (1, 2, 4):
             repeated = on_model_device(job.model, {name: torch.cat([rows] * copies) for name, rows in batch.items()})
             try:
                 losses.append(float(wrapper.results(repeated)["loss"]))
             except Exception:  # The step may need its own batch size. Capture reports any other error with its line.
                 return False
-    return losses[0] != 0 and math.isclose(losses[1], 2 * losses[0], rel_tol=_SUM_TOLERANCE)
+            if not losses[0] or not math.isclose(losses[-1], copies * losses[0], rel_tol=_SUM_TOLERANCE):
+                return False
+    return True
 
 
 def _results(outputs: Mapping[str, Tensor] | Tensor) -> Mapping[str, Tensor]:

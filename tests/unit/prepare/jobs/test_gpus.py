@@ -11,6 +11,7 @@ from cyxnode.executor.data.tensors import read_tensors
 from cyxnode.executor.judging.juror import Verdict, judge_claim
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
+from cyxnode.prepare.jobs.gpus import summing_over_gpus
 from cyxnode.prepare.jobs.job import prepare
 from cyxnode.prepare.jobs.job_file import read_job
 from cyxnode.protocol.errors import LocalError
@@ -52,6 +53,16 @@ def weights(**settings):
 )
 def test_three_gpus_train_the_weights_of_one(settings):
     torch.testing.assert_close(weights(gpus=3, **settings), weights(**settings), rtol=1e-5, atol=1e-6)
+
+
+def test_a_contrastive_loss_is_not_taken_for_a_sum():
+    """With every example twice it grows by log 2, which doubles it if it was log 2."""
+
+    def step(module, batch):
+        return nn.functional.cross_entropy(batch["x"] @ batch["x"].T, torch.arange(len(batch["x"])))
+
+    job = job_from_settings({"model": nn.Linear(1, 1), "data": (X, Y), "loss": step, "gpus": 2})
+    assert summing_over_gpus(job, step, {"x": 1.4 * torch.eye(8)}) is step
 
 
 def test_a_bf16_job_on_two_gpus_is_approved():
