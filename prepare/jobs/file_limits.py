@@ -14,7 +14,7 @@ from typing import Any
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import LIMITS, TERMS
 from ..spec.aliases import is_same
-from .file_source import UNKNOWN, FileSource
+from .file_source import COMPUTED_IN_LOOP, UNKNOWN, FileSource
 
 
 def limits_in(variables: Mapping[str, Any], source: FileSource, flags: Collection[str]) -> dict[str, Any]:
@@ -27,7 +27,8 @@ def limits_in(variables: Mapping[str, Any], source: FileSource, flags: Collectio
         field = f"{source.path}: {name}"
         value = variables.get(name)
         if name in source.loop_names:
-            if any(bound is UNKNOWN or _has_type(term.name, bound) for bound in source.bindings.get(name, ())):
+            values = (value if bound is COMPUTED_IN_LOOP else bound for bound in source.bindings.get(name, ()))
+            if any(bound is UNKNOWN or _has_type(term.name, bound) for bound in values):
                 raise LocalError("is a limit, and also a loop's variable", field=field, fix="rename one of the two")
         elif name not in variables:
             if name in source.assigned_names and any(_has_type(term.name, bound) for bound in source.bindings[name]):

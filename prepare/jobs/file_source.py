@@ -8,6 +8,8 @@ from typing import Any
 
 UNKNOWN = object()
 """Stands for a value that is not a literal."""
+COMPUTED_IN_LOOP = object()
+"""Stands for such a value in the body of a loop, as in `node = queue.pop()`."""
 _SCOPES = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef | ast.Lambda | ast.comprehension
 
 
@@ -27,23 +29,25 @@ class FileSource:
         self.loop_names = set[str]()
         self.bindings = dict[str, list[Any]]()
         """The values that each name is assigned or imported with, outside of the loops whose variable it is."""
-        self._visit(self.tree, frozenset())
+        self._visit(self.tree, frozenset(), UNKNOWN)
 
-    def _visit(self, node: ast.AST, loop_names: frozenset[str]) -> None:
+    def _visit(self, node: ast.AST, loop_names: frozenset[str], unknown: object) -> None:
+        if isinstance(node, ast.For | ast.While):
+            unknown = COMPUTED_IN_LOOP
         if isinstance(node, ast.For):
             loop_names |= {name.id for name in ast.walk(node.target) if isinstance(name, ast.Name)}
             self.loop_names |= loop_names
         if isinstance(node, ast.Assign | ast.AnnAssign) and (names := _assigned_names(node)):
             for name in names - loop_names:
-                self.bindings.setdefault(name, []).append(_literal(node.value))
+                self.bindings.setdefault(name, []).append(_literal(node.value, unknown))
         elif isinstance(node, ast.ImportFrom):
             for alias in node.names:
                 self.bindings.setdefault(alias.asname or alias.name, []).append(UNKNOWN)
         elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store) and node.id not in loop_names:
-            self.bindings.setdefault(node.id, []).append(UNKNOWN)
+            self.bindings.setdefault(node.id, []).append(unknown)
         elif not isinstance(node, _SCOPES):
             for child in ast.iter_child_nodes(node):
-                self._visit(child, loop_names)
+                self._visit(child, loop_names, unknown)
 
 
 def _assigned_names(node: ast.AST) -> set[str]:
@@ -53,8 +57,8 @@ def _assigned_names(node: ast.AST) -> set[str]:
     return {target.id for target in targets if isinstance(target, ast.Name)}
 
 
-def _literal(node: ast.expr | None) -> Any:
+def _literal(node: ast.expr | None, unknown: object) -> Any:
     try:
-        return UNKNOWN if node is None else ast.literal_eval(node)
+        return unknown if node is None else ast.literal_eval(node)
     except (ValueError, TypeError):
-        return UNKNOWN
+        return unknown
