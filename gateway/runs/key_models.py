@@ -60,7 +60,12 @@ class KeyModels:
         home = self.session.folder.parent
         finetunings = await trio.to_thread.run_sync(self._finetunings) if self.runs.records.count() else []
         runs = [run for run in finetunings if _is_named(run, name.source)]
-        job_log = find_adapter_job(self.session.job_index, name.source) if is_owner and not runs else None
+        try:
+            job_log = find_adapter_job(self.session.job_index, name.source) if is_owner and not runs else None
+        except LocalError:  # Several jobs have the name.
+            if (model_id := published_id(home, text)) is None:
+                raise
+            return model_id
         if not runs and job_log is None:
             return private_model(home, text) if is_owner and text.startswith(PREFIX) else None
         if is_owner and (model_id := published_id(home, text)) is not None:

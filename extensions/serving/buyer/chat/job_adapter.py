@@ -21,7 +21,7 @@ from .....common.files import read_or_map
 from .....common.text import plain
 from .....protocol.errors import LocalError, file_errors
 from .....protocol.units import NodeId
-from .....scheduler.buyer.log.job_log import JobLog, read_job_log, read_submissions
+from .....scheduler.buyer.log.job_log import JobLog, numbers_of_run, read_job_log, read_submissions
 from ..asking import HostedModel
 from .adapter_folder import base_of, read_adapter
 
@@ -57,11 +57,25 @@ def find_job(job_index: JobIndex, source: str) -> JobLog | None:
 
 
 def find_adapter_job(job_index: JobIndex, source: str) -> JobLog | None:
-    """Return the job that a model's name stands for. One that cannot have an adapter counts only by its whole id."""
-    if (job_log := find_job(job_index, source)) is None or (placed := job_log.placed) is None:
+    """Return the job that a model's name stands for. One that cannot have an adapter counts only by its whole id.
+
+    Raises LocalError if the name is ambiguous, unless it clearly means no job with an adapter.
+    """
+    try:
+        job_log = find_job(job_index, source)
+    except LocalError:
+        if (journal := job_index.journal) is None:
+            raise
+        namesakes = [read_job_log(journal, number) for number in numbers_of_run(journal, source)]
+        is_id_prefix = not namesakes and len(source) >= JOB_PREFIX_MIN_CHARS
+        if is_id_prefix or any(map(_may_have_adapter, filter(None, namesakes))):
+            raise
         return None
-    may_have_adapter = placed.adapter or _is_share(job_log) or is_script(job_log.kind)
-    return job_log if may_have_adapter or job_index.is_id(source) else None
+    return job_log if job_log is not None and (_may_have_adapter(job_log) or job_index.is_id(source)) else None
+
+
+def _may_have_adapter(job_log: JobLog) -> bool:
+    return job_log.placed is not None and bool(job_log.placed.adapter or _is_share(job_log) or is_script(job_log.kind))
 
 
 def _is_share(job_log: JobLog) -> bool:

@@ -94,7 +94,12 @@ async def find_own_model(session: JobSession, text: str) -> HostedModel | str | 
     home = session.folder.parent
     name = AdapterName.parse(text)
     is_folder = is_path(text) or _is_adapter(name)
-    job_log = None if is_folder else find_adapter_job(session.job_index, name.source)
+    try:
+        job_log = None if is_folder else find_adapter_job(session.job_index, name.source)
+    except LocalError:  # Several runs have the name, as all fine-tunings of one base do by default.
+        if (model_id := published_id(home, text)) is None:
+            raise
+        return model_id
     if not is_folder and job_log is None:
         return private_model(home, text)
     if (model_id := published_id(home, text)) is not None:
