@@ -45,14 +45,11 @@ class OwnLoops:
         self._overridden_settings = set(map(_setting_of, overrides))
         self._only_warns = only_warns
         self._has_warned = False
-        self.has_trained = False
-        """Whether the file has made a training step."""
 
     def check_step(self, stack: Sequence[FrameType], weights: Sequence[Tensor]) -> None:
         """Raise LocalError if the step must not happen. `stack` ends with the file's outermost frame."""
         own_frames = [frame for frame in stack if frame.f_code.co_filename == str(self._path)]
         variables = own_frames[-1].f_globals
-        self.has_trained = True
         if variables.get(PERMISSION) is True:
             return
         location = f"{self._path}:{own_frames[0].f_lineno}"
