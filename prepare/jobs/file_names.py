@@ -94,11 +94,11 @@ def _is_setting(name: str, variables: Mapping[str, Any], source: FileSource) -> 
         return isinstance(value, _SCALAR) and (is_beside_nodes or name not in source.read_names)
     if key == "gpus" and name in source.read_names:  # It may count this machine's GPUs, and be 0.
         return type(value) is int and value > 1
-    return name not in source.read_names or _is_also_setting(name, key, variables)
+    return name not in source.read_names or _is_also_setting(name, key, variables, name in source.used_names)
 
 
-def _is_also_setting(name: str, key: str, variables: Mapping[str, Any]) -> bool:
-    """Return whether a variable that the file reads is also meant as a setting."""
+def _is_also_setting(name: str, key: str, variables: Mapping[str, Any], is_used: bool) -> bool:
+    """Return whether a variable that the file reads is also meant as a setting. Printing it is no use."""
     value = variables[name]
     setting = SYNONYMS.get(key, key)
     if key in UNSUPPORTED or (name != setting and setting in variables):
@@ -113,6 +113,8 @@ def _is_also_setting(name: str, key: str, variables: Mapping[str, Any]) -> bool:
         return _applies_to_data(name, variables)
     if name == "inputs":
         return isinstance(value, list | tuple) and all(isinstance(item, str) for item in value)
+    if name.isupper() and not is_used and key not in _DATA_OPTIONS | {"inputs"}:
+        return True
     if key in _COMMON_WORDS:
         return False
     return name == key or key in _CLEAR_IN_CAPITALS or key in SYNONYMS

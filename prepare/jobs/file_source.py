@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ UNKNOWN = object()
 """Stands for a value that is not a literal."""
 COMPUTED_IN_LOOP = object()
 """Stands for such a value in the body of a loop, as in `node = queue.pop()`."""
+_PRINTS = ("print", "pprint", "format", "debug", "info")
 _SCOPES = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef | ast.Lambda | ast.comprehension
 
 
@@ -22,8 +24,11 @@ class FileSource:
             self.tree = ast.parse(path.read_bytes())
         except (SyntaxError, ValueError):
             self.tree = ast.Module([], [])
-        names = (node for node in ast.walk(self.tree) if isinstance(node, ast.Name))
-        self.read_names = {name.id for name in names if isinstance(name.ctx, ast.Load)}
+        reads = {node for node in ast.walk(self.tree) if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load)}
+        self.read_names = {name.id for name in reads}
+        printed = {name for node in ast.walk(self.tree) if _is_print(node) for name in _shown_names(node)}
+        self.used_names = {name.id for name in reads - printed}
+        """The names that the file reads for more than printing them."""
         self.assigned_names = {name for node in self.tree.body for name in _assigned_names(node)}
         """The names that a plain assignment outside of any block sets."""
         self.loop_names = set[str]()
@@ -48,6 +53,19 @@ class FileSource:
         elif not isinstance(node, _SCOPES):
             for child in ast.iter_child_nodes(node):
                 self._visit(child, loop_names, unknown)
+
+
+def _is_print(node: ast.AST) -> bool:
+    return isinstance(node, ast.Call) and getattr(node.func, "id", getattr(node.func, "attr", "")) in _PRINTS
+
+
+def _shown_names(node: ast.AST) -> Iterator[ast.Name]:
+    """Yield the names in a printing call, without those that it passes to other functions."""
+    for child in ast.iter_child_nodes(node):
+        if isinstance(child, ast.Name):
+            yield child
+        elif not isinstance(child, ast.Call) or _is_print(child):
+            yield from _shown_names(child)
 
 
 def _assigned_names(node: ast.AST) -> set[str]:

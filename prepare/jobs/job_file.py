@@ -22,6 +22,7 @@ from ...scheduler.buyer.terms import TERMS, JobTerms, terms_of
 from ..spec.graph_request import SUFFIXES, read_request
 from ..trainers.deferred_weights import load_deferred
 from ..trainers.discovery import run_file
+from .file_configs import check_configs
 from .file_limits import limits_in
 from .file_names import own_variables, settings_in
 from .file_objects import unnamed_objects
@@ -104,6 +105,7 @@ def _python_job(
     settings = settings_in(variables, source)
     if is_for_training:
         settings |= unnamed_objects(variables, settings, stepped, path)
+        check_configs(variables, settings | overrides, [*limits, *given_terms], source)
     return job_and_rest(limits | overridden(settings, overrides), TERMS, f"the top level of {path}")
 
 

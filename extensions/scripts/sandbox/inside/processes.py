@@ -26,6 +26,7 @@ class Process(NamedTuple):
     parent_pid: int
     thread_name: str
     handles_sigterm: bool
+    is_in_background: bool  # A shell makes a command that ends with & ignore SIGQUIT.
 
     @property
     def program(self) -> str:
@@ -74,7 +75,8 @@ def read_process(pid: int) -> Process | None:
     if not fields or int(fields[6]) & _PF_EXITING:
         return None
     handles_sigterm = bool(int(fields[31]) >> (signal.SIGTERM - 1) & 1)
-    return Process(pid, int(fields[1]), os.fsdecode(head.partition(b"(")[2]), handles_sigterm)
+    is_in_background = bool(int(fields[30]) >> (signal.SIGQUIT - 1) & 1)
+    return Process(pid, int(fields[1]), os.fsdecode(head.partition(b"(")[2]), handles_sigterm, is_in_background)
 
 
 def read_processes() -> dict[int, Process]:

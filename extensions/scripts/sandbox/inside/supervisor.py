@@ -24,7 +24,7 @@ from typing import Any, NoReturn
 
 from . import JOB_FOLDER, MESSAGE_MAX_BYTES
 from .command import prepare_command
-from .environment import SetupFailed
+from .environment import SetupFailed, say
 from .processes import read_processes, send_signal
 from .signals import open_signal_descriptor, read_machines_signals, reset_signals
 from .stopping import DRAIN_S, POLL_S, Stop
@@ -128,6 +128,12 @@ def _allow_open_files() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft_limit, min(_OPEN_FILES, hard_limit)), hard_limit))
 
 
+def _name_background_commands() -> None:
+    """Say what ends with the script. Waiting for it would let a server, such as TensorBoard, hold the node."""
+    if programs := sorted({process.program for process in read_processes().values() if process.is_in_background}):
+        say(f"the script has ended, and with it {', '.join(programs):.200}; to let them finish, end it with `wait`")
+
+
 class _Supervisor:
     """Obeys the node and the machine until the script has ended."""
 
@@ -147,6 +153,8 @@ class _Supervisor:
         ended_at_s = time.monotonic()
         while self._stop is None and self._is_lingering(time.monotonic() - ended_at_s):
             self._serve(POLL_S)
+        if self._stop is None:
+            _name_background_commands()
         while self._stop is not None and self._reap():
             self._serve(None)
         return self._code or 0

@@ -125,6 +125,13 @@ async def test_the_trainer_gets_one_signal_and_saves(tmp_path, line) -> None:
     assert script_exit.code != script_limits.KILLED_CODE
 
 
+@pytest.mark.parametrize(("line", "is_named"), [("nohup sleep 999 > log 2>&1 &", True), ("sleep 0 & wait", False)])
+async def test_a_background_command_that_ends_with_the_script_is_named(tmp_path, line, is_named) -> None:
+    job = await shell_job(tmp_path, line)
+    assert (await job.run()).code == 0
+    assert ("to let them finish, end it with `wait`" in job.log) == is_named
+
+
 async def test_a_trap_runs_after_the_trainer_has_saved(tmp_path) -> None:
     job = await shell_job(tmp_path, "trap 'cp last.pt next' EXIT; python main.py")
     await job.run(lambda: job.wait_for("ready"))
