@@ -17,7 +17,7 @@ from ...extensions.serving.buyer.chat.job_adapter import AdapterName, find_adapt
 from ...extensions.serving.buyer.chat.naming import private_model, published_id
 from ...prepare.spec import FinetuneSpec
 from ...protocol.errors import LocalError, TransientError
-from ...scheduler.buyer.log.job_log import JobLog
+from ...scheduler.buyer.log.job_log import JobLog, last_number
 from ..files.files import File
 from ..refusals import Refused
 from .adapters import PREFIX, adapter_file_ids, find_adapter, model_name, unpack_adapter
@@ -25,6 +25,7 @@ from .stored import KeyRuns, StoredRun
 from .verdicts import view_of
 
 JOB_FETCH_WAIT_S = 30.0  # how long a request waits for the adapter of a detached job; the download then goes on
+NO_JOB_CACHED_S = 5.0  # less than a job that is being submitted needs to deliver an adapter
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +34,8 @@ class StoredAdapters:
 
     cache: Cache[str, HostedModel] = field(default_factory=lambda: Cache(HOSTED_MODELS_MAX, ADAPTER_STORED_S / 2))
     lock: trio.Lock = field(default_factory=trio.Lock)  # One file is in memory at a time.
+    jobless_names: Cache[str, int] = field(default_factory=lambda: Cache(HOSTED_MODELS_MAX, NO_JOB_CACHED_S))
+    """Names that stand for no job, each with the number of the newest job at that time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +64,7 @@ class KeyModels:
         finetunings = await trio.to_thread.run_sync(self._finetunings) if self.runs.records.count() else []
         runs = [run for run in finetunings if _is_named(run, name.source)]
         try:
-            job_log = find_adapter_job(self.session.job_index, name.source) if is_owner and not runs else None
+            job_log = self._find_job(name.source) if is_owner and not runs else None
         except LocalError:  # Several jobs have the name.
             if (model_id := published_id(home, text)) is None:
                 raise
@@ -83,6 +86,16 @@ class KeyModels:
             if run.merged_model and (model_id := published_id(home, run.merged_model)) is not None:
                 return model_id
         return await self._of_run(run, name)
+
+    def _find_job(self, source: str) -> JobLog | None:
+        """Return the job of this name. The search reads every submission, so it is not repeated for each request."""
+        job_index = self.session.job_index
+        newest = 0 if job_index.journal is None else last_number(job_index.journal)
+        if self.stored.jobless_names.get(source) == newest:
+            return None
+        if (job_log := find_adapter_job(job_index, source)) is None:
+            self.stored.jobless_names.put(source, newest)
+        return job_log
 
     async def _of_merged(self, run: StoredRun, name: AdapterName, merged: HostedModel) -> HostedModel:
         """Return a run's private model. While its home's nodes are off, other nodes may serve its adapter."""
