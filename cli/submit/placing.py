@@ -146,7 +146,7 @@ def conclude(result: Result, view: JobView, *, as_json: bool, file: Path | None 
         for reply in result.answers:
             click.echo(plain_lines(reply["text"]).rstrip("\n"))
             if limit := _CUT_BY.get(reply.get("stop_reason", "")):
-                click.echo(f"(cut off by {limit})")
+                click.echo(f"(cut off by {limit})", err=True)
             click.echo()
         click.echo("\n".join(last_lines(result, view.progress.display, validation_step)))
     if result.errors:  # the job is paid, so its summary comes first

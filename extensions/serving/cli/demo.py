@@ -26,7 +26,7 @@ NUM_PREDICT = 50  # Together with PROMPT, this fills 63 of the 64 tokens of the 
 
 class TinyModelDemo(InferenceDemo):
     def task(self, prompt: str | None) -> InferTask:
-        prompts = (PROMPT,) if prompt is None else read_prompts(prompt, None)
+        prompts = (PROMPT,) if prompt is None else read_prompts((prompt,), None)
         return make_task(prompts, system="", temperature="0", top_k=40, num_predict=NUM_PREDICT, seed=0)
 
     async def prepare(

@@ -10,7 +10,6 @@ import re
 import select
 import stat
 import sys
-from collections.abc import Sequence
 from decimal import Decimal, DecimalException
 from pathlib import Path
 from typing import BinaryIO
@@ -31,7 +30,7 @@ _MODEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:/-]*")
 _TEMPERATURE_FIX = f"write a number from 0 (greedy) to {TEMPERATURE_MICRO_MAX // MICRO} with at most six decimals"
 
 
-def read_prompts(prompts: Sequence[str], batch: Path | None) -> tuple[str, ...]:
+def read_prompts(prompts: tuple[str, ...], batch: Path | None) -> tuple[str, ...]:
     """Return `prompts`, or the lines of the file `batch`, or else standard input as one prompt. '-' also means standard
     input.
 

@@ -11,5 +11,6 @@ from cyxnode.client.requester.result import Result
 def test_cut_responses_are_marked(capsys, status, code):
     answers = tuple({"text": reason.upper(), "stop_reason": reason} for reason in ("length", "end", "context"))
     assert conclude(Result("job", status, "", 0, None, answers, None), JobView(), as_json=False) == code
-    marked = "LENGTH\n(cut off by --num-predict)\n\nEND\n\nCONTEXT\n(cut off by the model's context)\n"
-    assert capsys.readouterr().out.startswith(marked)
+    output = capsys.readouterr()
+    assert output.out.startswith("LENGTH\n\nEND\n\nCONTEXT\n\n")
+    assert output.err.startswith("(cut off by --num-predict)\n(cut off by the model's context)\n")
