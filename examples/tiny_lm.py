@@ -59,6 +59,7 @@ def loss(model: nn.Module, batch: dict[str, Tensor]) -> dict[str, Tensor]:
 torch.manual_seed(5)
 model = TinyLM()
 data = Path(__file__).with_name("tiny_lm.txt")  # cut into windows of 64 bytes
+validation = 0  # It is to know the whole text.
 
 epochs = 40
 batch_size = 8

@@ -26,7 +26,7 @@ PROMISED = {
     "going_on": {"accuracy": (0.86, 1)},
     "lstm": {"mae": (0, 0.1), "r2": (0.97, 1)},
     "shapes": {"accuracy": (0.98, 1)},
-    "tiny_lm": {"accuracy": (0.75, 1)},
+    "tiny_lm": {"accuracy": (0.9, 1)},
     "tumours": {"accuracy": (0.95, 1), "f1": (0.95, 1), "auc": (0.98, 1)},
 }
 """Of each job file: held-out metrics, lowest and highest."""
@@ -46,7 +46,8 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @cache
 def trained(name: str) -> tuple[dict[str, float], bytes]:
     """Held-out metrics, and the weights, after the whole job in this process."""
-    job, _ = read_job(EXAMPLES / f"{name}.py")
+    overrides = {"validation": EXAMPLES / "tiny_lm.txt"} if name == "tiny_lm" else {}  # It promises to memorize it.
+    job, _ = read_job(EXAMPLES / f"{name}.py", overrides)
     prepared = prepare(job)
     checked = check_order(prepared.order, prepared.blobs)
     _, _, outcome = finished(checked)
