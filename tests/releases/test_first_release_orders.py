@@ -18,10 +18,11 @@ job = {budget_cyx = 1.5, device = "any", region = 5, unsandboxed_ok = true, wait
 """
 
 
-def test_a_text_is_cut_into_the_same_number_of_windows(tmp_path):
+def test_a_text_lacks_only_the_windows_that_overlap_its_held_out_end(tmp_path):
+    """Those fill one of the nine batches that release 0.1.0 had in each of three epochs."""
     unpack(Path(__file__).parent / "145b2eb", tmp_path)
     job_request = prepare_request(tmp_path / "orders" / "letters.toml")
-    assert (job_request.what, job_request.terms.budget) == ("training of 27 steps", 5_000_000)
+    assert (job_request.what, job_request.terms.budget) == ("training of 24 steps", 5_000_000)
 
 
 @pytest.mark.parametrize("dtype", ["uint8", "bool"])
