@@ -37,7 +37,9 @@ class HubToken:
         """Return the token, or an empty string after a logout."""
         if isinstance(self._source, str):
             return self._source
-        return await trio.to_thread.run_sync(_read, self._source)
+        token = await trio.to_thread.run_sync(_read, self._source)
+        # A renewal empties the file before it writes, so the second read waits for one that is running.
+        return token or await trio.to_thread.run_sync(_read, self._source, limiter=self._one_thread)
 
     async def renewed(self) -> str:
         """Renew a token that has expired, if that is possible, and return the current one."""

@@ -3,6 +3,7 @@
 import hashlib
 import logging
 import sys
+import threading
 import time
 
 import pytest
@@ -11,6 +12,7 @@ from huggingface_hub import constants
 from huggingface_hub.utils import _auth
 from structlog.testing import capture_logs
 
+from cyxnode.node import hub_token
 from cyxnode.node.hub import allowed_hubs, hub_client
 from cyxnode.protocol.hub import HubFile
 from cyxnode.protocol.ports.hub import HubFailed
@@ -104,6 +106,30 @@ async def test_a_renewal_that_hangs_blocks_neither_other_tasks_nor_a_cancellatio
         nursery.cancel_scope.cancel()
     hub.may_renew.set()
     assert await download(client) == DATA
+
+
+async def test_a_token_is_not_taken_for_gone_while_a_renewal_rewrites_its_file(tmp_path, monkeypatch):
+    path, is_emptied, may_write = tmp_path / "token", threading.Event(), threading.Event()
+
+    def renew(_):
+        path.write_text("")
+        is_emptied.set()
+        may_write.wait()
+        path.write_text(SECOND)
+
+    def read_and_let_write(path):
+        text = read(path)
+        may_write.set()
+        return text
+
+    read = hub_token._read
+    monkeypatch.setattr(hub_token, "_renew", renew)
+    monkeypatch.setattr(hub_token, "_read", read_and_let_write)
+    token = hub_token.HubToken(path)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(token.renewed)
+        await trio.to_thread.run_sync(is_emptied.wait)
+        assert await token.current() == SECOND
 
 
 async def test_without_the_library_a_node_warns_and_follows_logins_and_logouts(hub, tmp_path, monkeypatch):
