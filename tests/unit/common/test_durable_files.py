@@ -69,6 +69,8 @@ EXEMPT = {
     "extensions/serving/export/merging:mapped": "it maps a temporary file into memory",
     "prepare/finetuning/inference_files:_tokenizer_files": "it reads the temporary files back immediately",
     "prepare/ipfs/download:write": "it fills a temporary folder",
+    "prepare/jobs/restoring:_put_back": "it returns a user's file to its place, unchanged",
+    "prepare/jobs/restoring:restoring_files": "it moves a user's file aside, unchanged",
     "prepare/readers/archives:_extract": "the copy is deleted at exit",
     "prepare/readers/ipfs:_fetch": "the copy is deleted at exit",
     "simulation/sweep/study:_open_table": "the table grows in place, and its runs can be repeated",

@@ -5,6 +5,7 @@ import torch
 
 from cyxnode.prepare.datasets.notes import DataWarning
 from cyxnode.prepare.jobs.data import training_data
+from cyxnode.protocol.errors import LocalError
 from support.training.data_jobs import job_of, prepared
 
 datasets = pytest.importorskip("datasets")
@@ -56,5 +57,5 @@ def test_what_a_table_loses_is_reported():
     with pytest.warns(DataWarning, match="the index 'wind' is not used"):
         read(frame.assign(wind=3).set_index("wind"))
     split = datasets.Dataset.from_pandas(frame)
-    with pytest.warns(DataWarning, match="including its training split"):
+    with pytest.raises(LocalError, match="has a training split too"):
         read(frame, datasets.DatasetDict(train=split, test=split))

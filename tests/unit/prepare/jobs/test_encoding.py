@@ -60,10 +60,13 @@ def data_of(data, **kwargs):
 def test_a_row_is_encoded_alike_in_every_split(tmp_path_factory, rows, order, forms) -> None:
     folder = tmp_path_factory.getbasetemp()
     other = SAVED[forms[1]](TREES.iloc[rows][order].assign(remark="new"), folder / "other")
-    found = data_of(SAVED[forms[0]](TREES, folder / "train"), target="kind", validation=other)
-    assert found.held_out == found.train.take(np.array(rows))
+    source = SAVED[forms[0]](TREES, folder / "train")
+    whole = data_of(source, target="kind", validation=0).train
+    found = data_of(source, target="kind", validation=other)
+    assert found.held_out == whole.take(np.array(rows))
+    assert found.train == whole.take(np.setdiff1d(np.arange(whole.rows), rows))
     predicted = model_inputs(nn.Linear(3, 3), load_like(other, found.train, with_target=False), found.train)
-    assert predicted.columns["x"].tolist() == found.train["x"][rows].tolist()
+    assert predicted.columns["x"].tolist() == whole["x"][rows].tolist()
 
 
 def test_validation_data_that_does_not_match_is_refused_by_name() -> None:

@@ -117,7 +117,7 @@ def test_invalid_settings_in_a_job_file_are_refused(read, source, message):
     ("source", "message"),
     [
         ("logging_steps = 10", "nothing reads logging_steps"),
-        ("config = {'epochs': 3}", "nothing reads config"),
+        ("config = {'depth': 3}", "nothing reads config"),
     ],
 )
 def test_any_other_name_that_nothing_reads_gets_a_warning(read, source, message):
