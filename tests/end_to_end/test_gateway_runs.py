@@ -91,7 +91,7 @@ def test_qlora_in_rounds_from_a_compressed_upload(gateway, http):
 @pytest.mark.soak
 def test_text_is_trained_repeated_and_continued_by_dpo(http):
     body = {"model": "me/tiny", "data": upload(http, "book.txt", 40 * b"A ship enters the harbour.\n")}
-    other_text = 3 * b"zq9QZX7kjKWY"  # It has none of the book's characters, which the model learns to prefer.
+    other_text = 9 * b"NfJB"  # In the model's frozen head, these point away from the book's characters.
     body |= {"validation": upload(http, "other.txt", other_text), "max_length": 32, "max_steps": 20, "lr": 0.05}
     first = finished(http, "/runs", body)
     assert first["worse_than_start"]
