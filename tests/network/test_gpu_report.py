@@ -108,7 +108,7 @@ def test_the_layers_that_stop_cuda_are_named_and_the_checks_go_on_without_them(
     gpu_processes(stopped_by=layers)
     result = run_doctor(tmp_path, "--gpu", "--json")
     assert result.return_value == DOCTOR_FOUND_FAILURES
-    start, diagnosis, sandbox, kernels, _, _, example, _, _, _ = json.loads(result.stdout)
+    start, diagnosis, sandbox, kernels, _, _, _, example, _, _, _ = json.loads(result.stdout)
     assert "Error 304" in start["text"]
     options = " ".join(f"--disable-gpu-sandbox {layer}" for layer in layers)
     assert f"`cyxnode up {options}`, but then" in diagnosis["text"]
@@ -120,7 +120,7 @@ def test_the_layers_that_stop_cuda_are_named_and_the_checks_go_on_without_them(
 def test_a_check_that_cannot_run_is_no_failure(device, few_checks, tmp_path):
     result = run_doctor(tmp_path, "--gpu")
     assert result.return_value == 0 and "FAILED" not in result.stdout, result.stdout
-    assert "4 of 4 checks passed, and 4 more could not run" in result.stdout
+    assert "5 of 5 checks passed, and 4 more could not run" in result.stdout
 
 
 @pytest.mark.parametrize(
