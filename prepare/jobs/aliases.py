@@ -13,7 +13,7 @@ from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import TERMS
 from ..spec import TrainSpec
 from ..spec.aliases import UNSUPPORTED as UNSUPPORTED
-from ..spec.aliases import Settings, translate
+from ..spec.aliases import Settings, normal_key, translate
 from ..spec.checks import nearest, whole
 from .optimization import warmup_steps
 from .recipe import Scheduler
@@ -53,6 +53,11 @@ SYNONYMS: Mapping[str, str] = {
     "optimizers": "optimizer",
 }
 """Maps each alias to the field of `Job` or `Recipe` that it affects."""
+
+
+def setting_of(name: str) -> str:
+    """Return the setting that a variable of this name would affect."""
+    return SYNONYMS.get(normal_key(name), normal_key(name))
 
 
 def resolve_aliases(options: Mapping[str, Any]) -> Settings:

@@ -36,6 +36,10 @@ class FileSource:
         """The values that each name is assigned or imported with, outside of the loops whose variable it is."""
         self._visit(self.tree, frozenset(), UNKNOWN)
 
+    def is_constant(self, name: str) -> bool:
+        """Return whether a name is assigned only literal numbers and strings."""
+        return name in self.bindings and all(isinstance(value, int | float | str) for value in self.bindings[name])
+
     def _visit(self, node: ast.AST, loop_names: frozenset[str], unknown: object) -> None:
         if isinstance(node, ast.For | ast.While):
             unknown = COMPUTED_IN_LOOP

@@ -102,10 +102,10 @@ def _python_job(
         del variables["precision"]
     if "auto_preprocess" not in {*variables, *overrides}:  # Then a variable of this name is the file's own.
         variables = {name: value for name, value in variables.items() if name.lower() != "skip_invalid"}
-    settings = settings_in(variables, source)
+    settings = settings_in(variables, [*limits, *given_terms, *overrides], source)
     if is_for_training:
         settings |= unnamed_objects(variables, settings, stepped, path)
-        check_configs(variables, settings | overrides, [*limits, *given_terms], source)
+        check_configs(variables, {**settings, **overrides, **limits, **given_terms}, source)
     return job_and_rest(limits | overridden(settings, overrides), TERMS, f"the top level of {path}")
 
 

@@ -24,10 +24,9 @@ from torch import Tensor, nn
 
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import TERMS
-from ..spec.aliases import normal_key
 from ..trainers.discovery import TRAINER_LIBRARIES, imports_trainer
 from ..trainers.frameworks import JOB_FILE_FIX, framework_among, framework_fix
-from .aliases import SYNONYMS
+from .aliases import setting_of
 from .file_source import FileSource
 from .recipe import warn
 from .settings import JOB_NAMES, RECIPE_NAMES
@@ -42,7 +41,7 @@ class OwnLoops:
 
     def __init__(self, path: Path, overrides: Collection[str], *, only_warns: bool) -> None:
         self._path = path
-        self._overridden_settings = set(map(_setting_of, overrides))
+        self._overridden_settings = set(map(setting_of, overrides))
         self._only_warns = only_warns
         self._has_warned = False
 
@@ -68,7 +67,7 @@ class OwnLoops:
 
     def explain_missing(self, variables: Collection[str]) -> None:
         """Raise LocalError if the file defines no job, and has training code that did not run."""
-        if not (missing_names := _REQUIRED - self._overridden_settings - set(map(_setting_of, variables))):
+        if not (missing_names := _REQUIRED - self._overridden_settings - set(map(setting_of, variables))):
             return
         if framework := framework_among(self._imported_names):
             fix = framework_fix(framework)
@@ -84,7 +83,7 @@ class OwnLoops:
     def _prepares_job(self, stack: Sequence[FrameType], own_frames: list[FrameType], weights: Sequence[Tensor]) -> bool:
         variables = own_frames[-1].f_globals
         names = {*variables, *self._overridden_settings, *self._top_level_names}
-        if "*" not in names and not _REQUIRED.issubset(map(_setting_of, names)):
+        if "*" not in names and not _REQUIRED.issubset(map(setting_of, names)):
             return False
         model = variables.get("model", variables.get("MODEL"))
         if not isinstance(model, nn.Module) or set(weights).isdisjoint(model.parameters()):
@@ -125,22 +124,17 @@ class OwnLoops:
     @cached_property
     def _has_unread_setting(self) -> bool:
         unread_names = self._source.assigned_names - self._source.read_names
-        return not {*JOB_NAMES, *RECIPE_NAMES, *TERMS}.isdisjoint(map(_setting_of, unread_names))
+        return not {*JOB_NAMES, *RECIPE_NAMES, *TERMS}.isdisjoint(map(setting_of, unread_names))
 
     @cached_property
     def _epoch_loop_lines(self) -> set[int]:
         """The lines within loops such as `for epoch in range(epochs)`."""
         lines = set[int]()
         for loop in (node for node in self._nodes if isinstance(node, ast.For)):
-            settings = {_setting_of(node.id) for node in ast.walk(loop.iter) if isinstance(node, ast.Name)}
+            settings = {setting_of(node.id) for node in ast.walk(loop.iter) if isinstance(node, ast.Name)}
             if settings & {"epochs", "max_steps"}:
                 lines.update(range(loop.lineno, (loop.end_lineno or loop.lineno) + 1))
         return lines
-
-
-def _setting_of(variable: str) -> str:
-    name = normal_key(variable)
-    return SYNONYMS.get(name, name)
 
 
 def _module_of(frame: FrameType) -> str:

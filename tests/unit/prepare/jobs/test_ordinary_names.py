@@ -71,11 +71,18 @@ DATACLASS = "from dataclasses import dataclass\n@dataclass\nclass _Config:\n    
     ("lines", "fix"),
     [
         ("class CFG:\n    epochs = 5", "epochs = CFG.epochs"),
-        ("class CFG:\n    LR = 0.5", "learning_rate = CFG.LR"),
+        ("class CFG:\n    LR = 0.5", "lr = CFG.LR"),
+        ("class CFG:\n    weight_decay = 0.1", "weight_decay = CFG.weight_decay"),
+        ("class CFG:\n    max_grad_norm = 1.0", "max_grad_norm = CFG.max_grad_norm"),
+        ("class CFG:\n    warmup_ratio = 0.1", "warmup_ratio = CFG.warmup_ratio"),
+        (
+            "class CFG:\n    gradient_accumulation_steps = 4",
+            "gradient_accumulation_steps = CFG.gradient_accumulation_steps",
+        ),
         ('config = {"max_cost": 0.5}\nprint(config)', 'max_cost = config["max_cost"]'),
         ("config = dict(max_steps=5)\nprint(config)", 'max_steps = config["max_steps"]'),
         (f"{ARGUMENTS}args = parser.parse_args()\nprint(args)", "batch_size = args.batch_size"),
-        (f"{DATACLASS}config = _Config()\nprint(config)", "epochs = config.num_epochs"),
+        (f"{DATACLASS}config = _Config()\nprint(config)", "num_epochs = config.num_epochs"),
     ],
 )
 def test_a_setting_inside_a_config_is_refused_until_it_reaches_the_job(tmp_path, lines, fix):
@@ -92,9 +99,53 @@ def test_a_setting_inside_a_config_is_refused_until_it_reaches_the_job(tmp_path,
         "class CFG:\n    batch_size = 4\n"
         "data = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(*data), CFG.batch_size)",
         "class CFG:\n    epochs = 5\nmax_steps = CFG.epochs * 3",
+        "class CFG:\n    weight_decay = 0.1\n"
+        "adam = torch.optim.AdamW(model.parameters(), 0.1, weight_decay=CFG.weight_decay)",
+        "class CFG:\n    warmup_steps = 2\n"
+        "scheduler = lambda optimizer: torch.optim.lr_scheduler.LinearLR(optimizer, total_iters=CFG.warmup_steps)",
+        "class CFG:\n    gradient_accumulation_steps = 1\n    seed = 42\n    momentum = 0.1\n    clip = 0.2",
         'config = {"max_steps": -1, "epochs": None, 3: 4}\nprint(config)',
         """import json\nearlier = json.loads('{"epochs": 5}')\nprint(earlier)""",
     ],
 )
 def test_a_config_whose_settings_apply_or_say_nothing_is_accepted(tmp_path, lines):
     assert job_of(tmp_path, lines)[0].model.in_features == 2
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "epoch = 3\nmax_steps = epoch * 10",
+        "seeds = 3\nseed = seeds - 1",
+        "models = 2\nensemble = [model] * models\nprint(ensemble)",
+        "metric = float(model(data[0]).mean().detach())\nprint(metric)",
+        "batch = data[0][:2]\nprint(batch)",
+        "best = eps = 0.5\nprint(best, eps)",
+    ],
+)
+def test_a_variable_that_the_file_uses_or_computes_may_resemble_a_setting(tmp_path, lines):
+    recipe = job_of(tmp_path, lines)[0].recipe
+    assert (recipe.epochs, recipe.best, recipe.eps) == (1, False, 1e-8)
+
+
+@pytest.mark.parametrize(
+    ("lines", "meant"),
+    [
+        ("BATCH = 8", "batch_size"),
+        ("batch = 8\nprint(batch)", "batch_size"),
+        ("EPOCH = 3\nprint(f'{EPOCH} epochs')", "epochs"),
+        ("learning_rte = 0.1\nprint(learning_rte)", "learning_rate"),
+        ("if model:\n    epoch = 3", "epochs"),
+        ("EPOCH = 3\nwarmup = EPOCH * 2", "epochs"),
+        ("STEPS = 100", "max_steps"),
+        ("WD = 0.1", "weight_decay"),
+    ],
+)
+def test_a_value_that_only_resembles_a_missing_setting_is_refused(tmp_path, lines, meant):
+    with pytest.raises(LocalError, match=f"has no effect in a job file .fix: rename it to {meant},"):
+        job_of(tmp_path, lines)
+
+
+def test_a_printed_number_of_nodes_applies(tmp_path):
+    terms = job_of(tmp_path, "NODES = 4\nROUNDS = 2\nprint(NODES, ROUNDS)")[1]
+    assert (terms.nodes, terms.rounds) == (4, 2)

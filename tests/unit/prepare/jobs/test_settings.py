@@ -100,7 +100,7 @@ def test_the_only_optimizer_and_scheduler_apply_under_any_name(read):
         ("optim = 'adafactor'", "optim: 'adafactor' is not supported"),
         ("fp16 = True", "fp16: is not supported .fix: give bf16=True"),
         ("ignore_index = 0", "CrossEntropyLoss"),
-        ("EPOCH = 10", "EPOCH: has no effect in a job file .fix: epochs"),
+        ("EPOCH = 10", "EPOCH: has no effect in a job file .fix: rename it to epochs"),
         ("loss_func = nn.L1Loss()", "loss_func: has no effect in a job file"),
         ("a = optim.Adam(model.parameters()); b = optim.SGD(model.parameters())", "b: is a second optimizer"),
         ("optimizer = 'sgd'; adam = optim.Adam(model.parameters())", "adam: is a second optimizer"),
