@@ -224,7 +224,7 @@ def submit_training(
     with open_reporters(terms.report_to or (), options.tensorboard, name=terms.name, output=options.output) as record:
         if team is not None:
             return train_team(options, training, record)
-        tracker = ProgressTracker(lambda share, text: None, record, warns=False)
+        tracker = ProgressTracker(lambda share, text: None, record, notes_unverified=False)
         view = JobView()
         result = show_run(options, training.plan, view, tracker.on_event)
         tracker.conclude(result, prepared.order.steps)

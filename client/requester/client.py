@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 from ...common.extensions import required_part
 from ...common.phases import begin_phase
+from ...common.screen import print_notes
 from ...prepare.datasets.homes import datasets_in
 from ...prepare.request import capture_request, prepare_request
 from ...protocol.errors import CyxError
@@ -34,7 +35,7 @@ from ..record.store import RunRecord
 from .cancelling import deliver_without_session, store_cancellation_of, warn_of_undelivered
 from .estimate import Estimate
 from .extension import ExtensionJob, LogReading
-from .finishing import warn_if_worse, warn_of, warn_of_errors
+from .finishing import warn_if_worse, warn_of_errors
 from .job_index import open_job_index
 from .queue import NetworkQueue
 from .result import Result
@@ -102,9 +103,9 @@ async def _submit(
         return name, await session.summary(name) if needs_summary else None
 
 
-def _warn_if_unverified(summary: JobSummary | None) -> None:
+def _note_if_unverified(summary: JobSummary | None) -> None:
     if summary is not None and summary.verification.verdict == NOT_VERIFIED:
-        warn_of(f"this job is {summary.verification}, since too few jurors are online (min_jurors=1 refuses this)")
+        print_notes([f"this job is {summary.verification}, since it has too few jurors (min_jurors=1 refuses this)"])
 
 
 class BaseClient:
@@ -229,9 +230,9 @@ class Client(BaseClient):
             min_jurors=min_jurors,
             wait=None if wait in (True, False) else wait,
         )
-        may_warn = not (request.terms.no_jury or isinstance(order, JobRequest))
-        job, summary = self._call_session(_submit, request, waits=bool(wait), needs_summary=may_warn)
-        _warn_if_unverified(summary)
+        wants_jury = not (request.terms.no_jury or isinstance(order, JobRequest))
+        job, summary = self._call_session(_submit, request, waits=bool(wait), needs_summary=wants_jury)
+        _note_if_unverified(summary)
         return job
 
     def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:
@@ -381,9 +382,9 @@ class AsyncClient(BaseClient):
             min_jurors=min_jurors,
             wait=None if wait in (True, False) else wait,
         )
-        may_warn = not (request.terms.no_jury or isinstance(order, JobRequest))
-        job, summary = await self._call_session(_submit, request, waits=bool(wait), needs_summary=may_warn)
-        _warn_if_unverified(summary)
+        wants_jury = not (request.terms.no_jury or isinstance(order, JobRequest))
+        job, summary = await self._call_session(_submit, request, waits=bool(wait), needs_summary=wants_jury)
+        _note_if_unverified(summary)
         return job
 
     async def list(self, limit: int = JOBS_LISTED_MAX) -> tuple[JobSummary, ...]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 import time
-import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -75,8 +74,8 @@ class ProgressTracker:
     show: Show
     record: Record
     watch: Callable[[JobUpdate], None] | None = None
-    warns: bool = True
-    """Whether to warn that the job is not verified. A note on the progress bar would be overwritten."""
+    notes_unverified: bool = True
+    """Whether to say that the job is not verified. Text on the progress bar would be overwritten."""
     rows: list[dict[str, float]] = field(default_factory=list)
     share: float = 0.0  # fraction of the work that is done, from 0 to 1
     progress: JobProgress = field(default_factory=JobProgress)
@@ -108,9 +107,9 @@ class ProgressTracker:
         lines = []
         match event:
             case Stage():
-                if event.name == "not verified" and self.warns:
-                    self.warns = False  # warn only once in a multi-node run
-                    warnings.warn_explicit(f"this job is not verified: {event.detail}", UserWarning, "cyxnode", 0)
+                if event.name == "not verified" and self.notes_unverified:
+                    self.notes_unverified = False  # only once in a multi-node run
+                    print_notes([plain(f"this job is not verified: {event.detail}")])
                 if event.name == "trouble" and WARNING_TEXT in event.detail and not self.writes_log:
                     warn_of(plain(event.detail))
                 if (

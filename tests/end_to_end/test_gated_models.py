@@ -52,7 +52,6 @@ def test_nodes_with_access_download_it(hub, monkeypatch, capsys):
     assert "to upload them" not in capsys.readouterr().err
 
 
-@pytest.mark.filterwarnings("ignore:this job is not verified")
 def test_without_such_nodes_the_buyer_uploads_it(hub, tmp_path, capsys):
     (tmp_path / "job.py").write_text(JOB)
     with cyxnode.local_network(nodes=1) as network:

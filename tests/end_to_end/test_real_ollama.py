@@ -118,7 +118,7 @@ async def test_a_pause_unloads_the_model(ollama: str, tmp_path: Path) -> None:
         until(lambda: "smol" not in run_ollama(tmp_path, ollama, "ps"), "the model is unloaded")
 
 
-def check_jobs(home: Path, rpc: str, gateway: httpx.Client) -> None:
+def check_jobs(home: Path, rpc: str, gateway: httpx.Client, capsys) -> None:
     """Buy a job over HTTP, from the command line and from Python."""
     job = gateway.post("/v1/jobs", json={"model": "smol", "prompt": FRANCE, "max_tokens": 4}).json()["job_id"]
     assert gateway.get(f"/v1/jobs/{job}/receipt").json()["verification"] == "not verified"
@@ -137,12 +137,12 @@ def check_jobs(home: Path, rpc: str, gateway: httpx.Client) -> None:
     with cyxnode.Client(home=home, rpc=rpc) as client:
         with pytest.raises(LocalError, match="jurors cannot verify it"):
             cyxnode.infer("smol", FRANCE, min_jurors=1, client=client)
-        with pytest.warns(UserWarning, match="not verified"):
-            result = cyxnode.infer("smol", FRANCE, max_tokens=4, client=client)
+        result = cyxnode.infer("smol", FRANCE, max_tokens=4, client=client)
+    assert "note: this job is not verified" in capsys.readouterr().err
     assert result.answers[0]["text"] == "The capital of France"
 
 
-def test_ollamas_command_uses_a_gateway_whose_nodes_use_ollama(ollama: str, tmp_path: Path) -> None:
+def test_ollamas_command_uses_a_gateway_whose_nodes_use_ollama(ollama: str, tmp_path: Path, capsys) -> None:
     options = ("--from", f"{ollama}/v1", "--no-key", "--json", "--until-stdin-closes", "--listen", "127.0.0.1:0")
     with started(tmp_path, "gateway", "--local", *options, log=tmp_path / "gateway.log") as process:
         url = ready_line(process)["url"]
@@ -158,7 +158,7 @@ def test_ollamas_command_uses_a_gateway_whose_nodes_use_ollama(ollama: str, tmp_
 
             (network_home,) = tmp_path.glob("local-homes/*/")
             rpc = re.search(r"chain +(http://\S+)", (tmp_path / "gateway.log").read_text())[1]
-            check_jobs(network_home, rpc, client)
+            check_jobs(network_home, rpc, client, capsys)
             assert chat("Hi \ud83d").status_code == 200
             assert chat(" word" * 2 * CONTEXT).json()["error"]["code"] == "context_length_exceeded"
         assert run_ollama(tmp_path, url, "run", "smol", "--think=false", "--format", "json", FRANCE).startswith("{")

@@ -11,7 +11,6 @@ import msgspec
 from msgspec import Meta
 
 from ....client.requester.client import Client, home_of, in_session
-from ....client.requester.finishing import warn_of
 from ....client.requester.result import Result
 from ....client.requester.session import JobSession
 from ....client.requester.stored_limits import with_stored_limits
@@ -58,7 +57,7 @@ def infer(
     """Buy completions of a served model as a job, and return its `Result` with `answers`, cost and receipt.
 
     Your own run or adapter's folder comes before a served model of that name. Jurors cannot verify it, or a model on an
-    Ollama or other server. Such a job is sold unverified with a warning, unless `min_jurors` refuses that. The terms
+    Ollama or other server. Such a job is sold unverified with a note, unless `min_jurors` refuses that. The terms
     are those of `Client.submit`. Raises LocalError if the job cannot be announced; a job that fails later says why in
     `reason`. A response that `max_tokens` has cut off has the `stop_reason` "length".
     """
@@ -89,7 +88,7 @@ def infer(
     terms = terms_of(with_stored_limits(home_of(client), ("submit", "infer"), limits))
     result = in_session(client, _run_job, arguments.model, task, terms)
     if result.answers and result.verification.verdict == NOT_VERIFIED and not terms.no_jury:
-        warn_of(f"this job is {result.verification} (min_jurors=1 refuses this)")
+        print_notes([f"this job is {result.verification} (min_jurors=1 refuses this)"])
     return result
 
 

@@ -109,3 +109,10 @@ def test_an_exception_in_a_watcher_cancels_the_job() -> None:
 def test_a_watcher_that_raises_stop_iteration_gets_it_back() -> None:
     with pytest.raises(StopIteration):
         followed(Market(), StopIteration())
+
+
+def test_an_unverified_job_gets_one_note_and_no_warning(capsys):
+    tracker = ProgressTracker(lambda share, text: None, lambda row: None)
+    for _ in range(2):
+        tracker.on_event(Stage("not verified", 0, "no capable juror is online"))
+    assert capsys.readouterr().err == "note: this job is not verified: no capable juror is online\n"
