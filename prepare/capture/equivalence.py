@@ -25,22 +25,28 @@ def train_alike(model: nn.Module, reference: Computation, candidate: Computation
 
     Only the first rows of a large batch are computed.
     """
-    weights = sum(parameter.numel() for parameter in model.parameters())
-    row_size = max(column[0].numel() for column in candidate[1].values())
-    rows = max(_ROWS_MIN, LOCAL_STEP_MAX_FLOP // max(1, 6 * weights * row_size))
+    rows = affordable_rows(model, candidate[1])
     has_bf16 = any(parameter.dtype == torch.bfloat16 for parameter in model.parameters())
     tolerance = _BF16_TOLERANCE if has_bf16 else _TOLERANCE
-    expected_loss, expected_gradients = _loss_and_gradients(model, reference, rows, has_bf16)
-    loss, gradients = _loss_and_gradients(model, candidate, rows, has_bf16)
+    expected_loss, expected_gradients = loss_and_gradients(model, reference, rows, has_bf16)
+    loss, gradients = loss_and_gradients(model, candidate, rows, has_bf16)
     errors = torch.stack([torch.dist(*pair) for pair in zip(gradients, expected_gradients, strict=True)])
     norms = torch.stack([torch.linalg.vector_norm(gradient) for gradient in expected_gradients])
     is_close = torch.linalg.vector_norm(errors) <= tolerance * torch.linalg.vector_norm(norms)
     return bool(is_close and torch.isclose(loss, expected_loss, rtol=tolerance, atol=1e-6))
 
 
-def _loss_and_gradients(
+def affordable_rows(model: nn.Module, batch: Mapping[str, Tensor]) -> int:
+    """Return how many of a batch's examples this machine computes for a check."""
+    weights = sum(parameter.numel() for parameter in model.parameters())
+    row_size = max(column[0].numel() for column in batch.values())
+    return max(_ROWS_MIN, LOCAL_STEP_MAX_FLOP // max(1, 6 * weights * row_size))
+
+
+def loss_and_gradients(
     model: nn.Module, computation: Computation, rows: int, has_bf16: bool
 ) -> tuple[Tensor, list[Tensor]]:
+    """Return the loss of the first `rows` examples and its gradients, without dropout."""
     loss_function, batch = computation
     step = TrainingStep(model, loss_function, paired=False)
     with traceable(step), following_autocast("bf16" if has_bf16 else None), preserve_state(step), torch.enable_grad():

@@ -6,7 +6,6 @@ same for every N, and a job can move to more GPUs without tuning.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping
 from functools import wraps
 
@@ -19,14 +18,11 @@ from ...executor.limits import SHAPES_MAX
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, GPUS_MAX
 from ..capture.placeholders import is_shapes_only
-from ..capture.step import TrainingStep
-from ..capture.untouched import preserve_state
+from ..capture.reduced_model import language_model_in, reduced_copy
 from .class_loss import ITEMS, Step
 from .definition import Job
-from .module import mixing_types, on_model_device
+from .loss_terms import loss_terms
 from .recipe import Recipe, whole
-
-_SUM_TOLERANCE = 0.1  # A loss may draw random numbers, as that of a variational autoencoder does.
 
 
 def gpus_of(recipe: Recipe) -> int:
@@ -51,6 +47,7 @@ def summing_over_gpus(job: Job, step: Step, batch: Mapping[str, Tensor]) -> Step
     """Return a step that has the gradient of one GPU even if its loss is a sum over the examples.
 
     Nodes average the micro-batches. A sum is therefore multiplied by their number, and they get equal weights.
+    Raises LocalError for a loss of which only a part would have to be multiplied.
     """
     if not _is_sum(job, step, batch):
         return step
@@ -59,32 +56,37 @@ def summing_over_gpus(job: Job, step: Step, batch: Mapping[str, Tensor]) -> Step
     @wraps(step, updated=())
     def summing_step(module: nn.Module, batch: Mapping[str, Tensor]) -> Mapping[str, Tensor]:
         results = _results(step(module, batch))
-        return {ITEMS: torch.ones(()), **results, "loss": gpus * results["loss"]}
+        return {**results, ITEMS: torch.ones(()), "loss": gpus * results["loss"]}
 
     return summing_step
 
 
 def _is_sum(job: Job, step: Step, batch: Mapping[str, Tensor]) -> bool:
-    """Return whether the loss grows in proportion when each example is repeated.
-
-    Two copies would not tell: they add log 2 to a contrastive loss, which may double it.
-    """
+    """Return whether the loss is a sum over the examples. Raises LocalError if only a part of it is."""
     says_sum = getattr(job.loss, "reduction", None) == "sum"
-    if says_sum or job.loss is None or isinstance(job.loss, str) or is_shapes_only(job.model):
+    is_pytorchs = isinstance(job.loss, str) or type(job.loss).__module__ == nn.MSELoss.__module__
+    if is_pytorchs or (job.loss is None and language_model_in(job.model) is not None):
         return says_sum
-    wrapper = TrainingStep(job.model, step, paired=False)
-    losses = []
-    with preserve_state(wrapper), mixing_types(job.model), torch.no_grad():
-        job.model.eval()
-        for copies in (1, 2, 4):
-            repeated = on_model_device(job.model, {name: torch.cat([rows] * copies) for name, rows in batch.items()})
-            try:
-                losses.append(float(wrapper.results(repeated)["loss"]))
-            except Exception:  # The step may need its own batch size. Capture reports any other error with its line.
-                return False
-            if not losses[0] or not math.isclose(losses[-1], copies * losses[0], rel_tol=_SUM_TOLERANCE):
-                return False
-    return True
+    model = job.model
+    if is_shapes_only(model):
+        if (model := reduced_copy(model)) is None:
+            return says_sum
+        last_token = model.requires_grad_().get_input_embeddings().num_embeddings - 1
+        batch = {
+            name: rows.clamp(max=last_token) if rows.dtype == torch.int64 else rows for name, rows in batch.items()
+        }
+    try:
+        terms = loss_terms(model, step, batch)
+    except Exception:  # The step may need its own batch size. Capture reports any other error with its line.
+        return says_sum
+    if terms.has_sum and terms.has_others:
+        message = (
+            "combines a sum over the examples with something else, such as a mean or a regularizer, so "
+            f"{job.recipe.gpus} GPUs would not give the gradient of one"
+        )
+        fix = "replace the sum by the examples' .mean() times the size of the whole batch, or use gpus=1"
+        raise LocalError(message, field="loss", fix=fix)
+    return terms.has_sum
 
 
 def _results(outputs: Mapping[str, Tensor] | Tensor) -> Mapping[str, Tensor]:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 import torch
 from torch import nn
+from torch.nn import functional
 from torch.utils.data import DataLoader, TensorDataset
 
 from cyxnode.executor.data.tensors import read_tensors
@@ -55,14 +58,101 @@ def test_three_gpus_train_the_weights_of_one(settings):
     torch.testing.assert_close(weights(gpus=3, **settings), weights(**settings), rtol=1e-5, atol=1e-6)
 
 
-def test_a_contrastive_loss_is_not_taken_for_a_sum():
-    """With every example twice it grows by log 2, which doubles it if it was log 2."""
+def errors(module, batch):
+    return functional.cross_entropy(module(batch["x"]), batch["y"], reduction="none")
 
-    def step(module, batch):
-        return nn.functional.cross_entropy(batch["x"] @ batch["x"].T, torch.arange(len(batch["x"])))
 
-    job = job_from_settings({"model": nn.Linear(1, 1), "data": (X, Y), "loss": step, "gpus": 2})
-    assert summing_over_gpus(job, step, {"x": 1.4 * torch.eye(8)}) is step
+def penalty(module):
+    return sum(weight.square().sum() for weight in module.parameters())
+
+
+def noisy_errors(module, batch):
+    return (module(batch["x"] + torch.randn_like(batch["x"])) - 3 * torch.randn(len(batch["x"]), 3)).square()
+
+
+def contrastive(module, batch):
+    outputs = module(batch["x"])
+    return functional.cross_entropy(outputs @ outputs.T, torch.arange(len(outputs)))
+
+
+class OwnLoss(nn.Linear):
+    def forward(self, x, y):
+        return SimpleNamespace(loss=functional.cross_entropy(super().forward(x), y, reduction="sum"))
+
+
+class PenalizedSum(nn.CrossEntropyLoss):
+    def forward(self, output, target):
+        return super().forward(output, target) + output.square().mean()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "loss",
+    [
+        lambda module, batch: errors(module, batch).mean() + 5 * penalty(module),
+        lambda module, batch: 12 * errors(module, batch).mean() + penalty(module),  # the refusal's advice
+        lambda module, batch: errors(module, batch).sum() / len(batch["x"]),
+        lambda module, batch: errors(module, batch).sum() + 1000,
+        lambda module, batch: {"loss": errors(module, batch).sum(), "num_items_in_batch": batch["y"].sum() + 1},
+    ],
+    ids=["mean and penalty", "advice", "own mean", "sum and constant", "sum with a count"],
+)
+def test_a_loss_of_several_terms_has_the_gradient_of_one_gpu(loss):
+    settings = {"batch_size": 12, "loss": loss, "learning_rate": 0.01}
+    torch.testing.assert_close(weights(gpus=3, **settings), weights(**settings), rtol=1e-5, atol=1e-6)
+
+
+@pytest.mark.slow
+def test_a_models_own_sum_has_the_gradient_of_one_gpu():
+    settings = {"batch_size": 12, "loss": None, "model": OwnLoss(5, 3), "data": {"x": X, "y": Y}}
+    torch.testing.assert_close(weights(gpus=3, **settings), weights(**settings), rtol=1e-5, atol=1e-6)
+
+
+@pytest.mark.parametrize(
+    "loss",
+    [
+        lambda module, batch: errors(module, batch).sum() + 100 * penalty(module),
+        lambda module, batch: errors(module, batch).sum() + 0.001 * penalty(module),
+        lambda module, batch: errors(module, batch).sum() + module(batch["x"]).square().mean(),
+        lambda module, batch: noisy_errors(module, batch).sum() + penalty(module),
+        lambda module, batch: errors(module, batch).norm(),
+        PenalizedSum(reduction="sum"),
+    ],
+    ids=["large penalty", "small penalty", "mean", "noise", "norm", "subclass"],
+)
+def test_a_sum_with_other_terms_is_refused(loss):
+    with pytest.raises(LocalError, match=r"loss: .*sum over the examples.*fix: .*\.mean\(\)"):
+        prepared(gpus=3, batch_size=12, loss=loss)
+
+
+def test_a_penalty_that_starts_at_zero_is_seen_and_the_weights_stay():
+    model = nn.Linear(5, 3)
+    start = model.weight.detach().clone()
+
+    def loss(module, batch):
+        return errors(module, batch).sum() + (module.weight - start).square().sum()
+
+    with pytest.raises(LocalError, match="sum over the examples"):
+        prepared(gpus=3, batch_size=12, loss=loss, model=model)
+    assert torch.equal(model.weight, start)
+
+
+@pytest.mark.parametrize(
+    ("step", "is_sum"),
+    [
+        (contrastive, False),
+        (lambda module, batch: (errors(module, batch) * batch["y"]).sum() / (batch["y"].sum() + 1e-3), False),
+        (lambda module, batch: errors(module, batch).mean() + module(batch["x"]).var(0).sum(), False),
+        (lambda module, batch: errors(module, batch).mean().sqrt(), False),
+        (lambda module, batch: noisy_errors(module, batch).mean(), False),
+        (lambda module, batch: noisy_errors(module, batch).sum(), True),
+    ],
+    ids=["contrastive", "masked mean", "variance", "root", "noisy mean", "noisy sum"],
+)
+def test_only_a_sum_is_multiplied(step, is_sum):
+    model = nn.Sequential(nn.Linear(5, 8), nn.BatchNorm1d(8), nn.ReLU(), nn.Dropout(), nn.Linear(8, 3))
+    job = job_from_settings({"model": model, "data": (X, Y), "loss": step, "gpus": 2})
+    assert (summing_over_gpus(job, step, {"x": X[:6], "y": Y[:6]}) is not step) == is_sum
 
 
 def test_a_bf16_job_on_two_gpus_is_approved():

@@ -11,6 +11,7 @@ from cyxnode.client.requester.result import Result
 from cyxnode.client.training.run import Run
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.prepare.capture.placeholders import Placeholder, read_values
+from cyxnode.prepare.jobs.gpus import summing_over_gpus
 from cyxnode.prepare.jobs.job import prepare
 from cyxnode.protocol.errors import LocalError
 from support.hubs.hub_server import COMMIT, serving, use_hub
@@ -197,3 +198,18 @@ def test_statistics_that_peft_would_lose_are_named():
     model = peft.get_peft_model(base, peft.LoraConfig(target_modules=["0"]))
     with pytest.warns(UserWarning, match=r"changes .*running_mean.* which PEFT does not save"):
         prepare(job_from_settings({"model": model, "data": (TOKENS.float(), torch.arange(2)), "validation": 0}))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reduction", ["sum", "mean"])
+def test_a_sum_over_the_examples_is_recognized_without_the_weights(hub, reduction):
+    publish(hub)
+    base = cyxnode.from_hub("me/model", transformers.AutoModelForCausalLM)
+    model = peft.get_peft_model(base, peft.LoraConfig(task_type="CAUSAL_LM"))
+
+    def step(module, batch):
+        logits = module(batch["input_ids"]).logits
+        return torch.nn.functional.cross_entropy(logits.mT, batch["input_ids"], reduction=reduction)
+
+    job = job_from_settings({"model": model, "data": {"input_ids": TOKENS}, "loss": step, "gpus": 2})
+    assert (summing_over_gpus(job, step, {"input_ids": TOKENS}) is step) == (reduction == "mean")
