@@ -53,12 +53,12 @@ class PrivateModels:
         )
 
     async def _release_when_published(self, entry: ServedModel) -> None:
-        """Open a model's pool to everybody once `models add` has registered the same model as a public one."""
+        """Drop the limit on a model's pool once the model is removed, or `models add` has made it a public one."""
         model = entry.registered.id
-        while not self._is_public(model):  # noqa: ASYNC110 -- the registry polls its folder too
+        while self._is_private(model):  # noqa: ASYNC110 -- the registry polls its folder too
             await trio.sleep(MODEL_POLL_INTERVAL_S)
         entry.is_requested = False
         self.node.bidder.private_pools.pop(model_pool(model), None)
 
-    def _is_public(self, model: bytes) -> bool:
-        return any(entry.registered.id == model and not entry.is_private for entry in self.registry.served)
+    def _is_private(self, model: bytes) -> bool:
+        return any(entry.registered.id == model and entry.is_private for entry in self.registry.served)

@@ -3,6 +3,7 @@
 import json
 
 import pytest
+import trio
 from msgspec.structs import replace
 
 from cyxnode.extensions.serving.buyer.chat.naming import private_model
@@ -45,6 +46,22 @@ async def test_only_the_nodes_own_home_gets_the_model(record, tmp_path, monkeypa
 
             write_record(tmp_path / "models", replace(record, private=False))
             await until(here.node.offers.public_models)
+
+
+async def test_a_removed_model_is_no_longer_watched(record, tmp_path, monkeypatch):
+    write_record(tmp_path / "models", record)
+    model = private_model(tmp_path, NAME).source
+    with serving(tmp_path) as hub:
+        async with market(hub, tmp_path / "store", "none", registries=[tmp_path / "models"]) as here:
+            owner = await here.buyer()
+            monkeypatch.setattr(private, "home_identities", lambda home: frozenset({owner.party.me}))
+            await here.prepare(owner, model)
+            assert here.node.bidder.private_pools
+            removal = await trio.to_thread.run_sync(in_process, tmp_path, "models", "remove", NAME)
+            assert removal.returncode == 0, removal.stderr
+            await until(lambda: not here.node.bidder.private_pools)
+            assert not any("_release" in task.name for task in here.node.party.nursery.child_tasks)
+            assert here.node.offers.public_models() == ()
 
 
 @pytest.mark.parametrize("name", [NAME, "ft:mine", "tuned"])
