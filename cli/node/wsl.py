@@ -2,22 +2,16 @@
 
 from __future__ import annotations
 
-import click
-
 from ...common.wsl import is_wsl2
 from ...protocol.errors import LocalError
 from .config import NodeConfig
 
 
 def check_when_idle(options: NodeConfig, *, is_new: bool) -> None:
-    """Refuse a new --when-idle. A stored one gets only a warning, because its node may have open claims."""
-    if options.owner.when_idle is None or not is_wsl2():
-        return
-    error = LocalError(
-        "WSL2 cannot see Windows programs, so the machine would count as idle during a game",
-        field="when-idle",
-        fix="use --hours, or run `cyxnode pause` before you play",
-    )
-    if is_new:
-        raise error
-    click.echo(f"warning: {error}", err=True)
+    """Refuse a new --when-idle. With a stored one the node starts paused, because it may have open claims."""
+    if is_new and options.owner.when_idle is not None and is_wsl2():
+        raise LocalError(
+            "WSL2 cannot see Windows programs, so the machine would count as idle during a game",
+            field="when-idle",
+            fix="use --hours, or run `cyxnode pause` before you play",
+        )

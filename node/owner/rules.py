@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from statistics import fmean
 
+from ...common.wsl import is_wsl2
 from ...executor.device.gpus import used_by_others
 from ...executor.device.sensors import Sensors
 from ...executor.device.usage import ForeignUsage, Usage, family_memory_bytes
@@ -33,6 +34,9 @@ IDLE_CHECK_S = 5.0
 CORES_USED = 0.25
 GPU_USED = 0.1
 UNKNOWN_GPU_LOAD = "the driver does not report who uses the GPU (fix: `up --reset` without --when-idle)"
+UNSEEN_WINDOWS = (
+    "WSL2 cannot see whether Windows is in use (fix: `up --reset` without --when-idle, and with --hours instead)"
+)
 USED_CHECKS = 3  # The usage must last for this many consecutive checks, so that brief spikes are ignored.
 
 
@@ -223,6 +227,13 @@ class IdleRule(Rule):
         return [StopReason(f"waiting until nobody has used this machine for {self.idle_s / 60:g} min")] * self._in_use
 
 
+class UnseenOwnerRule(Rule):
+    """Stands in for IdleRule under WSL2. The owner's programs are invisible there, so the machine counts as in use."""
+
+    def check(self, now_s: float) -> list[StopReason]:
+        return [StopReason(UNSEEN_WINDOWS, needs_owner=True)]
+
+
 def rules_for(
     config: OwnerConfig,
     folder: Path,
@@ -249,7 +260,9 @@ def rules_for(
         rules.append(PowerRule(config.max_power, list(readers.values())))
     if config.max_memory is not None:
         rules.append(MemoryRule(config.max_memory))
-    if config.when_idle is not None:
+    if config.when_idle is not None and is_wsl2():
+        rules.append(UnseenOwnerRule())
+    elif config.when_idle is not None:
         read_gpus = partial(used_by_others, required=[slot.gpu_id for slot in local if slot.kind == "cuda"])
         rules.append(IdleRule(60 * config.when_idle, ForeignUsage(read_gpus, used_servers).look))
     return rules

@@ -5,9 +5,13 @@ import pytest
 from cyxnode.cli.network.options import NetworkOptions, next_state
 from cyxnode.cli.provider.startup import Startup
 from cyxnode.common import wsl
+from cyxnode.executor.device.sensors import Sensors
+from cyxnode.executor.device.usage import ForeignUsage
 from cyxnode.node.checks.wsl import check_wsl
 from cyxnode.node.network.addresses import advertised_addresses, limited_reach, reach_warnings
 from cyxnode.node.network.interfaces import Interface, usable_addresses
+from cyxnode.node.owner.config import OwnerConfig
+from cyxnode.node.owner.rules import rules_for
 from support.harness.command_line import refused
 
 INTERFACES = [Interface("lo", ("127.0.0.1", "10.255.255.254")), Interface("eth0", ("172.28.54.51",), True)]
@@ -64,6 +68,12 @@ def test_a_saved_when_idle_does_not_stop_the_node(command, home, monkeypatch, ar
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(wsl, "KERNEL_RELEASE", home / "missing")
         command("up", "--when-idle", "5")
-    result = command("up", *arguments)
-    assert result.code == 0
-    assert result.err.startswith("warning: when-idle: WSL2 cannot see")
+    assert command("up", *arguments) == (0, "", "")
+
+
+@pytest.mark.parametrize("minutes", [0, 5, None])
+def test_a_node_with_a_saved_when_idle_stays_paused_for_its_owner(tmp_path, monkeypatch, minutes):
+    monkeypatch.setattr(ForeignUsage, "look", lambda _: (0.0, 0.0))  # Linux sees nothing of a game.
+    rules = rules_for(OwnerConfig(when_idle=minutes, allow_battery=True), tmp_path, [], Sensors())
+    stops = [[stop for rule in rules for stop in rule.check(now_s)] for now_s in (0, 3_600, 7_200)][-1]
+    assert [(stop.needs_owner, "WSL2" in stop.why) for stop in stops] == [(True, True)] * (minutes is not None)
