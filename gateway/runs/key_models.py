@@ -64,8 +64,8 @@ class KeyModels:
         finetunings = await trio.to_thread.run_sync(self._finetunings) if self.runs.records.count() else []
         runs = [run for run in finetunings if _is_named(run, name.source)]
         try:
-            job_log = self._find_job(name.source) if is_owner and not runs else None
-        except LocalError:  # Several jobs have the name.
+            job_log = self._find_job(name) if is_owner and not runs else None
+        except LocalError:  # Several jobs have the name, or it is that of a job's base.
             if (model_id := published_id(home, text)) is None:
                 raise
             return model_id
@@ -87,14 +87,14 @@ class KeyModels:
                 return model_id
         return await self._of_run(run, name)
 
-    def _find_job(self, source: str) -> JobLog | None:
+    def _find_job(self, name: AdapterName) -> JobLog | None:
         """Return the job of this name. The search reads every submission, so it is not repeated for each request."""
         job_index = self.session.job_index
         newest = 0 if job_index.journal is None else last_number(job_index.journal)
-        if self.stored.jobless_names.get(source) == newest:
+        if self.stored.jobless_names.get(name.source) == newest:
             return None
-        if (job_log := find_adapter_job(job_index, source)) is None:
-            self.stored.jobless_names.put(source, newest)
+        if (job_log := find_adapter_job(job_index, name)) is None:
+            self.stored.jobless_names.put(name.source, newest)
         return job_log
 
     async def _of_merged(self, run: StoredRun, name: AdapterName, merged: HostedModel) -> HostedModel:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -56,22 +57,52 @@ def find_job(job_index: JobIndex, source: str) -> JobLog | None:
     return job_log if len(source) >= JOB_PREFIX_MIN_CHARS or job_log.placed.name == source else None
 
 
-def find_adapter_job(job_index: JobIndex, source: str) -> JobLog | None:
+def find_adapter_job(job_index: JobIndex, name: AdapterName) -> JobLog | None:
     """Return the job that a model's name stands for. One that cannot have an adapter counts only by its whole id.
 
     Raises LocalError if the name is ambiguous, unless it clearly means no job with an adapter.
     """
+    source = name.source
+    if name.text == source and (namesakes := job_index.named(source)):
+        _refuse_name_of_base(job_index, namesakes)
     try:
         job_log = find_job(job_index, source)
     except LocalError:
         if (journal := job_index.journal) is None:
             raise
-        namesakes = [read_job_log(journal, number) for number in numbers_of_run(journal, source)]
-        is_id_prefix = not namesakes and len(source) >= JOB_PREFIX_MIN_CHARS
-        if is_id_prefix or any(map(_may_have_adapter, filter(None, namesakes))):
+        job_logs = [read_job_log(journal, number) for number in numbers_of_run(journal, source)]
+        is_id_prefix = not job_logs and len(source) >= JOB_PREFIX_MIN_CHARS
+        if is_id_prefix or any(map(_may_have_adapter, filter(None, job_logs))):
             raise
         return None
     return job_log if job_log is not None and (_may_have_adapter(job_log) or job_index.is_id(source)) else None
+
+
+def _refuse_name_of_base(job_index: JobIndex, namesakes: list[JobLog]) -> None:
+    """Raise LocalError if one of these jobs has its name only because a fine-tuning is named after its base by default.
+
+    Whether a node serves the base now is not asked, since the name must not change its meaning when that node is off.
+    """
+    for job_log in namesakes:
+        if job_log.placed is None or not job_log.placed.adapter:
+            continue
+        name = job_log.placed.name
+        config = msgspec.json.decode(job_log.placed.adapter, type=AdapterPlan).config
+        if name == Path(config.get("base_model_name_or_path") or "").name and not _is_name_chosen(job_index, job_log):
+            job = job_log.name[:ID_SHOWN]
+            fix = (
+                f"give {job} for the fine-tuning; for the base, give {job}:base, or the id of a served model from "
+                "`cyxnode market models`"
+            )
+            raise LocalError(f"{plain(name)} can mean your fine-tuning or its base model", field="model", fix=fix)
+
+
+def _is_name_chosen(job_index: JobIndex, job_log: JobLog) -> bool:
+    if (record := job_index.record(job_log)) is None:
+        return False
+    with closing(record):
+        settings = record.settings()
+    return settings is not None and bool(settings.given.get("run_name"))
 
 
 def _may_have_adapter(job_log: JobLog) -> bool:

@@ -95,8 +95,8 @@ async def find_own_model(session: JobSession, text: str) -> HostedModel | str | 
     name = AdapterName.parse(text)
     is_folder = is_path(text) or _is_adapter(name)
     try:
-        job_log = None if is_folder else find_adapter_job(session.job_index, name.source)
-    except LocalError:  # Several runs have the name, as all fine-tunings of one base do by default.
+        job_log = None if is_folder else find_adapter_job(session.job_index, name)
+    except LocalError:  # Several runs have the name, or it is that of a run's base.
         if (model_id := published_id(home, text)) is None:
             raise
         return model_id
