@@ -87,7 +87,8 @@ class PeerConfig:
     )
     metrics: tuple[str, int] | None = setting(
         None,
-        "Loopback address for /metrics, /health, /ready and a node's dashboard (default for a node: a free port).",
+        "Loopback address for /metrics, /health, /ready and a node's dashboard. Every account on this machine can read "
+        "/metrics there. By default a node takes a free port, on which /metrics needs the dashboard's key.",
         metavar="HOST:PORT",
         parse=lambda text: parse_listen(text, "metrics") if text else None,
         group=Heading.OUTPUT,

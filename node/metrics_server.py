@@ -20,21 +20,25 @@ from ..scheduler.wire.supervision import plain_nursery
 from .metrics import Gauges
 from .status.page.web import LIMITS, loopback_app
 
+_ANY_PORT = ("127.0.0.1", 0)
 _PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 
 
 @asynccontextmanager
 async def open_metrics(
-    listen: tuple[str, int] | None, gauges: Gauges, extra_routes: Sequence[Route] = ()
+    listen: tuple[str, int] | None, gauges: Gauges, extra_routes: Sequence[Route] = (), key: str = ""
 ) -> AsyncIterator[str]:
     """Serve the three monitoring paths and `extra_routes` while the context is open, and yield the URL.
 
-    If `listen` is None, nothing is served and the URL is empty. Raises LocalError if the address is not loopback or
-    cannot be bound.
+    `extra_routes` need `key`. So does `/metrics`, unless the owner has opened a port for it with `listen`. Without
+    `listen`, a free port is used if there is a key, and otherwise nothing is served and the URL is empty. Raises
+    LocalError if the address is not loopback or cannot be bound.
     """
-    if listen is None:
+    if listen is None and not key:
         yield ""
         return
+    open_paths = ["/health", "/ready", *(["/metrics"] if listen else [])]
+    listen = listen or _ANY_PORT
     if not is_loopback(listen[0]):
         fix = "use 127.0.0.1, and a proxy with a password for other machines"
         raise LocalError(f"{listen[0]!r} is not loopback, and the port has no password", field="metrics", fix=fix)
@@ -51,7 +55,8 @@ async def open_metrics(
         cause = gauges.not_ready()
         return PlainTextResponse(f"not ready: {cause}\n", 503) if cause else PlainTextResponse("ready\n")
 
-    app = loopback_app([Route("/metrics", metrics), Route("/health", health), Route("/ready", ready), *extra_routes])
+    routes = [Route("/metrics", metrics), Route("/health", health), Route("/ready", ready), *extra_routes]
+    app = loopback_app(routes, key, open_paths)
     listeners = await open_listeners(*listen, field="metrics")
     async with plain_nursery() as nursery:
         nursery.start_soon(serve_asgi, app, listeners, LIMITS)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from starlette.requests import Request
 from starlette.responses import Response
+from starlette.routing import Route
 
 from ..bootstrap.discovery import Discovery
 from ..client.compose import Endpoints, as_measured_transport
@@ -25,11 +26,9 @@ from .status.home import HomeReader
 from .status.key_file import ensure_key
 from .status.network import NetworkWatcher
 from .status.node import NodeObserver
-from .status.page.web import dashboard_routes, json_response, keyed_route
+from .status.page.web import dashboard_routes, json_response
 from .status.record import EarningsRecord
 from .status.running import NODE_PATH, publish_url
-
-ANY_PORT = ("127.0.0.1", 0)
 
 
 @asynccontextmanager
@@ -44,7 +43,7 @@ async def open_monitor(
 ) -> AsyncIterator[tuple[NodeObserver, str]]:
     """Monitor `node` while the context is open, and yield its observer and the URL of its dashboard and metrics.
 
-    If `listen` is None, a free loopback port is used.
+    If `listen` is None, a free loopback port is used, on which the metrics need the dashboard's key.
     """
     context = node.party
     async with open_http_rpc(endpoints.rpc, endpoints.policy) as rpc, plain_nursery() as nursery:
@@ -65,9 +64,8 @@ async def open_monitor(
         gauges = Gauges(
             as_measured_transport(context.wire.transport), node.presence, node, discovery, read_machine, observer
         )
-        key = ensure_key(folder)
-        routes = [*dashboard_routes(reader, key), keyed_route(NODE_PATH, report, key)]
-        async with open_metrics(listen or ANY_PORT, gauges, routes) as url:
+        routes = [*dashboard_routes(reader), Route(NODE_PATH, report)]
+        async with open_metrics(listen, gauges, routes, ensure_key(folder)) as url:
             with publish_url(folder, url):
                 yield observer, url
         nursery.cancel_scope.cancel()

@@ -82,7 +82,7 @@ def dashboard(
         key_file = (home / KEY_FILE).absolute()
         async with trio.open_nursery() as nursery:
             watcher = NetworkWatcher(home, rpc, program, bootstrap)
-            app = loopback_app(dashboard_routes(HomeReader(home, nursery, rpc, program, network=watcher), key))
+            app = loopback_app(dashboard_routes(HomeReader(home, nursery, rpc, program, network=watcher)), key)
             nursery.start_soon(serve_asgi, app, listeners, LIMITS)
             text = f"dashboard {address_text(url, key, key_file)}\n  Ctrl-C stops it"
             print_ready(as_json, text, url=url, key_file=str(key_file))

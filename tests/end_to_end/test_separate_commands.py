@@ -251,7 +251,9 @@ def assert_all_views_agree(network: Network, end: dict[str, Any]) -> None:
         wallet = wallets[one["name"]]
         assert sums["earned_micro_cyx"] == wallet["purse"]["balance_micro_cyx"]
         assert sums == wallet["earnings"]["lifetime"] and one["running"] and one["running"]["slots"]
-        metrics = httpx2.get(f"{node_url(network.home / one['name'])}/metrics", trust_env=False, timeout=HANG_S).text
+        folder = network.home / one["name"]
+        headers = {"x-api-key": read_key(folder)}
+        metrics = httpx2.get(f"{node_url(folder)}/metrics", headers=headers, trust_env=False, timeout=HANG_S).text
         assert float(re.findall(r"\ncyxnode_earned_micro_cyx (.*)", metrics)[0]) == sums["earned_micro_cyx"]
     rows = [job for job in status["jobs"] if job["job_id"] == end["job_id"]]
     assert sorted(job["role"] for job in rows) == ["bought", "judged", "judged", "judged", "worked"]

@@ -53,7 +53,7 @@ class Surface(dict):
                 }
                 self[f"python cyxnode.{name} > is caught as"] = caught
         self.update({f"job setting {alias}": {"stands for": setting} for alias, setting in SYNONYMS.items()})
-        self.update({f"dashboard GET {route.path}": {} for route in dashboard_routes(MagicMock(), "key")})
+        self.update({f"dashboard GET {route.path}": {} for route in dashboard_routes(MagicMock())})
         self._add_keys("status", Status)
         self._add_routes()
         self.update({f"metric {name}": {"kind": m.kind, "labels": sorted(m.labels)} for name, m in METRICS.items()})

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 
 import msgspec
@@ -20,7 +20,7 @@ from starlette.datastructures import Headers
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
-from starlette.routing import Route
+from starlette.routing import Match, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from ....common.http_server import HttpLimits
@@ -115,6 +115,8 @@ async def licenses(_: Request) -> Response:
 
 
 ASSET_ROUTES = (Route(ASSETS_PREFIX + "{name}", asset), Route(LICENSES_PATH, licenses))
+_PAGE_PATHS = ("/", ACCESS_PATH, *(route.path for route in ASSET_ROUTES))
+_HAS_KEY = "cyxnode.has_key"  # in a request's scope
 
 
 def is_page_file(path: str) -> bool:
@@ -134,32 +136,23 @@ def jobs_limit(request: Request) -> int:
     return int(text)
 
 
-def dashboard_routes(reader: HomeReader, key: str) -> list[Route]:
-    async def access(request: Request) -> Response:
-        return json_response({"is_valid": _has_key(request, key)})
-
-    status = keyed_route(STATUS_PATH, partial(_status, reader), key)
-    return [Route("/", index), status, Route(ACCESS_PATH, access), *ASSET_ROUTES]
+def dashboard_routes(reader: HomeReader) -> list[Route]:
+    """Return the dashboard's routes, for `loopback_app`, which checks the key."""
+    status = Route(STATUS_PATH, partial(_status, reader))
+    return [Route("/", index), status, Route(ACCESS_PATH, _access), *ASSET_ROUTES]
 
 
-def keyed_route(path: str, endpoint: Callable[[Request], Awaitable[Response]], key: str) -> Route:
-    """Return a route that answers only the requests that carry `key`."""
-
-    async def guarded(request: Request) -> Response:
-        if _has_key(request, key):
-            return await endpoint(request)
-        return PlainTextResponse(f"send the key in the file {KEY_FILE} as a bearer token\n", 401, headers=HEADERS)
-
-    return Route(path, guarded)
+def _has_key(headers: Headers, key: str) -> bool:
+    secret = headers.get("authorization", "").removeprefix("Bearer ").strip()
+    return bool(key) and secrets.compare_digest((secret or headers.get("x-api-key", "")).encode(), key.encode())
 
 
-def _has_key(request: Request, key: str) -> bool:
-    secret = request.headers.get("authorization", "").removeprefix("Bearer ").strip()
-    return secrets.compare_digest((secret or request.headers.get("x-api-key", "")).encode(), key.encode())
+def loopback_app(routes: Sequence[Route], key: str, open_paths: Collection[str] = ()) -> ASGIApp:
+    """Return an application that serves `routes` only to this machine's own programs and pages.
 
-
-def loopback_app(routes: Sequence[Route]) -> ASGIApp:
-    """Return an application that serves `routes` only to this machine's own programs and pages."""
+    Every route needs `key`, except the page's own and those of `open_paths`. An empty key admits nobody.
+    """
+    keyed_routes = [route for route in routes if route.path not in (*_PAGE_PATHS, *open_paths)]
     paths = ", ".join(route.path for route in routes if route not in ASSET_ROUTES)
 
     async def not_found(*_: object) -> Response:
@@ -172,10 +165,19 @@ def loopback_app(routes: Sequence[Route]) -> ASGIApp:
             return await send({"type": "websocket.close"})
         headers = Headers(scope=scope)
         reason = refusal_reason(headers.get("host", ""), headers.get("origin", ""))
-        handler = PlainTextResponse(f"{reason}\n", 403) if reason else app
+        scope[_HAS_KEY] = _has_key(headers, key)
+        handler: ASGIApp = app
+        if reason:
+            handler = PlainTextResponse(f"{reason}\n", 403)
+        elif not scope[_HAS_KEY] and any(route.matches(scope)[0] is Match.FULL for route in keyed_routes):
+            handler = PlainTextResponse(f"send the key in the file {KEY_FILE} as a bearer token\n", 401, HEADERS)
         await handler(scope, receive, send)
 
     return guarded
+
+
+async def _access(request: Request) -> Response:
+    return json_response({"is_valid": request.scope[_HAS_KEY]})
 
 
 async def _status(reader: HomeReader, request: Request) -> Response:

@@ -103,10 +103,10 @@ async def test_a_batch_does_not_reach_the_group(tmp_path, autojump_clock):
 
 async def test_a_dashboards_port_has_no_route_that_changes_anything(tmp_path, autojump_clock):
     async with opened_with_stopped_clock(tmp_path / "buyer", autojump_clock) as world:
-        routes = dashboard_routes(HomeReader(tmp_path), "key")
+        routes = dashboard_routes(HomeReader(tmp_path))
         assert {method for method, _ in requests_of(routes)} == {"GET", "HEAD"}
         requests = set(requests_of(inner_app(gateway(world.context)).routes)) - set(requests_of(routes))
-        client = client_of(loopback_app(routes), world.context.keys.add("owner", sees_all=True))
+        client = client_of(loopback_app(routes, "key"), world.context.keys.add("owner", sees_all=True))
         await assert_refused(client, requests, 404)
 
 

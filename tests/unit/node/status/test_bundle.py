@@ -55,7 +55,7 @@ def builds(monkeypatch):
 
 @pytest.fixture
 def client(tmp_path):
-    app = web.loopback_app(web.dashboard_routes(HomeReader(tmp_path / "home"), "key"))
+    app = web.loopback_app(web.dashboard_routes(HomeReader(tmp_path / "home")), "key")
     return httpx2.AsyncClient(
         transport=httpx2.ASGITransport(app), base_url="http://127.0.0.1:1", headers={"x-api-key": "key"}
     )

@@ -64,7 +64,7 @@ async def test_a_damaged_record_is_named_and_hides_nothing_else(home):
 
 
 async def test_only_this_machine_and_its_own_pages_are_served(home):
-    transport = httpx2.ASGITransport(loopback_app(dashboard_routes(HomeReader(home), "key")))
+    transport = httpx2.ASGITransport(loopback_app(dashboard_routes(HomeReader(home)), "key"))
     async with httpx2.AsyncClient(
         transport=transport, base_url="http://127.0.0.1:1", headers={"x-api-key": "key"}
     ) as client:
