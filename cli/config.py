@@ -19,7 +19,7 @@ from ..common.text import aligned, plain
 from ..ledger.client.endpoint import REDACTED, redact_url
 from ..protocol.errors import LocalError
 from .linux_only import LinuxOnlyCommand
-from .options.configured import FileValue, config_for, file_values
+from .options.configured import FileValue, check_tables, config_for, file_values
 from .options.settings import home_option
 
 _SECRET_KEY = re.compile(r"(^|_)(token|secret|password|api_key)$")
@@ -60,6 +60,8 @@ def show(ctx: click.Context, words: tuple[str, ...], home: Path, as_json: bool) 
     command, path, arguments = _find_command(ctx.find_root(), words)
     if ctx.get_parameter_source("home") is ParameterSource.COMMANDLINE and _has_parameter(command, "home"):
         arguments = ["--home", str(home), *arguments]
+    home_config = config_for(home, path, None)
+    check_tables(ctx, home_config, home_config.tables)
     settings = list(resolve(command, path, arguments, home))
     if as_json:
         entries = {

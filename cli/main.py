@@ -174,7 +174,7 @@ def cli(ctx: click.Context, log_level: str, log_format: str, prices: bool) -> No
 
         request_prices(ctx)
     config = load_config(default_home())
-    check_tables(config, COMMANDS)
+    check_tables(ctx, config)
     ctx.ensure_object(dict)["home"] = default_home()
     follow_moves(default_home(), config.network.get("rpc", ""))
     name = ctx.invoked_subcommand

@@ -24,6 +24,7 @@ NOT_SAVED = {
     "reset",
     "skip_checks",
     "keep_stake",
+    "switch",
     "wait",
     "scripts_from",
     "no_scripts_from",

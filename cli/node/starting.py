@@ -7,11 +7,13 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import ExitStack, suppress
+from functools import partial
 from typing import Any
 
 import click
 import trio
 
+from ...client.network.chain_check import NetworkUnreachable
 from ...client.profile import Profile
 from ...common.text import plain
 from ...ledger.client.routes import token_of
@@ -20,6 +22,7 @@ from ...p2p.limits.transport import STOP_TIMEOUT_S
 from ...protocol.errors import (
     CauseCode,
     ChainUnreachable,
+    CyxError,
     NetworkReplaced,
     RpcRefused,
     TransactionUnknown,
@@ -38,11 +41,18 @@ class StartLoop:
 
     It waits on a private chain, with `--wait`, and as a service. Elsewhere a user who has mistyped an address gets the
     error at once. `settings` go into the node's process record. They are None if this process only prepares a service,
-    and so must not take the node's lock.
+    and so must not take the node's lock. `find_outage` tells whether the outage lasts, and by default asks the chain.
     """
 
     def __init__(
-        self, options: NodeConfig, settings: Mapping[str, Any] | None, *, is_service: bool, is_local: bool = False
+        self,
+        options: NodeConfig,
+        settings: Mapping[str, Any] | None,
+        *,
+        is_service: bool,
+        is_local: bool = False,
+        find_outage: Callable[[], Awaitable[CyxError | None]] | None = None,
+        deadline_s: float | None = None,
     ) -> None:
         self._options = options
         self._settings = settings
@@ -50,18 +60,23 @@ class StartLoop:
         self._waits = not is_local and (is_private or is_service or options.wait_s is not None)
         self._lock = ExitStack()
         self._process: NodeProcess | None = None
-        self._deadline_s: float | None = None  # set by the first outage
+        self._find_outage = find_outage or partial(_find_outage, options.profile)
+        self.deadline_s = deadline_s  # set by the first outage
         self._stop = trio.Event()
 
-    def run(self, start: Callable[[], None]) -> bool:
+    def run(self, start: Callable[[], None], outage: BaseException | None = None) -> bool:
         """Call `start` until it returns. Return False if the process is stopped during an outage.
 
-        Raises the outage's error after `--wait`, and NetworkReplaced as soon as another network answers.
+        `outage` is one that has already begun. Raises the outage's error after `--wait`, and NetworkReplaced as soon as
+        another network answers.
         """
+        if outage is not None and not self._waits:
+            raise outage
         with self._lock:
-            while (outage := self._attempt(start)) is not None:
+            while (outage := outage or self._attempt(start)) is not None:
                 if self._stop.is_set() or not self._wait(outage):
                     return False
+                outage = None
         return True
 
     def run_node(self, main: Callable[[trio.Event], Awaitable[None]]) -> None:
@@ -77,9 +92,9 @@ class StartLoop:
             with trio.move_on_after(PROVIDER_POLL_S):
                 await has_started.wait()
             if has_started.is_set():
-                self._deadline_s = None
+                self.deadline_s = None
                 return
-            if (outage := await _find_outage(self._options.profile)) is not None and not has_started.is_set():
+            if (outage := await self._find_outage()) is not None and not has_started.is_set():
                 raise outage
 
     def _attempt(self, start: Callable[[], None]) -> BaseException | None:
@@ -95,14 +110,16 @@ class StartLoop:
     def _is_outage(self, error: BaseException) -> bool:
         if isinstance(error, TransactionUnknown):  # Another attempt could stake twice, so the money must be free.
             return self._options.faucet
+        if isinstance(error, NetworkUnreachable):
+            return error.is_outage
         return isinstance(error, TransientError) and not isinstance(error, NetworkReplaced | RpcRefused)
 
     def _wait(self, outage: BaseException) -> bool:
         """Wait until the chain answers. Return False if the process is stopped first."""
         wait_s = self._options.wait_s
-        if self._deadline_s is None:
-            self._deadline_s = time.monotonic() + (math.inf if wait_s is None else wait_s)
-        if (remaining_s := self._deadline_s - time.monotonic()) <= 0:
+        if self.deadline_s is None:
+            self.deadline_s = time.monotonic() + (math.inf if wait_s is None else wait_s)
+        if (remaining_s := self.deadline_s - time.monotonic()) <= 0:
             raise outage
         cause = self._describe(outage)
         process = None if self._settings is None else self._claim()
@@ -112,14 +129,14 @@ class StartLoop:
             nonlocal is_back
             while not is_back:
                 await trio.sleep(min(PROVIDER_POLL_S, remaining_s / 2))
-                error = await _find_outage(self._options.profile)
+                error = await self._find_outage()
                 is_back = error is None or isinstance(error, NetworkReplaced)  # The next attempt reports that.
             scope.cancel()
 
         async def wait(stop: trio.Event) -> None:
             if process is not None:
                 process.enter("starting", {"waiting": cause})
-            report_wait(self._options, cause)
+            report_wait(self._options, cause, is_off=_is_network_off(outage))
             with trio.move_on_after(remaining_s) as scope:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(poll, scope)
@@ -138,8 +155,10 @@ class StartLoop:
     def _describe(self, outage: BaseException) -> str:
         from ...client.network.outage import joined_policy
 
+        if isinstance(outage, NetworkUnreachable):
+            return plain(outage.message)
         policy = joined_policy(self._options.profile.home, self._options.profile.rpc)
-        return plain(policy.chain_outage if policy.is_group else str(outage))
+        return plain(policy.chain_outage if policy.is_group and _is_network_off(outage) else str(outage))
 
     def _claim(self) -> NodeProcess:
         """Take the node's lock, and keep it between attempts. Raises NodeIsRunning if another process has it."""
@@ -164,11 +183,20 @@ class StartLoop:
         )
 
 
-def report_wait(options: NodeConfig, cause: str) -> None:
-    """Say that the node waits for its chain."""
-    click.echo(f"waiting: {cause}; the node starts when it is back", err=True)
+def _is_network_off(outage: BaseException) -> bool:
+    return isinstance(outage, ChainUnreachable | NetworkUnreachable) and not isinstance(outage, TransactionUnknown)
+
+
+def report_wait(options: NodeConfig, cause: str, *, is_off: bool) -> None:
+    """Say what the node waits for. `is_off` says that its network does not answer."""
+    click.echo(f"waiting: {cause}; the node {'starts when it is back' if is_off else 'tries again'}", err=True)
     if options.as_json:
-        fields = {"ready": False, "waiting": cause, "cause_codes": [CauseCode.NO_CHAIN], "wait_s": options.wait_s}
+        fields = {
+            "ready": False,
+            "waiting": cause,
+            "cause_codes": [CauseCode.NO_CHAIN] * is_off,
+            "wait_s": options.wait_s,
+        }
         # A program that gives no --wait takes the first line of standard output for the ready line.
         click.echo(json.dumps(fields), err=options.wait_s is None)
 

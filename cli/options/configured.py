@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import difflib
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 from functools import partial
@@ -38,8 +38,11 @@ from .wait import WaitOption
 if TYPE_CHECKING:
     from ...client.network.joining import JoinResult
 
+_MISSPELLING_RATIO_MIN = 0.7  # At difflib's 0.6, "train" would be a misspelt "chain".
 _SELECTED = "cyxnode.selected"
 DISPLAY_NAME = "cyxnode.display_name"  # in the context's `meta`: the name under which an invite enrols the home
+SWITCH = "cyxnode.switch"  # in the context's `meta`: whether an invite may replace the home's network
+JOIN_OUTAGE = "cyxnode.join_outage"  # in the context's `meta`: the invite that `up` has yet to join, and the error
 ENTRY_PEERS = "cyxnode.entry_peers"  # in the context's `meta`: --bootstrap, and whether other flags name the chain
 JOIN_RESULT = "cyxnode.join_result"  # in the context's `meta`, if the command was given an invite
 
@@ -84,9 +87,7 @@ def select_settings(ctx: click.Context, parameter: click.Parameter, value: Any) 
     if is_joining or home != default_home() or path in (UP, DOWN):
         reset_pending = any(param.name == "reset" and "reset" not in selected for param in ctx.command.params)
         config = config_for(home, path, None if reset_pending or selected.get("reset") else selected.get("name"))
-        root = ctx.find_root()
-        assert isinstance(root.command, click.Group)
-        check_tables(config, root.command.list_commands(root))
+        check_tables(ctx, config, path[:1])
         ctx.default_map = default_map(config, ctx.command, path)
         ctx.ensure_object(dict)["home"] = home
         follow_moves(home, config.network.get("rpc", ""))
@@ -94,17 +95,31 @@ def select_settings(ctx: click.Context, parameter: click.Parameter, value: Any) 
 
 
 def _join(ctx: click.Context, home: Path, invites: Sequence[Path]) -> None:
-    from ...client.network.joining import join_network, join_through_bootstrap
+    from ...client.network.chain_check import NetworkUnreachable
+    from ...client.network.joining import join_through_bootstrap
     from ...ledger.client.first_use import on_first_use
 
     def warn_later(text: str) -> None:
         ctx.find_root().with_resource(on_first_use(lambda: warn(text)))
 
     for invite in invites:
-        _report(ctx, join_network(home, invite, display_name=ctx.meta.get(DISPLAY_NAME, "")))
+        try:
+            join_invite(ctx, home, invite)
+        except NetworkUnreachable as error:
+            if command_path(ctx) != UP or not error.is_outage:
+                raise
+            ctx.meta[JOIN_OUTAGE] = invite, error  # The options that say how to wait are not parsed yet.
     addresses, has_own_chain = ctx.meta.pop(ENTRY_PEERS, ((), False))
     if addresses and (result := join_through_bootstrap(home, addresses, has_own_chain=has_own_chain, warn=warn_later)):
         _report(ctx, result)
+
+
+def join_invite(ctx: click.Context, home: Path, invite: Path) -> None:
+    """Join the network of a command's invite, and say so if it is new. Raises LocalError."""
+    from ...client.network.joining import join_network
+
+    display_name = ctx.meta.get(DISPLAY_NAME, "")
+    _report(ctx, join_network(home, invite, display_name=display_name, switch=ctx.meta.get(SWITCH, False)))
 
 
 def _report(ctx: click.Context, result: JoinResult) -> None:
@@ -121,12 +136,20 @@ def command_path(ctx: click.Context) -> tuple[str, ...]:
     return () if ctx.parent is None else (*command_path(ctx.parent), ctx.info_name or "")
 
 
-def check_tables(config: HomeConfig, commands: Iterable[str]) -> None:
-    """Raise LocalError for a top-level key that is neither a shared setting nor a command."""
-    valid_keys = {key_of(name) for name in commands}
-    for name in config.tables:
-        if name not in valid_keys:
-            raise _unknown_key_error(name, CONFIG_FILE, valid_keys | {*SHARED_KEYS})
+def check_tables(ctx: click.Context, config: HomeConfig, checked_commands: Iterable[str] = ()) -> None:
+    """Raise LocalError for a top-level key that is neither a shared setting nor a command.
+
+    The tables of `checked_commands` are checked too, with those of their subcommands.
+    """
+    root = ctx.find_root()
+    assert isinstance(root.command, click.Group)
+    commands = {key_of(name): name for name in root.command.list_commands(root)}
+    for key in config.tables:
+        if key not in commands:
+            raise _unknown_key_error(key, (), CONFIG_FILE, {*commands, *SHARED_KEYS})
+    for name in (commands[key_of(key)] for key in checked_commands):
+        if (command := root.command.get_command(root, name)) is not None:
+            default_map(config, command, (name,))
 
 
 def default_map(config: HomeConfig, command: click.Command, path: Sequence[str]) -> dict[str, Any]:
@@ -144,9 +167,7 @@ def default_map(config: HomeConfig, command: click.Command, path: Sequence[str])
 
 def file_values(config: HomeConfig, command: click.Command, path: Sequence[str]) -> dict[str, FileValue]:
     """Return the values that the settings files give a command's options, keyed by option name."""
-    options = [
-        param for param in command.params if isinstance(param, click.Option) and not isinstance(param, FormerOption)
-    ]
+    options = _options(command)
     by_key = {key: param for param in options for key in _keys(param)}
     subcommand_keys = {key_of(name) for name in _subcommands(command)}
     values: dict[str, FileValue] = {}
@@ -165,13 +186,19 @@ def file_values(config: HomeConfig, command: click.Command, path: Sequence[str])
                 if tuple(path) == DOWN and layer.table != DOWN:
                     continue
                 valid_keys = subcommand_keys | {_keys(param)[0] for param in options if not param.hidden}
-                raise _unknown_key_error(key, f"[{'.'.join(layer.table)}] of {layer.file.name}", valid_keys)
+                raise _unknown_key_error(key, layer.table, layer.file.name, valid_keys)
             if (earlier := values.get(option.name)) is None:
                 values[option.name] = FileValue(_as_typed(option, value, key, layer), layer)
             elif earlier.layer is layer:
                 fix = f"keep only {_keys(option)[0]}"
                 raise LocalError(f"{layer} sets {option.opts[0]} under two names", field="config", fix=fix)
     return values
+
+
+def _options(command: click.Command) -> list[click.Option]:
+    return [
+        param for param in command.params if isinstance(param, click.Option) and not isinstance(param, FormerOption)
+    ]
 
 
 def _subcommands(command: click.Command) -> dict[str, click.Command]:
@@ -205,7 +232,29 @@ def _as_typed(option: click.Option, value: Any, key: str, layer: ConfigLayer) ->
     return value if isinstance(value, bool) else texts[0]
 
 
-def _unknown_key_error(name: str, location: str, valid_keys: Iterable[str]) -> LocalError:
-    suggestions = difflib.get_close_matches(name, valid_keys, n=1)
-    fix = f"write {suggestions[0]}" if suggestions else shortened(f"use one of {', '.join(sorted(valid_keys))}", 200)
-    return LocalError(f"unknown key {name!r} in {location}", field="config", fix=fix)
+def _unknown_key_error(key: str, table: tuple[str, ...], file_name: str, valid_keys: Iterable[str]) -> LocalError:
+    """Name the tables below `table` in which the key belongs, or else the key that it may be a misspelling of."""
+    commands = list(_commands_below(table)) if file_name == CONFIG_FILE else []
+    namesakes = [path for path, _ in commands if key_of(path[-1]) == key]
+    owners = [path for path, command in commands if any(key in _keys(option) for option in _options(command))]
+    if places := [f"[{'.'.join(path)}]" for path in sorted(namesakes or owners)]:
+        fix = f"{'write' if namesakes else 'move it to'} {' or '.join(places)}"
+    elif suggestions := difflib.get_close_matches(key, valid_keys, n=1, cutoff=_MISSPELLING_RATIO_MIN):
+        fix = f"write {suggestions[0]}"
+    else:
+        fix = f"use one of {', '.join(sorted(valid_keys))}"
+    location = f"[{'.'.join(table)}] of {file_name}" if table else file_name
+    return LocalError(f"unknown key {key!r} in {location}", field="config", fix=shortened(fix, 200))
+
+
+def _commands_below(
+    table: tuple[str, ...], path: tuple[str, ...] = (), group: click.Command | None = None
+) -> Iterator[tuple[tuple[str, ...], click.Command]]:
+    """Yield the commands whose tables lie below `table`, with their paths. This imports them."""
+    root = click.get_current_context().find_root()
+    if isinstance(group := group or root.command, click.Group):
+        for name in table[len(path) : len(path) + 1] or group.list_commands(root):
+            if (command := group.get_command(root, name)) is not None:
+                if len(path) >= len(table):
+                    yield (*path, name), command
+                yield from _commands_below(table, (*path, name), command)

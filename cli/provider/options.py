@@ -53,6 +53,7 @@ class UpConfig(NodeConfig):
         is_eager=True,
         callback=select_settings,
     )
+    switch: bool = setting(False, "Join INVITE as `network join --switch` does.", env=False, hidden=True)
     keep_stake: bool = setting(False, "Start with the stake that there is, and add none.", env=False, hidden=True)
 
 

@@ -60,9 +60,14 @@ MARKET_WAIT_S = 5.0
 
 
 class Startup:
-    """Sets a node up and starts it. Each step may update `options` and the saved choices."""
+    """Sets a node up and starts it. Each step may update `options` and the saved choices.
 
-    def __init__(self, ctx: click.Context, options: UpConfig, saved: SavedChoices) -> None:
+    `deadline_s` is when `--wait` ends, if the command has already waited.
+    """
+
+    def __init__(
+        self, ctx: click.Context, options: UpConfig, saved: SavedChoices, deadline_s: float | None = None
+    ) -> None:
         self.options = options
         self.saved = saved
         self._ctx = ctx
@@ -77,7 +82,9 @@ class Startup:
         self._is_agreed = False
         self._is_service = options.keep_stake or is_service()
         settings = None if options.service else settings_in_force(ctx, self._folder, self._is_chosen)
-        self._loop = StartLoop(options, settings, is_service=self._is_service, is_local=options.local)
+        self._loop = StartLoop(
+            options, settings, is_service=self._is_service, is_local=options.local, deadline_s=deadline_s
+        )
 
     def run(self) -> None:
         """Set the node up, then run it here or hand it to systemd."""

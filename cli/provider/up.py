@@ -25,32 +25,45 @@ from ...protocol.errors import LocalError
 from ..node.extension import RunOptions
 from ..node.settings import options_given
 from ..node.wsl import check_when_idle
-from ..options.configured import DISPLAY_NAME, select_settings
+from ..options.configured import DISPLAY_NAME, JOIN_OUTAGE, SWITCH, join_invite, select_settings
 from ..options.lingering import check_linger
 from .extension import UpSteps
+from .first_join import join_when_back
 from .options import UpConfig, limit_choices, with_added_hosts
 from .running import change_running_node, report_already_running, update_service
 from .startup import Startup
 
 HARDWARE_KEYS = {"device", "instructions", "slots", "threads", "ray"}  # after a change, the price is proposed again
+_ARGUMENTS = "cyxnode.up_arguments"  # in the context's `meta`
+_DEADLINE = "cyxnode.up_deadline"  # in the context's `meta`: when the --wait that has begun before a late join ends
 
 
 class _InviteArgument(click.Argument):
-    """Passes --display-name on to the enrolment, which happens before click has processed that option."""
+    """Passes --display-name and --switch on to the join, which happens before click has processed those options."""
 
     def handle_parse_result(
         self, ctx: click.Context, opts: Mapping[str, Any], args: list[str]
     ) -> tuple[Any, list[str]]:
         if isinstance(display_name := opts.get("display_name"), str):
             ctx.meta[DISPLAY_NAME] = display_name
+        ctx.meta[SWITCH] = opts.get("switch") is True
         return super().handle_parse_result(ctx, opts, args)
 
 
+class _UpCommand(click.Command):
+    """Keeps its arguments, which are parsed again after a late join, since the network supplies defaults."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        ctx.meta[_ARGUMENTS] = list(args)
+        return super().parse_args(ctx, args)
+
+
 @click.command(
+    cls=_UpCommand,
     epilog="The proposed price is the median per FLOP of the live nodes with the same kind of device. Since they can "
     "announce any price, it stays within a factor of ten of a reference. That reference is 0.02 CYX per second for "
     "5 GFLOP/s, and at most 0.4 for a GPU. The price is kept until you change --device, --instructions, --slots, "
-    "--threads or --ray."
+    "--threads or --ray.",
 )
 @click.argument(
     "invite_file",
@@ -72,6 +85,8 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
     running, it takes --hours and the options about scripts, and any other change is an error. Stop it with
     `cyxnode down`.
     """
+    if JOIN_OUTAGE in ctx.meta:
+        return _join_and_repeat(ctx, options)
     options = with_added_hosts(options)
     profile = options.profile
     folder = identity_folder(profile.home, profile.name)
@@ -101,10 +116,24 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
         raise LocalError(message, field="rate", fix="add --rate with a price for the CPU, such as 0.02")
     saved.chosen |= explicit_options | limit_choices(options, explicit_options)
     try:
-        Startup(ctx, options, saved).run()
+        Startup(ctx, options, saved, ctx.meta.get(_DEADLINE)).run()
     except NodeIsRunning:  # another `up` was quicker
         if not _use_running_node(ctx, options, folder):
             raise
+
+
+def _join_and_repeat(ctx: click.Context, options: UpConfig) -> None:
+    """Wait for the invite's network, join it, and then run the command with that network's settings."""
+    invite, outage = ctx.meta.pop(JOIN_OUTAGE)
+    if options.service:
+        require_systemd()
+    loop = join_when_back(ctx, options, outage, partial(join_invite, ctx, options.profile.home, invite))
+    if loop is not None:
+        ctx.meta[_DEADLINE] = loop.deadline_s
+        with ctx.command.make_context(ctx.info_name, ctx.meta[_ARGUMENTS], ctx.parent) as joined_ctx:
+            ctx.command.invoke(joined_ctx)
+    elif options.service:
+        raise click.Abort
 
 
 def _use_running_node(ctx: click.Context, options: UpConfig, folder: Path) -> bool:

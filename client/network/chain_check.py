@@ -35,11 +35,16 @@ async def verify_on_chain(invite: Invite) -> ProgramCode:
 
 
 class NetworkUnreachable(LocalError):
-    """The chain or the bootstrap node that an invite names does not answer."""
+    """The chain or the bootstrap node that an invite names does not answer.
+
+    `is_outage` says that waiting can help, which it cannot if the server refuses or belongs to another network.
+    """
 
     exit_code = ChainUnreachable.exit_code
 
     def __init__(self, invite: Invite, cause: Exception | str) -> None:
+        self.invite = invite
+        self.is_outage = not isinstance(cause, NetworkReplaced | RpcRefused)
         fix = "check your connection, and ask the operator whether the network is running and its ports are open"
         if isinstance(cause, NetworkReplaced):
             cause = cause.message

@@ -223,13 +223,11 @@ class _Joining:
         enrolment = code = None
         own_token = "" if self.get_token is None else self.get_token()
         if self.verify:
-            enrolment = _run(partial(_enrol, home, invite, self.display_name))
+            enrolment, code = _run(
+                partial(contact_network, home, invite, self.display_name, settings.record, own_token)
+            )
             if enrolment is not None:
                 own_token = enrolment.token
-            token = own_token or invite_token(invite)
-            code = _run(
-                partial(verify_on_chain, with_chain_token(view_to_verify(home, invite, settings.record), token))
-            )
             if is_new and code.release is None and not self.accept_unknown_program:
                 raise self._unknown_program_error(invite, code)
         replace_membership(home, invite, settings.raw, own_token)
@@ -264,19 +262,30 @@ def _run(function: Callable[[], Awaitable[T]]) -> T:
         return thread.submit(trio.run, function).result()
 
 
-async def _enrol(home: Path, invite: Invite, display_name: str) -> Enrolment | None:
-    """Enrol the home, if the network has a member list. A failure is an error only if that list is closed."""
+async def contact_network(
+    home: Path, invite: Invite, display_name: str, record: AddressRecord | None = None, own_token: str = ""
+) -> tuple[Enrolment | None, ProgramCode]:
+    """Enrol the home if the network has a member list, and verify the invite against its chain. Raises LocalError.
+
+    A failed enrolment is an error only if that list is closed. The chain is asked even if the bootstrap node is silent,
+    since only the chain can tell that another network has taken the address.
+    """
+    enrolment = silence = None
     try:
         if invite_token(invite):
-            return await request_enrolment(home, invite, display_name)
+            enrolment = await request_enrolment(home, invite, display_name)
+            own_token = enrolment.token
     except TransientError as error:
-        if invite.token:
-            raise NetworkUnreachable(invite, f"its bootstrap node does not answer: {error}") from None
+        silence = error
     except RemoteError as error:
         if invite.token:
             text = f'the network "{invite.name}" did not enrol this home: {error}'
             raise LocalError(text, field="invite", fix="tell its operator") from None
-    return None
+    token = own_token or invite_token(invite)
+    code = await verify_on_chain(with_chain_token(view_to_verify(home, invite, record), token))
+    if silence is not None and invite.token:
+        raise NetworkUnreachable(invite, f"its bootstrap node does not answer: {silence}")
+    return enrolment, code
 
 
 def _refuse_other_network(home: Path, source: str, invite: Invite, current: Invite | None) -> None:

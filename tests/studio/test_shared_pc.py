@@ -120,3 +120,27 @@ def test_a_removal_ends_the_members_run_and_leaves_no_trace(tmp_path, page, foun
             choose_network(page, studio, "Start the group")
             page.get_by_text("Robert").first.wait_for()
             assert read_setup(studio)["stage"] == "founder"
+
+
+def test_a_first_join_that_shares_waits_for_the_founder_across_a_restart(tmp_path, page, founder):
+    with founder() as chain:
+        ready_line(chain)
+        chain.terminate()
+        chain.wait(HANG_S)
+    with Studio(tmp_path / "member") as studio:
+        page.goto(studio.link("/group"))
+        page.get_by_role("textbox", name="Invite").fill((tmp_path / "lab.invite").read_text())
+        page.get_by_label("Your name in the group").fill("bob")
+        choose(page, studio, "Join and share this GPU")
+        assert read_setup(studio)["failure"] == ""
+        page.get_by_text("This machine joins and shares by itself when the group is back").wait_for()
+        studio.stop()
+        studio.start()
+        until(lambda: read_setup(studio).get("node_waits"), "the node waits again")
+        with founder():
+            until(lambda: node_runs(studio), "the node has joined and started by itself")
+            until(lambda: read_setup(studio).get("stage") == "member", "the studio has followed")
+            until(lambda: not list((tmp_path / "member").glob("*/*.invite")), "the pasted invite is removed")
+            assert '"bob"' in in_process(tmp_path / "member", "network", "show", "--json").stdout
+            studio.stop()
+        studio.start()

@@ -21,6 +21,7 @@ from ....client.config import load_config
 from ....client.network.admission import NotAMember
 from ....client.network.membership import joined_invite
 from ....client.requester.offline import OfflineSession, open_offline_session
+from ....client.requester.removal import confirm_removal
 from ....client.requester.session import JobSession, open_session
 from ....common.http_server import serve_asgi, url_of
 from ....common.text import plain
@@ -32,7 +33,7 @@ from ....scheduler.wire.supervision import plain_nursery
 from ...auth.keys import Keys
 from ...server import LIMITS
 from ...studio.setup.home_setup import HomeSetup
-from ...studio.setup.removal import confirm_removal, end_open_runs
+from ...studio.setup.removal import end_open_runs
 from ..gateway.keys import FOLDER
 from ..gateway.server_record import ServerRecord
 from ..gateway.serving import build_app
@@ -165,7 +166,7 @@ class _Server:
                 self.stop_scope = session.nursery.cancel_scope
                 await self._start_gateway(session)
                 if self._setup is not None:
-                    self._setup.forget_removal()
+                    self._setup.on_connected()
                 self._reported_obstacle = ""
                 self._reconnect_delay_s = 0.0
                 await network_left.wait()

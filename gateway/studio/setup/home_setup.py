@@ -23,7 +23,7 @@ from ....node.network import local
 from ....node.network.state import CURRENT_INVITE, NetworkFolder
 from ....node.network.stopping import EXIT_GRACE_S, POLL_INTERVAL_S
 from ....node.process import NodeProcess
-from ....protocol.errors import CyxError
+from ....protocol.errors import ChainUnreachable, CyxError
 from ....protocol.limits.deal import LEAVING_S
 from ....protocol.problems import Problem
 from ...refusals import Refused
@@ -38,7 +38,13 @@ _COMMANDS: dict[Role, tuple[str, ...]] = {  # in the order in which they start
 }
 _ROLES_FILE = "studio-roles.json"
 _STOPPED_FILE = "studio-sharing-stopped"
+_WAITING_INVITE = "studio-waiting.invite"  # an invite that the node joins once the founder's PC is on
+_WAITING_NAME = "studio-waiting-name"  # the display name for that
 _QUIT_DELAY_S = 0.5  # A stop cancels all requests, so the one that asked for it is answered first.
+
+
+class _NetworkOff(ChildFailed):
+    """A command has failed because it cannot reach its network."""
 
 
 def graceful_stop_s(home: Path) -> float:
@@ -172,6 +178,7 @@ class HomeSetup:
     async def start(self, role: Role, *options: str) -> None:
         """Start a process unless it runs, and remember its role once it has started. Raises ChildFailed."""
         if role == "trial":
+            await self._end_waiting_node()
             await self._leave_if_removed()
         await self._launch(role, *options)
         if role == "node":
@@ -185,6 +192,9 @@ class HomeSetup:
         await self._end_child(role)
         if role == "trial" and self._idle_trial_node.exists():
             move_durably(self._idle_trial_node, self.home / _TRIAL_NODE)
+        if role == "node" and (self.folder / _WAITING_INVITE).exists():
+            display_name = (self.folder / _WAITING_NAME).read_text(encoding="utf-8")
+            options = str(self.folder / _WAITING_INVITE), *self._join_options(display_name)
         stack = AsyncExitStack()
         context = open_child(role, [*_COMMANDS[role], *options], self.home, waits=role != "node")
         self._children[role] = (await stack.enter_async_context(context), stack)
@@ -204,8 +214,9 @@ class HomeSetup:
     def _is_alive(self, role: Role) -> bool:
         return role in self._children and self._children[role][0].process.poll() is None
 
-    def forget_removal(self) -> None:
-        """Drop what a removal has left, once the home is a member again. A node that it has stopped starts again."""
+    def on_connected(self) -> None:
+        """Drop what a removal or a late join has left, once the home is a member. A stopped node starts again."""
+        (self.folder / _WAITING_INVITE).unlink(missing_ok=True)
         if not self.was_removed:
             return
         self.was_removed = False
@@ -220,6 +231,13 @@ class HomeSetup:
         write_atomically(self.folder / _STOPPED_FILE, b"")
         self.was_removed = False
 
+    async def _end_waiting_node(self) -> None:
+        """Give up a join that waits for its founder, because the owner has chosen something else."""
+        if (self.folder / _WAITING_INVITE).exists():
+            await self._end_child("node")
+            self._save(self.roles - {"node"})
+            (self.folder / _WAITING_INVITE).unlink()
+
     async def _leave_if_removed(self) -> None:
         if self.is_removed:
             await self._end_removed_node()
@@ -228,6 +246,7 @@ class HomeSetup:
             self.has_network = False
 
     async def create_group(self, *options: str) -> None:
+        await self._end_waiting_node()
         await self._leave_if_removed()
         await self.start("network", *options)
         if joined_invite(self.home) is None:  # The history of another network, such as a trial, has kept the home out.
@@ -256,17 +275,31 @@ class HomeSetup:
             move_durably(self.home / _TRIAL_NODE, self._idle_trial_node)
 
     async def join(self, invite: bytes, display_name: str, *, share: bool) -> None:
+        """Join an invite's network. If it is off and this machine is shared, the node waits for it and then joins."""
         was_removed = self.was_removed
+        has_joined = False
+        await self._end_waiting_node()
         with TemporaryDirectory(dir=self.folder) as folder:
             path = Path(folder, "pasted.invite")
             write_atomically(path, invite, mode=0o600)
-            switch = ["--switch"] if self.is_removed or self.has_ended_trial else []
-            await self._run("network", "join", str(path), f"--display-name={display_name}", *switch)
+            try:
+                await self._run("network", "join", str(path), *self._join_options(display_name))
+                has_joined = True
+            except _NetworkOff:
+                if not share:
+                    raise
+                write_atomically(self.folder / _WAITING_NAME, display_name.encode())
+                move_durably(path, self.folder / _WAITING_INVITE)
         if was_removed:
             await self._end_removed_node()
-        self.is_removed = False
+        if has_joined:
+            self.is_removed = False
         if share:
             await self.start("node")
+
+    def _join_options(self, display_name: str) -> list[str]:
+        may_switch = self.is_removed or (self.has_ended_trial and local.other_network(self.home) is None)
+        return [f"--display-name={display_name}", *["--switch"] * may_switch]
 
     async def stop_gracefully(self, report: Callable[[str], None]) -> None:
         """Stop the node and then the group's chain as Ctrl-C does, and wait for each. The caller limits the time.
@@ -313,7 +346,8 @@ class HomeSetup:
         )
         if result.returncode:
             crash = Problem.with_fix(f"`cyxnode {arguments[0]}` ended with status {result.returncode}", "try again")
-            raise (logged_failure(result.stderr) or crash).as_error(ChildFailed)
+            is_off = result.returncode == ChainUnreachable.exit_code
+            raise (logged_failure(result.stderr) or crash).as_error(_NetworkOff if is_off else ChildFailed)
 
     def _save(self, roles: set[Role]) -> None:
         write_atomically(self.folder / _ROLES_FILE, msgspec.json.encode(sorted(roles)))

@@ -170,3 +170,26 @@ def test_the_chain_policy_reaches_the_python_api(home):
 def test_the_networks_minimum_jury_is_not_a_term_of_a_job(show_config, home):
     (home / "network.toml").write_text("min_jurors = 4\n")
     assert show_config("finetune")["min_jurors"][1] == show_config("submit", "train")["min_jurors"][1] == "default"
+
+
+@pytest.mark.parametrize(
+    ("config", "fix"),
+    [
+        ('[train]\nmax_cost = "1"', "fix: write [submit.train])"),
+        ('[script]\nmax_cost = "1"', "[submit.script]"),
+        ('[submit]\nmax_cost = "1"', "fix: move it to [submit."),
+        ("[submit]\nmax_cost = 1\n[submit.train]\nepochs = 1", "[submit.predict]"),
+        ('max_cost = "1"', "[finetune]"),
+        ('rate = "1"', "fix: move it to [run] or [up])"),
+        ("[submit.trian]\nepochs = 1", "fix: write train)"),
+        ("[brain]\nepochs = 1", "fix: use one of "),
+    ],
+)
+def test_a_misplaced_key_gets_its_place_from_a_submission_and_config_show(command, home, tmp_path, config, fix):
+    if "script" in config:
+        pytest.importorskip("cyxnode.extensions.scripts")
+    for folder, flags in (tmp_path, ("--home", str(tmp_path))), (home, ()):
+        (folder / "config.toml").write_text(config)
+        submission = command("submit", "train", "job.py", *flags)
+        refused(submission, "config", fix)
+        assert command("config", "show", *flags) == command("config", "show", "submit", "train", *flags) == submission

@@ -1,5 +1,6 @@
 """A start is repeated after each outage of the chain, and a node needs a sandbox to start at all."""
 
+import json
 import signal
 from unittest.mock import Mock
 
@@ -59,6 +60,17 @@ def test_every_outage_is_waited_for_under_the_lock(probe, tmp_path, capsys):
     assert loop_for(tmp_path, faucet=True).run(start) and start.call_count == 5
     assert all("no answer" in cause for cause in seen) and capsys.readouterr().err.count("waiting: ") == 4
     assert NodeProcess(tmp_path / "node").find() is None
+
+
+def test_only_a_silent_chain_is_reported_as_the_founder_being_off(probe, tmp_path, capsys, monkeypatch):
+    group = Mock(is_group=True, chain_outage="Ann's PC is off")
+    monkeypatch.setattr("cyxnode.client.network.outage.joined_policy", lambda *_: group)
+    outages = [OFF, PeerUnreachable("the relay is silent"), TransactionUnknown("x", "it has expired")]
+    assert loop_for(tmp_path, faucet=True, as_json=True, wait_s=3_600).run(Mock(side_effect=[*outages, None]))
+    chain, peer, transaction = map(json.loads, capsys.readouterr().out.splitlines())
+    assert (chain["waiting"], chain["cause_codes"]) == ("Ann's PC is off", ["NO_CHAIN"])
+    assert peer["waiting"] == "the relay is silent" and "NO_CHAIN" not in peer["cause_codes"]
+    assert "it has expired" in transaction["waiting"]
 
 
 @pytest.mark.parametrize(

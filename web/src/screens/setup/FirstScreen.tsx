@@ -17,6 +17,12 @@ export function FirstScreen(props: SetupProps) {
     >
       <Stack>
         {!props.setup.is_linux && <Notice>This machine can join a group. The other choices need Linux.</Notice>}
+        {props.setup.node_waits && (
+          <Notice>
+            Waiting: {props.setup.node_waits}. This machine joins and shares by itself when the group is back, unless
+            you choose something else below.
+          </Notice>
+        )}
         <JoinCard {...props} />
         <Grid min={320}>
           <Card title="Try it on this machine">
