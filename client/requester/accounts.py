@@ -24,6 +24,7 @@ from ..limits import ACCOUNTS_READ_TIMEOUT_S, PRIVATE_CHAIN_CONTACT_S
 from ..network.admission import stored_members
 from ..profile import load_key, program_id
 from ..world import SystemClock
+from .removal import handle_removal
 
 
 async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequence[JobLog]) -> str:
@@ -53,7 +54,7 @@ async def update_jobs(folder: Path, rpc: str, program: str | None, jobs: Sequenc
                         await bookkeeper.update(job_log.number)
                 return ""
     except CyxError as error:
-        return str(error)
+        return str(await handle_removal(folder, rpc, error))
     return f"the chain did not answer within {timeout_s:.0f} s"
 
 

@@ -14,7 +14,7 @@ import trio
 
 from ...common.extensions import part_for_kind
 from ...protocol.contract.statements import FLOAT32
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, RpcRefused
 from ...protocol.job_kinds import traits
 from ...protocol.order import SlotOrder, TrainOrder
 from ...protocol.units import Precision, base58, format_cyx, format_sol
@@ -43,6 +43,7 @@ from ..limits import (
     QUEUE_TIMEOUT_S,
     STATUS_CACHE_TTL_S,
 )
+from ..network.admission import NotAMember
 from ..record.activity import JobActivity
 from ..record.describing import order_settings
 from ..record.run_view import RunView, needs_report
@@ -60,6 +61,7 @@ from .integrity import set_aside_damaged
 from .job_index import RESULTS, JobIndex
 from .locations import RESULTS_FOLDER, stored_location
 from .queue import NetworkQueue, read_queue, with_own_jobs
+from .removal import handle_removal
 from .result import Result, read_result
 from .results import check_free_space, ensure_writable, result_saver, save_result
 from .saved_checkpoints import written_checkpoints
@@ -559,8 +561,11 @@ async def open_session(
 ) -> AsyncIterator[JobSession]:
     """Join the network as `account`. An error is raised as it is, not in an exception group."""
     open_service, folder = connection(account)
-    async with plain_nursery(), open_service(lambda event: None) as service, plain_nursery() as nursery:
-        yield JobSession(service, nursery, folder, observe)
-        with trio.move_on_after(CANCEL_AT_EXIT_S):  # A short command delivers what an earlier process has left, too.
-            await service.stops_attempted.wait()
-        nursery.cancel_scope.cancel()
+    try:
+        async with plain_nursery(), open_service(lambda event: None) as service, plain_nursery() as nursery:
+            yield JobSession(service, nursery, folder, observe)
+            with trio.move_on_after(CANCEL_AT_EXIT_S):  # A short command also delivers what an earlier one has left.
+                await service.stops_attempted.wait()
+            nursery.cancel_scope.cancel()
+    except (NotAMember, RpcRefused) as error:
+        raise await handle_removal(folder, account.profile.rpc, error) from None
