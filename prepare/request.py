@@ -117,7 +117,8 @@ def capture_file(
     seed = new_seed() if seed is None else seed
     rebuilder = Rebuilder(path, spec.value("script_args") or ())
     with seeded(seed), offering_script_job(path):
-        job, terms = read_job(path, spec.keywords())
+        with rebuilder.loaded.recording():
+            job, terms = read_job(path, spec.keywords())
         record = FrozenRecord(job.model, seed, has_own_seed=torch.initial_seed() != seed)
         is_graph = path.suffix.lower() in SUFFIXES  # It has its own seed.
         is_trainer = isinstance(job.data, TrainerData)
@@ -129,13 +130,17 @@ def capture_file(
                 raise
             load_deferred(job.model.parameters())
             prepared = prepare(job, attach)
-        needs_frozen = not (is_graph or (is_trainer and script_continues))
-        if needs_frozen and (kept := random_frozen(job.model, prepared.captured, rebuilder)):
+        kept: dict[str, torch.Tensor] = {}
+        notes: list[str] = []
+        if not (is_graph or (is_trainer and script_continues)):
+            kept, notes = random_frozen(job.model, prepared.captured, rebuilder, has_own_seed=record.has_own_seed)
+        if kept:
             with warnings.catch_warnings(action="ignore"):  # The first capture has issued them.
                 if isinstance(job.data, Iterator) or isinstance(job.validation, Iterator):  # It is used up.
                     new_job = read_job(path, spec.keywords())[0]
                     job = replace(job, data=new_job.data, validation=new_job.validation)
                 prepared = prepare(job, replace(record, kept=kept))
+            prepared = replace(prepared, notes=(*prepared.notes, *notes))
     resolved = spec_of(job, spec.given())
     return replace(prepared, origin=Origin(spec, resolved, job_objects(job), script_seed=seed)), terms, resolved
 

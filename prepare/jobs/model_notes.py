@@ -13,9 +13,9 @@ from ..capture.capture import CapturedTraining, begin_training
 from ..capture.placeholders import Placeholder
 from ..capture.places import is_user_file
 from ..capture.untouched import preserve_state
+from ..loaded_tensors import LOADED
 from .recipe import warn
 
-LOADED = "_is_hf_initialized"  # the attribute by which transformers marks a parameter that came from a checkpoint
 _NAMED_MAX = 3
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -72,7 +73,8 @@ def read_predictions(
     rebuilder = None if path.suffix.lower() in SUFFIXES else Rebuilder(path)
     overrides = {name: value for name, value in overrides.items() if name in TERMS} | {"precision": precision}
     if weights is None:
-        job, terms = read_job(path, overrides, is_for_training=False)
+        with nullcontext() if rebuilder is None else rebuilder.loaded.recording():
+            job, terms = read_job(path, overrides, is_for_training=False)
     else:
         job, terms = read_trained_job(path, weights, overrides)
     preprocessing = None if weights is None else recorded_preprocessing(read_weights(weights))

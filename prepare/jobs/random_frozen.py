@@ -15,31 +15,52 @@ from ..capture.python_state import PythonState
 from .rebuilding import Rebuilder, differing_names
 
 _SEED_FIX = "call torch.manual_seed(0) before you create it"
+_BESIDE_BASE_MAX_BYTES = 16 << 20  # Holding this much, such as a new head, costs less than loading the base again.
 
 
-def random_frozen(model: nn.Module, captured: CapturedTraining, rebuilder: Rebuilder) -> dict[str, Tensor]:
-    """Return the tensors of the state dict that training leaves alone, and that differ when the file runs again.
+def random_frozen(
+    model: nn.Module, captured: CapturedTraining, rebuilder: Rebuilder, *, has_own_seed: bool
+) -> tuple[dict[str, Tensor], list[str]]:
+    """Return the tensors of the state dict that training leaves alone and the file may not rebuild, and notes.
 
-    If it cannot run again, all of them are returned. Raises LocalError for one that no result could restore.
+    Raises LocalError for one that no result could restore.
     """
     document = decode_document(captured.document)
     changing_names = {*document.names("trained"), *document.names("written")}
-    frozen = {
+    used_names = set(document.names("fixed"))
+    unchanged = {name: tensor for name, tensor in _saved(model).items() if name not in changing_names}
+    local = {name: tensor for name, tensor in unchanged.items() if has_values(tensor) and not hasattr(tensor, LINK)}
+    candidates = {name: tensor for name, tensor in local.items() if not _is_blank(tensor)}
+    frozen = {name: tensor for name, tensor in candidates.items() if tensor not in rebuilder.loaded}
+    addresses = set() if is_shapes_only(model) else {captured.tensors[name].data_ptr() for name in used_names}
+    unsaved = {
         name: tensor
-        for name, tensor in _saved(model).items()
-        if name not in changing_names and has_values(tensor) and not hasattr(tensor, LINK) and not _is_blank(tensor)
+        for name, tensor in _unsaved(model).items()
+        if tensor.data_ptr() in addresses and tensor not in rebuilder.loaded
     }
-    fixed = (captured.tensors[name] for name in document.names("fixed"))
-    addresses = set() if is_shapes_only(model) else {tensor.data_ptr() for tensor in fixed}
-    unsaved = {name: tensor for name, tensor in _unsaved(model).items() if tensor.data_ptr() in addresses}
     if not frozen and not unsaved:
-        return {}
-    if (rebuilt := rebuilder.model()) is None:
-        return _storable(frozen)
+        return {}, []
+    unstorable_names = [name for name, tensor in frozen.items() if not _is_storable(tensor, name in used_names)]
+    has_base = len(frozen) < len(candidates) or len(local) < len(unchanged)
+    if has_base and not unsaved and not unstorable_names and _size(frozen) <= _BESIDE_BASE_MAX_BYTES:
+        return _stored(frozen), []
+    if isinstance(rebuilt := rebuilder.model(), LocalError):
+        cause = f"{rebuilt.field}: {rebuilt.message}"
+        failure = f"the job file's second run, which looks for random tensors, has failed ({cause})"
+        for name in (*(f"model.{name}" for name in unstorable_names), *(() if has_own_seed else unsaved)):
+            message = f"may be random, and no result could restore it; {failure}"
+            fix = "let the file run twice, or keep the tensor in the model's state dict, in float32"
+            raise LocalError(message, field=name, fix=fix)
+        note = f"the result also holds {len(frozen):,} frozen tensors of {_size(frozen) / 1e6:,.1f} MB, since {failure}"
+        return _stored(frozen), [note] if frozen else []
     for name in differing_names(unsaved, unsaved | _unsaved(rebuilt)):
         message = "is random and not in the model's state dict, so load_state_dict could not restore it"
         raise LocalError(message, field=name, fix=f"register it as a persistent buffer, or {_SEED_FIX}")
-    return _storable({name: frozen[name] for name in differing_names(frozen, _saved(rebuilt))})
+    random_names = differing_names(frozen, _saved(rebuilt))
+    for name in sorted({*random_names} & {*unstorable_names}):
+        message = "is frozen and random, and a result cannot hold a tensor of its type"
+        raise LocalError(message, field=f"model.{name}", fix=f"keep it in float32, or {_SEED_FIX}")
+    return _stored({name: frozen[name] for name in random_names}), []
 
 
 def _saved(model: nn.Module) -> dict[str, Tensor]:
@@ -49,13 +70,18 @@ def _saved(model: nn.Module) -> dict[str, Tensor]:
 
 
 def _unsaved(model: nn.Module) -> dict[str, Tensor]:
-    """Return the other tensors that the model's code can reach, also in global variables."""
-    saved_ids = set(map(id, _saved(model).values()))
+    """Return the other tensors that the model's code can reach, also in global variables.
+
+    The buffers of Transformers' own layers are left out, since those compute them from their configuration.
+    """
+    library_layers = (layer for layer in model.modules() if type(layer).__module__.startswith("transformers."))
+    library_buffers = (buffer for layer in library_layers for buffer in layer.buffers(recurse=False))
+    known_ids = set(map(id, (*_saved(model).values(), *library_buffers)))
     reachable = [*PythonState(model).objects.values(), *model.named_buffers("model")]
     return {
         name: value
         for name, value in reachable
-        if isinstance(value, Tensor) and id(value) not in saved_ids
+        if isinstance(value, Tensor) and id(value) not in known_ids
         if has_values(value) and value.layout == torch.strided and value.numel()
     }
 
@@ -66,9 +92,15 @@ def _is_blank(tensor: Tensor) -> bool:
     return is_dense_float and (not tensor.any() or bool((tensor == 1).all()))
 
 
-def _storable(tensors: Mapping[str, Tensor]) -> dict[str, Tensor]:
-    for name, tensor in tensors.items():
-        if tensor.dtype == torch.bfloat16 or tensor.is_complex() or tensor.layout != torch.strided:
-            message = "is frozen and may be random, and a result cannot hold a tensor of its type"
-            raise LocalError(message, field=f"model.{name}", fix=f"keep it in float32, or {_SEED_FIX}")
-    return {name: tensor.detach().cpu().contiguous() for name, tensor in tensors.items()}
+def _is_storable(tensor: Tensor, is_used: bool) -> bool:
+    """A result has no bf16. A float32 copy can replace such a tensor, unless the graph reads it."""
+    return tensor.layout == torch.strided and not (tensor.is_complex() or (is_used and tensor.dtype == torch.bfloat16))
+
+
+def _size(tensors: Mapping[str, Tensor]) -> int:
+    return sum(tensor.numel() * tensor.element_size() for tensor in tensors.values())
+
+
+def _stored(tensors: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    widened = {name: tensor.float() for name, tensor in tensors.items() if tensor.dtype == torch.bfloat16}
+    return {name: tensor.detach().cpu().contiguous() for name, tensor in {**tensors, **widened}.items()}

@@ -1,6 +1,6 @@
 """Runs a job file a second time, to find the tensors of its model that differ from one run to the next.
 
-Nothing else tells a random layer from one that the file has loaded, seeded or computed.
+Nothing else tells a random layer from one that the file has seeded or computed. Loaded ones need no second run.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from ...protocol.errors import LocalError
 from ..attributes import temporary_attributes
 from ..capture.placeholders import has_values
 from ..capture.places import is_user_file
+from ..loaded_tensors import LoadedTensors
 from ..trainers.discovery import run_file
 from .frozen_record import new_seed, seeded
 from .restoring import restoring_files
@@ -33,9 +34,11 @@ class Rebuilder:
         self._path = path
         self._arguments = arguments
         self._earlier_modules = set(sys.modules)
+        self.loaded = LoadedTensors()
+        """What the first run has read from files. Wrap that run in its `recording`."""
 
-    def model(self, *, with_other_seeds: bool = False) -> nn.Module | None:
-        """Return a new model, or None if the file trains by itself or fails when it is run twice.
+    def model(self, *, with_other_seeds: bool = False) -> nn.Module | LocalError:
+        """Return a new model, or the error if the file trains by itself or fails when it is run twice.
 
         `with_other_seeds` also changes the seeds that the file gives to PyTorch.
         """
@@ -53,11 +56,11 @@ class Rebuilder:
                 stack.enter_context(temporary_attributes(owners, manual_seed=lambda seed: manual_seed(int(seed) ^ 1)))
             try:
                 script = run_file(self._path, self._arguments, load_for_nodes, _stop_training)
-            except LocalError:
-                return None
+            except LocalError as error:
+                return error.with_traceback(None)
         variables = script.variables
         model = variables.get("model", variables.get("MODEL")) if script.trainer is None else script.trainer.model
-        return model if isinstance(model, nn.Module) else None
+        return model if isinstance(model, nn.Module) else LocalError("defines no model", field=str(self._path), fix="")
 
     @contextmanager
     def _importing_again(self) -> Iterator[None]:
@@ -94,4 +97,4 @@ def _discarding_stream() -> io.TextIOWrapper:
 
 
 def _stop_training(*_: object) -> None:
-    raise LocalError("trains by itself, which is not repeated", field="job", fix="")
+    raise LocalError("trains by itself, which is not repeated", field="the file", fix="")

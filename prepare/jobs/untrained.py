@@ -11,6 +11,7 @@ from torch import nn
 from ...protocol.errors import LocalError
 from ..capture.placeholders import has_values
 from .definition import Job
+from .random_weights import has_random_weights
 from .rebuilding import Rebuilder, differing_names
 
 LAST_JOBS = WeakKeyDictionary[nn.Module, str]()
@@ -21,7 +22,7 @@ _CHOSEN_SEED_LIMIT = 2**32  # The seed that PyTorch draws at its start has 53 bi
 def check_module_is_trained(module: nn.Module) -> None:
     """Raise LocalError for a module that is as it was created, unless a program that has not trained it has a seed."""
     job = LAST_JOBS.get(module)
-    if (job or torch.initial_seed() >= _CHOSEN_SEED_LIMIT) and _is_as_created(module):
+    if (job or torch.initial_seed() >= _CHOSEN_SEED_LIMIT) and has_random_weights(module):
         fix = "load its weights; to use random ones on purpose, call torch.manual_seed first"
         if job:
             fix = f"the trained ones are in the run of job {job}: call run.load_into(model), or run.predict"
@@ -40,14 +41,16 @@ def check_file_is_trained(
         weights = {
             name: weight
             for name, weight in job.model.named_parameters()
-            if weight.requires_grad and has_values(weight) and name in used_names
+            if weight.requires_grad and has_values(weight) and name in used_names and weight not in rebuilder.loaded
         }
         if not weights:
             return
         rebuilt = rebuilder.model(with_other_seeds=is_for_training)
-        if rebuilt is None and not _is_as_created(job.model):
-            return
-        if rebuilt is not None and not differing_names(weights, dict(rebuilt.named_parameters())):
+        if isinstance(rebuilt, LocalError):
+            is_deliberate = not is_for_training and torch.initial_seed() < _CHOSEN_SEED_LIMIT
+            if is_deliberate or not has_random_weights(job.model):
+                return
+        elif not differing_names(weights, dict(rebuilt.named_parameters())):
             return
     fix = "train it, and give the result as --weights FILE, or load weights in the job file"
     if last_result:
@@ -55,17 +58,3 @@ def check_file_is_trained(
     elif rebuilder is not None and not is_for_training:
         fix += "; to use random ones on purpose, call torch.manual_seed there"
     raise LocalError("is not given, and the model's own weights are random", field="weights", fix=fix)
-
-
-def _is_as_created(module: nn.Module) -> bool:
-    """Return whether all trainable linear and convolutional layers still have PyTorch's default initialization.
-
-    That writes a weight once, with values up to 1 / sqrt(fan_in). Loading and training write it again, and assigning
-    trained values to `.data` nearly always leaves that range.
-    """
-    layers = (layer for layer in module.modules() if isinstance(layer, nn.Linear | nn.modules.conv._ConvNd))
-    weights = [weight for layer in layers if (weight := layer._parameters.get("weight")) is not None]
-    weights = [weight for weight in weights if weight.requires_grad and has_values(weight) and weight.numel()]
-    return bool(weights) and all(
-        weight._version == 1 and float(weight.detach().abs().max()) <= weight[0].numel() ** -0.5 for weight in weights
-    )

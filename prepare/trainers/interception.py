@@ -12,6 +12,7 @@ from typing import Any
 import torch
 
 from ...common.import_hooks import PatchingFinder
+from ..loaded_tensors import checkpoint_tensors, noting_load, noting_save
 from .deferred_weights import has_deferred_weights
 from .gpu_substitutes import CpuForCuda, cuda_substitutes, matching_marked_layers, without_flash_attention
 
@@ -56,9 +57,11 @@ def intercepting(
             patch(module.TrainingArguments, "__post_init__", _without_gpu(module.TrainingArguments.__post_init__))
 
         def patch_models(module: ModuleType) -> None:
+            original = noting_load(module.PreTrainedModel.from_pretrained.__func__, checkpoint_tensors)
+            replacement = original if load is None else wraps(original)(partial(load, original))
+            patch(module.PreTrainedModel, "from_pretrained", classmethod(replacement))
+            patch(module.PreTrainedModel, "save_pretrained", noting_save(module.PreTrainedModel.save_pretrained))
             if load is not None:
-                original = module.PreTrainedModel.from_pretrained.__func__
-                patch(module.PreTrainedModel, "from_pretrained", classmethod(wraps(original)(partial(load, original))))
                 name = "_check_and_adjust_attn_implementation"
                 patch(module.PreTrainedModel, name, without_flash_attention(getattr(module.PreTrainedModel, name)))
 

@@ -132,6 +132,7 @@ def test_predictions_of_an_untrained_module_are_not_bought() -> None:
     with pytest.raises(LocalError, match="model: has the random weights"):
         buy(module)
     torch.manual_seed(0)
+    module = nn.Linear(3, 2)
     buy(module)
     prepare(Job(model=module, data=(torch.randn(40, 3), torch.arange(40) % 2)))
     run = run_of(module)
