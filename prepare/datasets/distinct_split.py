@@ -6,7 +6,7 @@ split exactly as `columns.split` does it. A fine-tuning also compares single ans
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from hashlib import blake2b
 
 import numpy as np
@@ -14,10 +14,14 @@ import numpy as np
 from ...executor.data.columns import Columns, split, split_rows
 from ...executor.data.scratch import in_pieces
 from ...executor.data.tensors import Array, as_numeric
+from ...protocol.errors import LocalError
+from .notes import warn
 
 DISTINCT_INPUTS_MIN = 50
-"""Fewer distinct rows of whole numbers are combinations of a few categories, each of which the model has to see."""
+"""Fewer distinct rows can be combinations of a few categories, each of which the model has to see."""
+_REPEATS_MIN = 5  # If each combination occurs this often on average, new data has hardly any others.
 _TOKENS = "input_ids"
+_DERIVED_SUFFIXES = ("label", "labels", "_mask", "token_type_ids", "position_ids", "decoder_input_ids")
 
 
 def split_distinct(
@@ -47,13 +51,29 @@ def keep_apart(
         return train, validation, []
     train_digests, validation_digests = (_row_digests(part, names) for part in (train, validation))
     first_rows = np.unique(train_digests, return_index=True)[1]
-    if len(first_rows) < DISTINCT_INPUTS_MIN and _are_categories(train, names, first_rows):
-        return train, validation, []
-    if has_fixed_batches:
-        validation, notes = _leave_out(validation, np.isin(validation_digests, train_digests), "validation", "training")
-    else:
-        train, notes = _leave_out(train, np.isin(train_digests, validation_digests), "training", "validation")
-    return train, validation, notes
+    if _are_categories(train, names, first_rows):
+        return train, validation, [_few_inputs_note(len(first_rows))]
+    return _leave_out(train, validation, train_digests, validation_digests, of_validation=has_fixed_batches)
+
+
+def warn_of_shared_batches(train: Columns, validation: Columns, own_column: str) -> None:
+    """Warn if the batches of a Trainer's two sets share inputs, whatever their padding. `own_column` is no input."""
+    names = [name for name in train if name != own_column and not name.endswith(_DERIVED_SUFFIXES)]
+
+    def digests_of(columns: Columns) -> Iterator[int]:
+        masks = [columns.get(name.replace(_TOKENS, "attention_mask")) if _TOKENS in name else None for name in names]
+        for row in range(columns.rows):
+            inputs = (
+                columns[name][row][mask[row] != 0]
+                if mask is not None and mask.shape == columns[name].shape
+                else columns[name][row]
+                for name, mask in zip(names, masks, strict=True)
+            )
+            yield digest_of(b"".join(values.tobytes() for values in inputs))
+
+    trained = set(digests_of(train))
+    if names and (count := sum(digest in trained for digest in digests_of(validation))):
+        _warn_of_shared("eval_dataset", count, validation.rows)
 
 
 def duplicate_groups(
@@ -64,9 +84,11 @@ def duplicate_groups(
     if not names or (groups := equal_groups(_row_digests(columns, names), origins)) is None:
         return None, []
     distinct_count = len(np.unique(groups))
-    are_categories = distinct_count < DISTINCT_INPUTS_MIN and _are_categories(columns, names, groups)
-    if are_categories or (distinct_count * fraction < 1 and not columns.held_out):
-        return None, [f"only {distinct_count:,} inputs differ, so those of the validation set may also be trained on"]
+    if distinct_count == 1 or _are_categories(columns, names, groups):
+        return None, [_few_inputs_note(distinct_count)]
+    if distinct_count * fraction < 1 and not columns.held_out:
+        message = f"has only {distinct_count:,} distinct inputs, which are too few for a validation split"
+        raise LocalError(message, field=columns.source, fix="disable it with validation=0")
     count = len(np.unique(origins)) if origins is not None else columns.rows
     note = f"{count - distinct_count:,} of {count:,} examples repeat an earlier input"
     return groups, [f"{note}; no validation input is trained on"]
@@ -95,14 +117,20 @@ def digest_of(content: bytes) -> int:
 
 
 def _are_categories(columns: Columns, names: Sequence[str], groups: Array) -> bool:
-    """Return whether the inputs are a table's categories or small grid, and not measurements, images or tokens."""
+    """Return whether the inputs are a few recurring categories, and not measurements, images or tokens.
+
+    New data then has the same inputs, so validating on them does not flatter the model.
+    """
     rows = np.unique(groups)
+    if len(rows) >= DISTINCT_INPUTS_MIN or columns.rows < _REPEATS_MIN * len(rows):
+        return False
     for name in names:
         values = as_numeric(columns[name][rows]).astype(np.float64)
         if name == _TOKENS or values.ndim > 2:
             return False
-        is_measured = any(len(np.unique(column)) > len(rows) // 2 for column in values.reshape(len(rows), -1).T)
-        if is_measured and (np.nan_to_num(values) % 1).any():
+        is_measured = any(len(np.unique(column)) > max(2, len(rows) // 2) for column in values.reshape(len(rows), -1).T)
+        is_one_code = len(names) == 1 and values[0].size == 1 and not (np.nan_to_num(values) % 1).any()
+        if is_measured and not is_one_code:
             return False
     return True
 
@@ -110,17 +138,31 @@ def _are_categories(columns: Columns, names: Sequence[str], groups: Array) -> bo
 def _without_shared(columns: Columns, groups: Array) -> tuple[Columns, Columns | None, list[str]]:
     """Keep the source's own validation split, and leave its inputs out of the training."""
     train, validation = split(columns)
-    train, notes = _leave_out(train, np.isin(groups[: train.rows], groups[train.rows :]), "training", "validation")
-    return train, validation, notes
+    return _leave_out(train, validation, groups[: train.rows], groups[train.rows :], of_validation=False)
 
 
-def _leave_out(part: Columns, is_shared: Array, name: str, other_name: str) -> tuple[Columns, list[str]]:
-    if not is_shared.any():
-        return part, []
+def _leave_out(
+    train: Columns, validation: Columns, train_keys: Array, validation_keys: Array, *, of_validation: bool
+) -> tuple[Columns, Columns, list[str]]:
+    """Remove the examples with shared keys from one set. If it would be empty, both stay as the user gave them."""
+    is_trained = np.isin(validation_keys, train_keys)
+    is_shared = is_trained if of_validation else np.isin(train_keys, validation_keys)
     if is_shared.all():
-        return part, [f"the {other_name} set has every {name} input, so it is no fair test"]
-    note = f"{is_shared.sum():,} {name} examples are left out, since the {other_name} set has their inputs"
-    return part.take(np.flatnonzero(~is_shared)), [note]
+        _warn_of_shared("validation", int(is_trained.sum()), validation.rows)
+    if is_shared.all() or not is_shared.any():
+        return train, validation, []
+    name, other_name = ("validation", "training") if of_validation else ("training", "validation")
+    notes = [f"{is_shared.sum():,} {name} examples are left out, since the {other_name} set has their inputs"]
+    rows = np.flatnonzero(~is_shared)
+    return (train, validation.take(rows), notes) if of_validation else (train.take(rows), validation, notes)
+
+
+def _warn_of_shared(field: str, count: int, rows: int) -> None:
+    warn(field, [f"{count:,} of {rows:,} examples have inputs that are also trained on, which flatters the score"])
+
+
+def _few_inputs_note(count: int) -> str:
+    return f"only {count:,} inputs differ, so those of the validation set may also be trained on"
 
 
 def _row_digests(columns: Columns, names: Sequence[str]) -> Array:

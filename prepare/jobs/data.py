@@ -28,7 +28,7 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, STEPS_MAX
 from ...scheduler.buyer.terms import EPOCHS_MAX
 from ..capture.untouched import preserve_state
-from ..datasets.distinct_split import duplicate_groups, keep_apart, split_distinct
+from ..datasets.distinct_split import duplicate_groups, keep_apart, split_distinct, warn_of_shared_batches
 from ..datasets.encoding import are_pixels, encoded_like, text_columns
 from ..datasets.eval_cases import EvalCase
 from ..datasets.notes import check_one_split, summarize_names, warn
@@ -48,6 +48,7 @@ from ..readers.redrawing import differs_when_read_again, random_state, record_da
 from ..readers.sampling import is_plain, origins_of, split_loader, with_batch_size
 from ..readers.sources import split_sheet
 from ..readers.text import are_text_windows, split_text
+from ..trainers.batches import STEP
 from ..trainers.settings import TrainerData
 from .auto_preprocess import for_model, unscaled_notes
 from .columns import validation_column_notes, with_model_columns
@@ -175,11 +176,9 @@ def training_data(job: Job) -> TrainingData:
             )
         )
     job, column_notes = with_model_columns(job)
-    if isinstance(job.data, DataLoader) and (has_indices(job.data) or not share):
+    if isinstance(job.data, DataLoader):
         recording, validation_set = _read_loader(job, share)
     else:
-        if isinstance(job.data, DataLoader) and not job.gives_batch_size:
-            job = replace(job, batch_size=job.data.batch_size or job.batch_size)
         recording, validation_set = _read_examples(job, share)
     preprocessing: Preprocessing | None
     if preprocesses and job.target is not None and recording.plan is None and is_scalar_table(recording.columns):
@@ -250,6 +249,8 @@ def _recorded_data(data: TrainerData) -> TrainingData:
     validation_set = None if data.validation is None else data.validation.columns
     for part in filter(None, (data.train.columns, validation_set)):
         check_finite(part)
+    if validation_set is not None:
+        warn_of_shared_batches(data.train.columns, validation_set, STEP)
     return TrainingData(data.train.columns, validation_set, data.train.plan, data.train.batch_size, data.notes)
 
 
@@ -282,9 +283,10 @@ def _read_loader(job: Job, share: float | None) -> tuple[EpochRecording, Columns
         loader = with_batch_size(loader, job.batch_size)
         notes.append(f"batch_size={job.batch_size} replaces the DataLoader's own batches")
     if share:
-        if not is_plain(loader.batch_sampler):
-            problem = "the batch sampler's batches are regrouped without the validation set"
-            warn("data", [f"{problem}; to keep them, {_VALIDATION_FIX}"])
+        if not has_indices(loader) or not is_plain(loader.batch_sampler):
+            maker = "a batch sampler" if has_indices(loader) else "a stream or its dataset"
+            message = f"cannot be a fraction of a DataLoader whose batches come from {maker}, as that would change them"
+            raise LocalError(message, field="validation", fix=_VALIDATION_FIX)
         loader, validation_source = split_loader(loader, share, partial(_loader_groups, job, share))
         validation_set = load(validation_source)
         notes.append(f"{validation_set.rows:,} examples are used for validation, and the sampler draws from the others")
@@ -311,12 +313,6 @@ def _read_examples(job: Job, share: float | None) -> tuple[EpochRecording, Colum
     """Read a source once and split it. A Dataset with random augmentation is read again for each later epoch."""
     length = training_length(job)
     notes = list[str]()
-    if isinstance(job.data, DataLoader):
-        if length.max_steps is not None:
-            message = "cannot be a fraction of a stream that may never end"
-            raise LocalError(message, field="validation", fix=_VALIDATION_FIX)
-        problem = "a DataLoader over a stream is read once, split at random and shuffled into new batches"
-        warn("data", [f"{problem}; to train on its own batches in each epoch, {_VALIDATION_FIX}"])
     is_indexed = is_indexed_dataset(job.data) and not is_chats(job.data, job.tokenizer)
     if is_indexed and hasattr(job.data, "set_epoch"):
         job.data.set_epoch(0)
@@ -337,7 +333,6 @@ def _read_examples(job: Job, share: float | None) -> tuple[EpochRecording, Colum
         if is_indexed and (used_rng or hasattr(job.data, "set_epoch") or differs_when_read_again(job.data, columns)):
             rows = np.arange(train.rows) if train.places is None else train.places - 1
             recording = record_dataset(job.data, train, rows, length, batch_size, _seed_of(job))
-            warn("data", recording.columns.notes)
             return replace(recording, notes=(*notes, *recording.notes)), validation_set
         if isinstance(job.data, IterableDataset):
             notes.append(

@@ -51,15 +51,15 @@ def with_few_shapes(model: nn.Module, step: Step, columns: Columns, plan: BatchP
 
 
 def check_padded_validation(model: nn.Module, step: Step, columns: Columns, plan: BatchPlan, *, decides: bool) -> None:
-    """Warn if the loss of the planned validation batches may change when nodes pad all of them to one shape.
+    """Raise LocalError if the loss of the planned validation batches changes when nodes pad all of them to one shape.
 
-    Raises LocalError instead if that loss `decides` which weights are returned.
+    Without the model's weights that is unknown, and only a warning unless the loss `decides` which ones are returned.
     """
     widest = enclosing_shape(plan.shapes)
     shapes = tuple(tuple((shape[0][0], *column[1:]) for column in widest) for shape in plan.shapes)
     if shapes != plan.shapes and (obstacle := _obstacle_to_padding(model, step, columns, plan, shapes)):
         problem = f"validation examples are padded to the longest one, although {obstacle}"
-        if decides:
+        if decides or not is_shapes_only(model):
             raise LocalError(problem, field="eval_dataset", fix="let the collator pad all examples to one length")
         warn(problem)
 

@@ -52,13 +52,12 @@ class EpochRecording:
     notes: tuple[str, ...] = ()  # Routine notes. Those in `columns.notes` are shown as warnings.
 
 
-def repetition_note(sampled_epochs: int, epochs: int) -> tuple[str, ...]:
-    """Return a note if the job has more epochs than were sampled."""
-    return (
-        (f"only {sampled_epochs} of {epochs} epochs are sampled, and the others repeat them",)
-        if sampled_epochs < epochs
-        else ()
-    )
+def check_epochs_drawn(sampled_epochs: int, epochs: int, length: TrainingLength) -> None:
+    """Raise LocalError if epochs would repeat earlier ones, unless the user has asked for that."""
+    if sampled_epochs < min(epochs, length.drawn_epochs or epochs):
+        message = f"gives only {sampled_epochs} of {epochs} epochs before it ends or exceeds the size of a job's data"
+        fix = f"give drawn_epochs={sampled_epochs} to let the others repeat them, or train for fewer epochs"
+        raise LocalError(message, field="data", fix=fix)
 
 
 def cost_note(columns: Columns, epochs: int) -> str:
@@ -124,7 +123,7 @@ def record_loader(
         ] = None
     if store.varies and len(counts) > 1:
         notes[cost_note(columns, len(counts))] = None
-    columns = replace(columns, notes=(*columns.notes, *repetition_note(len(counts), epochs)))
+    check_epochs_drawn(len(counts), epochs, length)
     return EpochRecording(columns, plan, tuple(notes))
 
 

@@ -13,7 +13,7 @@ from ...executor.data.plan import shuffled_plan
 from ...executor.data.scratch import in_pieces
 from ...executor.data.tensors import Array
 from ..datasets.joining import open_spool
-from .epochs import EpochRecording, TrainingLength, cost_note, has_capacity, repetition_note
+from .epochs import EpochRecording, TrainingLength, check_epochs_drawn, cost_note, has_capacity
 from .examples import example_pieces
 
 _PROBE_ROWS = 64  # examples that are read a second time
@@ -52,9 +52,8 @@ def record_dataset(
             for sample in example_pieces(dataset[int(row)] for row in rows):
                 spool.add(sample)
             sampled_epochs += 1
-        columns = replace(
-            spool.columns(), places=np.tile(rows + 1, sampled_epochs), notes=repetition_note(sampled_epochs, epochs)
-        )
+        check_epochs_drawn(sampled_epochs, epochs, length)
+        columns = replace(spool.columns(), places=np.tile(rows + 1, sampled_epochs), notes=())
     if sampled_epochs == 1:
         return EpochRecording(columns, None)
     plan = shuffled_plan(columns, batch_size, sampled_epochs, seed, copies=sampled_epochs)

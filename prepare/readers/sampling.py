@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import chain, islice
+from itertools import chain
 from typing import Any
 
 import numpy as np
@@ -16,20 +16,6 @@ from ...protocol.errors import LocalError
 from .loaders import row_numbers, with_batches
 
 _VALIDATION_BATCH_SIZE = 64
-
-
-@dataclass(frozen=True, slots=True)
-class _FilteredBatchSampler:
-    """A batch sampler that skips the validation examples."""
-
-    batches: Iterable[Sequence[int]]
-    is_validation: Array  # A boolean mask over the dataset.
-
-    def __iter__(self) -> Iterator[list[int]]:
-        """Yield batches of the original sizes until the remaining examples run out."""
-        batches = [list(batch) for batch in self.batches]
-        indices = (index for index in chain.from_iterable(batches) if not self.is_validation[index])
-        return filter(None, (list(islice(indices, len(batch))) for batch in batches))
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,13 +63,13 @@ def split_loader(loader: Any, share: float, groups_of: Callable[[Any, Array | No
     """Return a training loader, and a validation loader with the fraction `share` of the drawable examples.
 
     `groups_of` gets a loader of those examples and their `origins_of`, and numbers them so that duplicates are equal.
-    It returns None if there are no others than those with one origin.
+    It returns None if there are no others than those with one origin. The loader's batch sampler must be plain.
     """
     from torch.utils.data import BatchSampler
 
     batch_sampler = loader.batch_sampler
     length = len(loader.dataset)
-    drawable = _drawable(batch_sampler, length)
+    drawable = _drawable(batch_sampler.sampler, length)
     origins = origins_of(loader.dataset)
     drawable_origins = None if origins is None else origins[drawable]
     all_batches = BatchSampler(drawable.tolist(), _VALIDATION_BATCH_SIZE, drop_last=False)
@@ -95,10 +81,8 @@ def split_loader(loader: Any, share: float, groups_of: Callable[[Any, Array | No
     is_validation[validation_rows] = True
     if origins is not None:
         is_validation = np.isin(origins, origins[validation_rows])
-    batches: Iterable[Sequence[int]] = _FilteredBatchSampler(batch_sampler, is_validation)
-    if is_plain(batch_sampler):
-        sampler = _sampler_without(batch_sampler.sampler, is_validation, 1 - len(validation_rows) / len(drawable))
-        batches = BatchSampler(sampler, batch_sampler.batch_size, batch_sampler.drop_last)
+    sampler = _sampler_without(batch_sampler.sampler, is_validation, 1 - len(validation_rows) / len(drawable))
+    batches = BatchSampler(sampler, batch_sampler.batch_size, batch_sampler.drop_last)
     validation_batches = BatchSampler(np.sort(validation_rows).tolist(), _VALIDATION_BATCH_SIZE, drop_last=False)
     return with_batches(loader, batches), with_batches(loader, validation_batches)
 
@@ -122,11 +106,10 @@ def origins_of(dataset: Any) -> Array | None:
     return ids if len(np.unique(ids)) < len(ids) else None
 
 
-def _drawable(batch_sampler: Any, length: int) -> Array:
+def _drawable(sampler: Any, length: int) -> Array:
     """Return the sorted indices that a sampler can draw. A custom sampler is run for one epoch to find them."""
     from torch.utils.data import RandomSampler, SequentialSampler, WeightedRandomSampler
 
-    sampler: Any = batch_sampler.sampler if is_plain(batch_sampler) else _FlattenedSampler(batch_sampler)
     if type(sampler) in (RandomSampler, SequentialSampler):
         return np.arange(min(length, len(sampler.data_source)))
     if type(sampler) is WeightedRandomSampler:

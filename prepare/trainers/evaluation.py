@@ -12,7 +12,7 @@ from .callbacks import library_callback
 _DEFAULT_SAVE_STEPS = 500
 
 
-def evaluation_settings(trainer: Any, overrides: Mapping[str, Any], steps: int) -> dict[str, Any]:
+def evaluation_settings(trainer: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
     """Return `eval_steps`, `save_steps`, `best` and `patience`, where the Trainer sets them. Raises LocalError."""
     arguments = trainer.args
     settings: dict[str, Any] = {}
@@ -31,16 +31,14 @@ def evaluation_settings(trainer: Any, overrides: Mapping[str, Any], steps: int) 
     if arguments.eval_delay and (settings.get("best") or settings.get("patience")):
         message = "would change which weights are returned, and nodes evaluate from the start"
         raise LocalError(message, field="eval_delay", fix="leave it out")
+    # Checkpoints cost money, and a job resumes without them, so the Trainer's default does not buy any.
+    is_chosen = arguments.save_steps != _DEFAULT_SAVE_STEPS or arguments.load_best_model_at_end
     if arguments.save_strategy == "epoch":
         settings["save_steps"] = "epoch"
     elif arguments.save_strategy == "best":
         settings["save_steps"] = settings.get("eval_steps")
-    elif arguments.save_strategy == "steps" and arguments.save_steps > 0:
-        if arguments.save_steps != _DEFAULT_SAVE_STEPS or arguments.load_best_model_at_end:
-            settings["save_steps"] = arguments.save_steps
-        elif steps > _DEFAULT_SAVE_STEPS and "save_steps" not in overrides:
-            reason = "checkpoints cost money, and a job resumes without them"
-            warn("Trainer", [f"the default save_steps is not applied: {reason}; to get them, give the job save_steps"])
+    elif arguments.save_strategy == "steps" and arguments.save_steps > 0 and is_chosen:
+        settings["save_steps"] = arguments.save_steps
     return settings
 
 

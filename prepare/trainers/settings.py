@@ -109,7 +109,7 @@ def _settings_of(original: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
         "seed": arguments.seed,
         "run_name": arguments.run_name,
         "report_to": reporters_of(trainer) or None,
-        **evaluation_settings(trainer, overrides, steps),
+        **evaluation_settings(trainer, overrides),
         **{name: value for name, value in overrides.items() if name not in APPLIED},
     }
     notes += _prepare_model(trainer)

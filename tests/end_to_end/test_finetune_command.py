@@ -164,6 +164,7 @@ def check_audit(network, job, data):
     assert "has changed since it was delivered" in audit(job["job_id"]).stderr
 
 
+@pytest.mark.filterwarnings("ignore:.*also trained on")
 def test_a_module_comes_back_from_python_with_its_best_weights(network):
     from safetensors.torch import load_file
 

@@ -54,6 +54,7 @@ def test_a_dry_run_saves_no_model_even_when_the_process_exits(tmp_path: Path) ->
 
 
 @pytest.mark.soak
+@pytest.mark.filterwarnings("ignore:.*also trained on")
 def test_verified_jobs_give_the_weights_of_local_runs(tmp_path: Path, monkeypatch) -> None:
     from transformers import AutoModelForCausalLM
 

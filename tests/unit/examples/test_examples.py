@@ -73,6 +73,7 @@ def test_examples_are_jobs(name: str, folder: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", [pytest.param(one, marks=[pytest.mark.soak] * (one in COSTLY)) for one in PROMISED])
+@pytest.mark.filterwarnings("ignore:.*also trained on")
 def test_examples_learn_what_they_promise(name: str, folder: Path) -> None:
     if name == "going_on":
         (folder / "digits.safetensors").write_bytes(trained("digits")[1])

@@ -399,6 +399,7 @@ def test_the_command_prints_the_combined_result_as_json(tmp_path, monkeypatch):
     assert json.loads(done.stdout)["jobs"] == ["0", "1"]
 
 
+@pytest.mark.filterwarnings("ignore:.*also trained on")
 def test_step_zero_is_evaluated_and_a_worse_result_says_so(tmp_path):
     torch.manual_seed(0)
     model = nn.Linear(4, 1)

@@ -47,7 +47,7 @@ def test_what_a_table_loses_is_reported():
         return training_data(job_of(torch.nn.Linear(1, 1), frame, target="height", validation=validation))
 
     frame = pandas.DataFrame({"time": [1, 2], "height": [0.5, 1.5]})
-    assert read(frame, frame.assign(wind=3)).notes == (
+    assert read(frame, frame.assign(time=[3, 4], wind=3)).notes == (
         "columns that only the validation data has are not used: 'wind'",
     )
     with pytest.warns(

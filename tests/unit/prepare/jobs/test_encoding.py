@@ -93,6 +93,7 @@ def draw(folder: Path, mode: str, **sizes: tuple[int, int]) -> Path:
     return folder
 
 
+@pytest.mark.filterwarnings("ignore:.*also trained on")  # In grey, the pictures of both folders are equal.
 @pytest.mark.parametrize(("trained", "other"), [("RGB", "L"), ("L", "RGB")])
 def test_pictures_get_the_size_and_colours_of_the_stored_training_data(tmp_path, monkeypatch, trained, other) -> None:
     monkeypatch.setenv("CYXNODE_HOME", str(tmp_path))

@@ -135,6 +135,7 @@ def llava_trainer(folder):
 
 
 @pytest.mark.long
+@pytest.mark.filterwarnings("ignore:.*also trained on")
 def test_an_sft_trainer_with_a_processor_trains_as_it_does_locally(tmp_path, monkeypatch):
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_DISABLE_TELEMETRY", True)
     assert_trains_like_local(lambda: llava_trainer(tmp_path))

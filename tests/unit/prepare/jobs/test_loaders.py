@@ -194,12 +194,9 @@ def test_no_held_out_example_is_drawn(sampler: str) -> None:
     assert indices(found.train) == drawable - indices(found.held_out)
 
 
-def test_a_batch_sampler_is_regrouped_with_a_warning() -> None:
-    with pytest.warns(DataWarning, match="regrouped.*validation=0"):
-        found = training_data(
-            job_of(small(), DataLoader(Numbered(), batch_sampler=Buckets(ROWS)), epochs=3, validation=0.2)
-        )
-    assert indices(found.train) == set(range(ROWS)) - indices(found.held_out)
+def test_no_fraction_is_held_out_of_a_batch_samplers_batches() -> None:
+    with pytest.raises(LocalError, match=r"validation: .*batch sampler.*separate validation set"):
+        training_data(job_of(small(), DataLoader(Numbered(), batch_sampler=Buckets(ROWS)), epochs=3, validation=0.2))
 
 
 @pytest.mark.parametrize("wrap", [lambda dataset: dataset, DataLoader], ids=["dataset", "loader"])
@@ -222,9 +219,15 @@ def test_a_constant_dataset_needs_no_plan() -> None:
 
 
 @pytest.mark.parametrize("wrap", [lambda dataset: dataset, lambda dataset: DataLoader(dataset, 5)])
+def test_epochs_that_do_not_fit_are_not_repeated_unasked(wrap, monkeypatch) -> None:
+    monkeypatch.setattr("cyxnode.prepare.readers.epochs.EXAMPLES_MAX", 25)
+    with pytest.raises(LocalError, match=r"only 2 of 5 epochs.*fix: give drawn_epochs=2"):
+        training_data(job_of(small(), wrap(Numbered(10, "torch")), epochs=5, batch_size=5, validation=0))
+
+
+@pytest.mark.parametrize("wrap", [lambda dataset: dataset, lambda dataset: DataLoader(dataset, 5)])
 def test_fewer_epochs_may_be_drawn(wrap) -> None:
-    with pytest.warns(DataWarning, match="only 2 of 5 epochs"):
-        ready = prepared(small(), wrap(Numbered(10, "torch")), epochs=5, drawn_epochs=2, batch_size=5, validation=0)
+    ready = prepared(small(), wrap(Numbered(10, "torch")), epochs=5, drawn_epochs=2, batch_size=5, validation=0)
     assert "20 examples, 0.0 MB to upload" in ready.notes[0]
     batches = [batch["x"].tolist() for batch in node_batches(ready)]
     assert batches[:4] == batches[4:8] and batches[8:] == batches[:2] != batches[2:4]
@@ -237,14 +240,13 @@ def test_max_steps_ends_an_endless_stream() -> None:
                 yield torch.rand(2), 1
 
     assert len(drawn(DataLoader(Endless(), 2), validation=0, max_steps=7, accumulation=2)) == 14
-    with pytest.raises(LocalError, match=r"validation: .*never end.*validation=0"):
+    with pytest.raises(LocalError, match=r"validation: .*stream.*validation=0"):
         drawn(DataLoader(Endless(), 2), max_steps=7, validation=0.2)
 
 
-def test_a_stream_that_is_split_keeps_its_batch_size_and_the_user_is_told() -> None:
-    with pytest.warns(DataWarning, match="read once.*validation=0"):
-        found = training_data(job_of(small(), DataLoader(Stream(), 3), epochs=2, validation=0.2))
-    assert (found.batch_size, found.train.rows, found.held_out.rows) == (3, 18, 4)
+def test_no_fraction_is_held_out_of_a_loaders_stream() -> None:
+    with pytest.raises(LocalError, match=r"validation: .*stream.*separate validation set"):
+        training_data(job_of(small(), DataLoader(Stream(), 3), epochs=2, validation=0.2))
 
 
 def test_a_given_batch_size_replaces_the_loaders() -> None:

@@ -5,6 +5,7 @@ import torch
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
+from cyxnode.prepare.datasets.notes import DataWarning
 from cyxnode.prepare.jobs.data import training_data
 from cyxnode.prepare.jobs.job import Job
 
@@ -24,13 +25,25 @@ def sets_of(data, validation, **settings):
         (slice(150, 200), (150, 50, 0), ""),
         (slice(130, 200), (130, 70, 0), "20 training examples are left out"),
         (slice(0, 40), (110, 40, 0), "40 training examples are left out"),
-        (slice(0, 150), (150, 150, 150), "no fair test"),
     ],
 )
 def test_shared_inputs_are_left_out_of_the_training(rows, expected, note):
     *counts, notes = sets_of((X[:150], Y[:150]), (X[rows], 1 - Y[rows]))
     assert tuple(counts) == expected and note in notes
     assert note or "validation" not in notes
+
+
+@pytest.mark.parametrize(
+    ("data", "rows", "counts"),
+    [
+        ((X[:150], Y[:150]), 150, "150 of 150"),
+        ((X[:150], Y[:150]), 200, "150 of 200"),
+        (DataLoader(TensorDataset(X, Y), 16), 40, "40 of 40"),
+    ],
+)
+def test_sets_that_cannot_be_kept_apart_stay_as_they_are_with_a_warning(data, rows, counts):
+    with pytest.warns(DataWarning, match=f"validation: {counts} examples .*also trained on"):
+        assert sets_of(data, (X[:rows], Y[:rows]))[1] == rows
 
 
 def test_a_loader_keeps_its_batches_and_the_validation_set_loses_the_shared_inputs():

@@ -48,6 +48,29 @@ def test_equal_examples_stay_on_one_side(tmp_path, kind):
     assert not train & validation and len(train) == 4 * len(validation)
 
 
+@pytest.mark.parametrize(("limit", "width", "copies"), [(100, 3, 10), (2, 30, 2), (4, 8, 3), (1000, 1, 2)])
+@pytest.mark.parametrize("wrap", [tuple, lambda pair: DataLoader(TensorDataset(*pair), 8)], ids=["arrays", "loader"])
+def test_a_few_repeated_rows_of_whole_numbers_stay_on_one_side(limit, width, copies, wrap):
+    x = torch.randint(limit, (40, width)).float().repeat(copies, 1)
+    data = data_of(wrap((x, torch.arange(len(x)) % 2)), validation=0.2)
+    assert not rows_of(data.train["x"]) & rows_of(data.held_out["x"])
+
+
+def test_equal_examples_of_a_padding_loader_stay_on_one_side():
+    rows = [torch.full((1 + number % 7,), number + 2) for number in range(60)] * 3
+
+    def collate(batch):
+        return nn.utils.rnn.pad_sequence(batch, True, 1), torch.zeros(len(batch))
+
+    data = data_of(DataLoader([*rows, torch.full((20,), 99)], 8, collate_fn=collate), validation=0.2)
+    assert not {*data.train["x"][:, 0]} & {*data.held_out["x"][:, 0]}
+
+
+def test_too_few_distinct_examples_are_refused_however_often_they_repeat():
+    with pytest.raises(LocalError, match=r"only 4 distinct inputs.*validation=0"):
+        data_of((DISTINCT[:4].repeat(10, 1), Y[:40]))
+
+
 def test_equal_tokenized_conversations_stay_on_one_side():
     train, validation = without_padding(Columns({"input_ids": TOKENS, "labels": TOKENS})).split(0.2)
     assert (train.rows, validation.rows) == (80, 20)

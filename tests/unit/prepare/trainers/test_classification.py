@@ -16,6 +16,7 @@ from cyxnode.prepare.trainers.settings import trainer_settings
 from cyxnode.protocol.errors import LocalError
 from support.training.trainer_jobs import bert_model, bert_trainer, prepare_trainer, sft_trainer
 
+pytestmark = pytest.mark.filterwarnings("ignore:.*also trained on")
 BEST = {"eval_strategy": "epoch", "save_strategy": "epoch", "load_best_model_at_end": True}
 
 

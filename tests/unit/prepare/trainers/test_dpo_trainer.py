@@ -10,7 +10,7 @@ from cyxnode.prepare.trainers.settings import trainer_settings
 from cyxnode.protocol.errors import LocalError
 from support.training.trainer_jobs import assert_trains_like_local, dpo_trainer, language_model
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*also trained on")]
 
 
 def lora(**changes):

@@ -193,7 +193,9 @@ def test_packed_chats_do_not_continue_each_others_recurrent_state(hub) -> None:
     (row,) = trainer.train_dataset
     chats = torch.tensor([row["input_ids"]]).split(row["seq_lengths"], 1)
     total = sum(model(chat, labels=chat).loss.item() * (chat.numel() - 1) for chat in chats)
-    loss = outcome_on_node(hub, prepare_trainer(trainer)).metrics_micro[0] / 1e6
+    with pytest.warns(UserWarning, match="also trained on"):
+        prepared = prepare_trainer(trainer)
+    loss = outcome_on_node(hub, prepared).metrics_micro[0] / 1e6
     assert loss == pytest.approx(total / (len(row["input_ids"]) - len(chats)), abs=2e-5)
 
 

@@ -21,7 +21,7 @@ from support.training.trainer_jobs import (
     whisper_trainer,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*also trained on")]
 
 
 def test_bert_with_decay_groups_clipping_and_a_partial_epoch(tmp_path) -> None:
