@@ -1,4 +1,7 @@
-"""Runs a notebook with nbclient, prints its outputs as they appear, and saves it in place after each cell."""
+"""Runs a notebook with nbclient, prints its outputs as they appear, and saves it in place after each cell.
+
+An exception ends the notebook. A failed command does not, but the first one gives the job its exit code.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +24,7 @@ SAVE_INTERVAL_S = 5.0  # between saves while it runs, since a notebook with many
 PROGRESS_INTERVAL_S = 10.0  # between the log's lines for a progress bar in HTML
 KERNEL_START_TIMEOUT_S = 600
 KERNEL_EXIT_TIMEOUT_S = 30.0  # for exit handlers, and for threads that a cell has left running
+FAILURES_SHOWN_MAX = 10
 _EXIT_POLL_S = 0.1
 _EXIT_SOURCE = """
 __import__("IPython").get_ipython().ask_exit()
@@ -32,7 +36,9 @@ __import__("warnings").filterwarnings("ignore", "coroutine .* was never awaited"
 """
 _DISPLAYS = ("execute_result", "display_data", "update_display_data")
 _HTML_OBJECT = "<IPython.core.display.HTML object>"  # the plain text of an output that has only HTML
+_WATCHER = str(Path(__file__).with_name("notebook_commands.py"))
 _KERNEL_OPTIONS = [
+    f"--IPKernelApp.exec_lines=__import__('runpy').run_path({_WATCHER!r})['watch_commands'](get_ipython())",
     "--HistoryManager.enabled=False",
     "--IPKernelApp.capture_fd_output=False",  # What C code prints reaches the log directly, and would appear twice.
     "--IPKernelApp.parent_handle=1",  # With its real parent it would exit a second after that, even while saving.
@@ -109,6 +115,15 @@ def read_notebook(path: Path) -> Any:
     return notebook
 
 
+def exit_after_failed_commands(failures: dict[str, int]) -> None:
+    """Name the commands that have failed, if there are any, and exit with the code of the first."""
+    for command, code in list(failures.items())[:FAILURES_SHOWN_MAX]:
+        print(f"cyxnode: {command} exited with code {code}")
+    if failures:
+        print("cyxnode: so the job has failed; correct that, or accept a failure as in `!command || true`")
+        sys.exit(next(iter(failures.values())))
+
+
 def main() -> None:
     path = Path(sys.argv[1]).absolute()
     if sys.argv[2:]:
@@ -118,6 +133,7 @@ def main() -> None:
     os.environ.setdefault("IPYTHONDIR", f"{sys.prefix}/ipython")  # In ~ or /tmp, these files would count as results.
     saved_at_s = time.monotonic()
     is_stopping = False
+    failures = dict[str, int]()  # the exit code of each failed command
 
     def save() -> None:
         nonlocal saved_at_s
@@ -126,7 +142,12 @@ def main() -> None:
         partial.replace(path)
         saved_at_s = time.monotonic()
 
-    def save_if_due(**_: object) -> None:
+    def finish_cell(cell: Any, cell_index: int, execute_reply: dict[str, Any]) -> None:
+        number = sum(other.cell_type == "code" for other in notebook.cells[: cell_index + 1])
+        for payload in execute_reply["content"].get("payload", ()):
+            if payload["source"] == "cyxnode" and "_exit_code" not in cell.source:  # Else the cell reads the result.
+                command = " ".join(payload["command"].split())
+                failures.setdefault(f"code cell {number}: `{command:.200}`", payload["code"])
         if time.monotonic() - saved_at_s >= SAVE_INTERVAL_S:
             save()
 
@@ -146,7 +167,7 @@ def main() -> None:
         resources={"metadata": {"path": str(path.parent)}},
         # By then, nbclient has installed its own handler.
         on_cell_execute=lambda **_: asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop),
-        on_cell_executed=save_if_due,
+        on_cell_executed=finish_cell,
     )
     manager: Any = client.create_kernel_manager()
     client.km = manager
@@ -155,16 +176,20 @@ def main() -> None:
     manager.transport = "ipc"
     manager.ip = "/tmp/kernel"
     manager.connection_file = f"{sys.prefix}/kernel.json"
+    code = 0
     try:
         client.execute(cleanup_kc=False)
     except CellExecutionError:
-        sys.exit(1)
+        code = 1
     except DeadKernelError:
         sys.exit(128 + signal.SIGTERM if is_stopping else "cyxnode: the notebook's kernel has died")
     finally:
         save()
         if client.kc is not None:
             run_sync(end_kernel)(client.km, client.kc)
+    if not is_stopping:
+        exit_after_failed_commands(failures)
+    sys.exit(code)
 
 
 if __name__ == "__main__":

@@ -142,6 +142,51 @@ async def test_a_notebook_runs_its_pip_cells_and_is_saved_after_a_failure(node) 
     assert cells[3]["outputs"][0]["ename"] == "ZeroDivisionError"
 
 
+@pytest.mark.parametrize(
+    ("source", "code", "command"),
+    [
+        ("!python exits.py", 3, "python exits.py"),
+        ("def run(word):\n    !exit {len(word)}\nrun('12345')\n!true", 5, "exit {len(word)}"),
+        ("%%capture\n!kill -9 $$", 137, "kill -9 $$"),
+        ("%pip no-such-command", 1, "-m pip no-such-command"),
+        ("%%bash\necho a\nexit 4", 4, "%%script bash"),
+        ("%%script no-such-program\n1", 127, "%%script no-such-program"),
+        ("%run exits.py", 3, "%run exits.py"),
+        ("%run -m raises", 1, "%run -m raises"),
+    ],
+)
+async def test_a_failed_command_fails_its_notebook_after_the_last_cell(node, source, code, command) -> None:
+    job_options = notebook("", source, "open('last', 'w').close()")
+    job_options["files"] |= {"in/exits.py": "raise SystemExit(3)", "in/raises.py": "1 / 0"}
+    job = await node.job(**job_options)
+    script_exit = await job.run()
+    assert (script_exit.cause, script_exit.code) == ("exited", code)
+    failure, fix = job.log.splitlines()[-2:]
+    assert failure.startswith("cyxnode: code cell 2: `") and failure.endswith(f"{command}` exited with code {code}")
+    assert "|| true" in fix
+    assert {"in/a.ipynb", "in/last"} <= (await job.collect()).keys()
+
+
+async def test_the_first_failed_command_gives_the_exit_code_also_before_an_exception(node) -> None:
+    job = await node.job(**notebook("!exit 3", "for _ in range(3):\n    !exit 4\n1 / 0"))
+    assert (await job.run()).code == 3
+    assert [line[-1] for line in job.log.splitlines() if "exited with" in line] == ["3", "4"]
+
+
+async def test_a_failure_that_the_notebook_captures_or_accepts_is_its_own_business(node) -> None:
+    job_options = notebook(
+        "lines = !exit 3",
+        "!exit 0\n!false || true",
+        "!test -f missing\nassert _exit_code == 1",
+        "%%sh --no-raise-error\nexit 3",
+        "%%bash --out text\necho a",
+        "%run sets.py\nassert (text, value) == ('a\\n', 1)",
+        "!poetry install\n!stty size",  # The job has stand-ins for both.
+    )
+    job_options["files"] |= {"in/sets.py": "value = 1\nraise SystemExit(0)", "pyproject.toml": ""}
+    assert "exited with" not in await node.output(**job_options)
+
+
 async def test_a_notebook_streams_its_output_and_is_saved_when_it_is_stopped(node) -> None:
     job = await node.job(**notebook("import time; print('epoch', 1); time.sleep(3_600)"))
     assert (await job.run(lambda: job.wait_for("epoch 1\n"))).cause == "stopped"
