@@ -6,7 +6,7 @@ import os
 import posixpath
 import re
 import tomllib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,8 +16,9 @@ from ....common.text import plain
 from ....protocol.causes import cause_of
 from ....protocol.errors import LocalError
 from .entry_point import entry_point
+from .preflight import not_sent_error
 from .program import Program
-from .selection import EXCLUDED, IGNORED, Selection
+from .selection import IGNORED, Selection
 
 _FILES = ("pyproject.toml", "uv.lock", "requirements.txt")
 # Installers forgive some invalid requirements, but neither "name=1.0" nor "pip install name".
@@ -45,6 +46,26 @@ def add_lock_files(selection: Selection) -> None:
 
 def dependency_files(program: Program, arguments: Sequence[str], selection: Selection) -> list[str]:
     """Return the uploaded files that name packages, from the places in which a node looks for them."""
+    return _nearest_files(program, arguments, selection, selection.sizes.__contains__)
+
+
+def check_dependencies_are_sent(program: Program, arguments: Sequence[str], selection: Selection) -> None:
+    """Raise LocalError if a file from which the job would get its packages is neither uploaded nor excluded."""
+
+    def exists(path: str) -> bool:
+        return os.path.isfile(selection.folder / path) and not selection.excluded.match_file(path)
+
+    for path in _nearest_files(program, arguments, selection, exists):
+        file = selection.folder / path
+        is_project_used = not program.has_metadata and selection.wanted_paths is None
+        is_followed = file.name == "requirements.txt" or (is_project_used and file.name == "pyproject.toml")
+        if is_followed and file.name in declared_in(file.parent) and path not in selection.sizes:
+            raise not_sent_error(f"the job would not get the packages of {path}", path, selection, "folder")
+
+
+def _nearest_files(
+    program: Program, arguments: Sequence[str], selection: Selection, exists: Callable[[str], bool]
+) -> list[str]:
     entry = entry_point(program.runs, (*program.words, *arguments))
     script = Path(entry.path if entry is not None and entry.path in selection.sizes else "")
     project_folders = [*(script.parents or (Path(program.start), *Path(program.start).parents)), Path()]
@@ -52,7 +73,7 @@ def dependency_files(program: Program, arguments: Sequence[str], selection: Sele
     paths = []
     for name in (*_FILES, "poetry.lock", "setup.py"):
         folders = requirements_folders if name == "requirements.txt" else project_folders
-        paths += [path for folder in folders if (path := (folder / name).as_posix()) in selection.sizes][:1]
+        paths += [path for folder in folders if exists(path := (folder / name).as_posix())][:1]
     return paths
 
 
@@ -60,16 +81,20 @@ def check_dependencies(program: Program, paths: Sequence[str], selection: Select
     """Yield warnings of the files that name packages. Raises LocalError if the worker cannot install them."""
     is_only_choice = len(paths) == 1 and not program.has_metadata
     for path in paths:
+        problems = list[tuple[str, bool]]()
         if path.endswith("requirements.txt"):
-            for problem, is_fatal in _requirement_problems(path, selection):
-                if is_fatal and is_only_choice:
-                    raise LocalError(plain(problem), field="folder", fix=f"correct it, or add --exclude /{path}")
-                yield problem
-        elif path.endswith("pyproject.toml") and (problem := _project_problem(selection.folder / path)):
-            yield f"{path} is invalid: {problem}"
-    for name in _FILES:
-        if name in selection.left_out and selection.left_out[name] != EXCLUDED:
-            yield f"{name} is not sent, so the job does not follow it; --include {name} sends it"
+            problems = [
+                (text, is_fatal and is_only_choice) for text, is_fatal in _requirement_problems(path, selection)
+            ]
+        elif path.endswith("pyproject.toml") and not program.has_metadata:
+            problems = [
+                (f"{path} is invalid: {text}", is_fatal)
+                for text, is_fatal in _project_problems(selection.folder / path)
+            ]
+        for problem, is_fatal in problems:
+            if is_fatal:
+                raise LocalError(plain(problem), field="folder", fix=f"correct it, or add --exclude /{path}")
+            yield problem
 
 
 def requirement_lines(file: Path) -> Iterator[tuple[int, str]]:
@@ -93,25 +118,29 @@ def _requirement_problems(path: str, selection: Selection) -> Iterator[tuple[str
         elif "@ file://" in line and "${" not in line and not re.search(r"file:///(job|content)/", line):
             yield f"{place} names a file that the worker may not have", False
         elif not re.search(r"^[-.]|[/$\\]|\.(whl|zip|tar\.gz)\b", line):
-            requirement = line.partition(" --")[0]
-            try:
-                Requirement(requirement)
-            except InvalidRequirement:
-                yield f"{place} is not a requirement: {requirement:.80}", bool(_NEVER_VALID.fullmatch(requirement))
+            yield from ((f"{place} is {text}", is_fatal) for text, is_fatal in _invalid(line.partition(" --")[0]))
 
 
-def _project_problem(file: Path) -> str:
+def _project_problems(file: Path) -> Iterator[tuple[str, bool]]:
     try:
         project = tomllib.loads(_text(file)).get("project")
-        dependencies = project.get("dependencies", []) if isinstance(project, dict) else []
-        if not isinstance(dependencies, list) or not all(isinstance(text, str) for text in dependencies):
-            return "dependencies must be a list of strings"
-        for text in dependencies:
-            if "{root:" not in text and "${" not in text:  # Hatch and PDM expand these.
-                Requirement(text)
     except ValueError as error:
-        return cause_of(error, 200)
-    return ""
+        yield cause_of(error, 200), True
+        return
+    dependencies = project.get("dependencies", []) if isinstance(project, dict) else []
+    if not isinstance(dependencies, list) or not all(isinstance(text, str) for text in dependencies):
+        yield "dependencies must be a list of strings", True
+        return
+    for text in dependencies:
+        if "{root:" not in text and "${" not in text:  # Hatch and PDM expand these.
+            yield from _invalid(text)
+
+
+def _invalid(requirement: str) -> Iterator[tuple[str, bool]]:
+    try:
+        Requirement(requirement)
+    except InvalidRequirement:
+        yield f"not a requirement: {requirement:.80}", bool(_NEVER_VALID.fullmatch(requirement))
 
 
 def _text(file: Path) -> str:

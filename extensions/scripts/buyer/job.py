@@ -29,7 +29,13 @@ from ....protocol.order import ScriptOrder, encode_order
 from ....protocol.scripts import Continuation, UploadDetails
 from ....scheduler.buyer.request import JobRequest, in_mb
 from ....scheduler.buyer.terms import JobTerms, parse_duration
-from .dependencies import add_lock_files, check_dependencies, dependency_files, requirement_lines
+from .dependencies import (
+    add_lock_files,
+    check_dependencies,
+    check_dependencies_are_sent,
+    dependency_files,
+    requirement_lines,
+)
 from .edits import times_by_content
 from .entry_point import entry_point
 from .git_snapshot import git_snapshot
@@ -341,6 +347,7 @@ def _find_mistakes(
     """Return the warnings of a job. Raises LocalError if it is certain to fail."""
     entry = entry_point(program.runs, (*program.words, *arguments))
     sources = read_sources(entry, program.folder)
+    check_dependencies_are_sent(program, arguments, selection)
     paths = dependency_files(program, arguments, selection)
     files = [program.folder / path for path in paths if path.endswith(".txt")]
     requirements = [*packages, *(line for file in files for _, line in requirement_lines(file))]

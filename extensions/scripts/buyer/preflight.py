@@ -15,15 +15,20 @@ from ....common.installer import shell_line
 from ....common.text import plain
 from ....protocol.errors import LocalError
 from .entry_point import EntryPoint
-from .selection import HOMES, SECRETS, TOOLS, Selection
+from .selection import HOMES, IGNORED, RESULTS, SECRETS, TOOLS, Selection
 from .sources import Source, argument_values, imported_names, module_files
 
 WARNINGS_MAX = 5  # of each kind
 PARENTS_SEARCHED = 3  # folders above the upload in which an imported module is looked for
 _JOB_FOLDERS = re.compile(r"/(job|content)/")
-_OUTPUT = re.compile(r"(?:^| )-*(?:o|out|(?:output|save|log|logging|cache)[-_]?(?:dir|path|file)?|out[-_]?dir)[ =](.+)")
-# An option with such a word may name a file that the script writes, and that a local run has left.
-_POSSIBLE_OUTPUT = re.compile(r"(?i)(?<![a-z])(o\b|out|save|log|cache|dest|result|report|export|write)")
+# No content tells a script's input from what an earlier run has written, so the name of the option decides.
+_OUTPUT_OPTION = re.compile(
+    r"(?i)(?!.*(?<![a-z])(input|load|resume|from)(?![a-z])).*(?<![a-z])"
+    r"((o|out|outputs?|save|logs?|logging|logger|cache|dest|destination|export|write)(dir|path|file|folder)?"
+    r"|(results?|report|work)[-_.]?(dir|path|file|folder|to))(?![a-z])"
+)
+_PLACEHOLDER = re.compile(r"(?i)\..*|readme.*")  # Such files keep a folder in git while its content is ignored.
+_GENERATED_MODULES = ("_version.py", "version.py", "__version__.py")  # Installing the project writes them.
 # Lines that Python 3.11 rejects and a later one may accept.
 _NEWER_SYNTAX = re.compile(
     r"""(?i:\b(r?[ft]|[ft]r))["']|\b(def|class)\s+\w+\s*\[|\btype\s+\w+\s*[=\[]|\bexcept\b.*,|\blazy\s|[\[({]\s*\*"""
@@ -34,6 +39,7 @@ def check_program(entry: EntryPoint | None, sources: Sequence[Source], selection
     """Yield warnings of a program's code. Raises LocalError if it cannot start."""
     if entry is None:
         return
+    _check_code_is_sent(entry, sources, selection)
     yield from _check_module(entry, selection) if entry.kind == "module" else _check_file(entry, selection)
     uploaded = [source for source in sources if _relative(source.path, selection) in selection.sizes]
     for source in uploaded:
@@ -46,50 +52,72 @@ def check_program(entry: EntryPoint | None, sources: Sequence[Source], selection
 
 def input_values(arguments: Sequence[str]) -> list[str]:
     """Return the parts of a command line that may be paths, except for those of options such as --output_dir."""
-    outputs = {match[1] for pair in pairwise(["", *arguments]) if (match := _OUTPUT.search(" ".join(pair)))}
-    return [value for value in dict.fromkeys(argument_values(arguments)) if value not in outputs]
+    values = []
+    for previous, word in pairwise(["", *arguments]):
+        for value in argument_values([word]):
+            is_option = previous.startswith("-") and "=" not in previous
+            option = word.partition("=")[0] if value != word else previous if is_option else ""
+            if not _OUTPUT_OPTION.match(option):
+                values.append(value)
+    return list(dict.fromkeys(values))
 
 
 def check_inputs(arguments: Sequence[str], selection: Selection, start: str) -> None:
-    """Raise LocalError if an argument names a file that exists here and not in the upload, unless it is excluded.
+    """Raise LocalError if an argument names content that exists here and not in the upload, unless it is excluded."""
+    for value in input_values(arguments):
+        path = Path(os.path.abspath(selection.folder / start / os.path.expanduser(value)))
+        relative_path = _relative(path, selection)
+        is_folder = os.path.isdir(path)
+        if relative_path and selection.excluded.match_file(relative_path + "/" * is_folder):
+            continue
+        problem = f"the script will not find its argument {value}"
+        if is_folder and (value == "wandb" or not _has_content(path)):  # That word names a tracker, and its logs.
+            continue
+        if is_folder and relative_path and not os.path.isabs(os.path.expanduser(value)):
+            if _is_left_out_folder(relative_path, selection):
+                raise not_sent_error(problem, relative_path, selection, "args")
+        elif fix := _why_missing(value, selection.folder / start, selection):
+            if relative_path and os.path.exists(path) and not selection.has(relative_path):
+                raise not_sent_error(problem, relative_path, selection, "args", fix)
+            if is_folder and not relative_path:
+                fix += "; or, if the script only writes to it, name a new folder"
+            raise LocalError(plain(problem), field="args", fix=plain(fix))
 
-    A folder is not refused, since scripts often download their data into the one that they are given.
-    """
-    for previous, word in pairwise(["", *arguments]):
-        for value in argument_values([word]):
-            option = word.partition("=")[0] if value != word else previous if previous.startswith("-") else ""
-            path = Path(os.path.abspath(selection.folder / start / os.path.expanduser(value)))
-            relative_path = _relative(path, selection)
-            is_file = os.path.isfile(path) or (not os.path.exists(path) and os.path.isfile(value))
-            is_excluded = relative_path and selection.excluded.match_file(relative_path)
-            if not is_file or is_excluded or _POSSIBLE_OUTPUT.search(option):
-                continue
-            if fix := _why_missing(value, selection.folder / start, selection):
-                if relative_path and not selection.has(relative_path):
-                    fix += f"; or, if the script does not need it, add {shell_line('--exclude', relative_path)}"
-                raise LocalError(plain(f"the script will not find its argument {value}"), field="args", fix=plain(fix))
+
+def not_sent_error(problem: str, path: str, selection: Selection, field: str, fix: str = "") -> LocalError:
+    """Return the error for a path that the job seems to need, and that is neither uploaded nor excluded."""
+    exclusion = shell_line("--exclude", path if "/" in path else f"/{path}")
+    fix = f"{fix or _left_out_text(path, selection)}; or, if the script does not need it, add {exclusion}"
+    return LocalError(plain(problem), field=field, fix=plain(fix))
+
+
+def _has_content(folder: Path) -> bool:
+    return any(not _PLACEHOLDER.fullmatch(name) for _, _, names in os.walk(folder) for name in names)
+
+
+def _is_left_out_folder(path: str, selection: Selection) -> bool:
+    """Return whether a folder's content is ignored or an earlier result, and at most placeholders of it are sent."""
+    sent_names = (posixpath.basename(other) for other in selection.sizes if other.startswith(f"{path}/"))
+    return all(map(_PLACEHOLDER.fullmatch, sent_names)) and any(
+        reason in (IGNORED, RESULTS) and (f"{other}/".startswith(f"{path}/") or path.startswith(f"{other}/"))
+        for other, reason in selection.left_out.items()
+    )
 
 
 def missing_files(
     entry: EntryPoint | None, sources: Sequence[Source], arguments: Sequence[str], selection: Selection, start: str = ""
 ) -> list[str]:
-    """Warn of the paths that exist here and not in the upload: the arguments, and the strings in the script."""
-    values = [value for value in argument_values(arguments) if entry is None or value != entry.name]
+    """Warn of the script's strings that are paths here and not in the upload. The script may also write them."""
+    values = set(argument_values(arguments))
     start_folder = (
         sources[0].path.parent if sources and entry and entry.kind == "notebook" else selection.folder / start
     )
     texts = sorted(text for source in sources[:1] for text in source.texts if re.search(r"\w[./]\w|^\.\./\w", text))
-    of_arguments = [
-        f"the script will not find its argument {value}: {cause}"
-        for value in input_values(arguments)
-        if value in values and (cause := _why_missing(value, selection.folder / start, selection))
-    ]
-    of_texts = [
+    return [
         f"if the script reads {text}, it will not find it: {cause}"
         for text in texts
         if text not in values and (cause := _why_missing(text, start_folder, selection))
-    ]
-    return of_arguments[:WARNINGS_MAX] + of_texts[:WARNINGS_MAX]
+    ][:WARNINGS_MAX]
 
 
 def _why_missing(text: str, start_folder: Path, selection: Selection) -> str:
@@ -97,7 +125,7 @@ def _why_missing(text: str, start_folder: Path, selection: Selection) -> str:
     path = Path(os.path.abspath(start_folder / os.path.expanduser(text)))
     relative_path = _relative(path, selection)
     if os.path.isabs(text) or text.startswith("~"):
-        if not os.path.exists(path) or re.match(r"/(dev|proc|sys|usr|bin|etc|content)\b|(/tmp|~)?/*$", text):
+        if not os.path.exists(path) or re.match(r"/(dev|proc|sys|usr|bin|etc|content|job|cache)\b|(/tmp|~)?/*$", text):
             return ""
         return f"write it as {relative_path}" if relative_path else "it is outside the folder; copy it there"
     if not os.path.exists(path):
@@ -110,9 +138,13 @@ def _why_missing(text: str, start_folder: Path, selection: Selection) -> str:
     return _left_out_text(relative_path, selection)
 
 
-def _left_out_text(path: str, selection: Selection) -> str:
+def _left_out_reason(path: str, selection: Selection) -> str:
     parts = (part.as_posix() for part in (Path(path), *Path(path).parents))
-    reason = next((selection.left_out[part] for part in parts if part in selection.left_out), "")
+    return next((selection.left_out[part] for part in parts if part in selection.left_out), "")
+
+
+def _left_out_text(path: str, selection: Selection) -> str:
+    reason = _left_out_reason(path, selection)
     if reason == HOMES:
         return "it lies in a cyxnode home"
     if reason in (SECRETS, TOOLS) and os.path.basename(path).startswith("."):
@@ -120,6 +152,21 @@ def _left_out_text(path: str, selection: Selection) -> str:
     if reason or os.path.isdir(selection.folder / path):
         return f"it is not sent{f' ({reason})' if reason else ''}; add --include {path}"
     return "Linux needs the name's exact spelling, with its case and accents"
+
+
+def _check_code_is_sent(entry: EntryPoint, sources: Sequence[Source], selection: Selection) -> None:
+    """Raise LocalError if the program imports a file of its folder that is neither uploaded nor excluded."""
+    files = [source.path for source in sources[:1] if entry.kind == "module"]
+    files += [
+        file for source in sources if _relative(source.path, selection) in selection.sizes for file in source.neighbours
+    ]
+    for file in files:
+        path = _relative(file, selection)
+        is_needed = path.endswith(".py") and file.name not in _GENERATED_MODULES
+        # Where names ignore case, `from models import ResNet` finds resnet.py, by a path that nothing has left out.
+        is_left_out = path not in selection.sizes and _left_out_reason(path, selection)
+        if is_needed and is_left_out and not selection.excluded.match_file(path):
+            raise not_sent_error(f"the script will not find its module {path}", path, selection, "script")
 
 
 def _check_file(entry: EntryPoint, selection: Selection) -> Iterator[str]:
@@ -200,10 +247,6 @@ def _check_relative_import(entry: EntryPoint, source: Source, selection: Selecti
 
 
 def _missing_modules(sources: Sequence[Source], selection: Selection) -> Iterator[str]:
-    files = dict.fromkeys(file for source in sources for file in source.neighbours if file.suffix == ".py")
-    for file in files:
-        if (path := _relative(file, selection)) and path not in selection.sizes:
-            yield f"the script imports {path}: {_left_out_text(path, selection)}"
     roots = [*{source.path.parent for source in sources}, selection.folder, selection.folder / "src"]
     parents = [
         parent for parent in selection.folder.parents[:PARENTS_SEARCHED] if not Path.home().is_relative_to(parent)

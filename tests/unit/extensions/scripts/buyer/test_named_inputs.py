@@ -60,9 +60,9 @@ def test_a_key_a_link_and_what_the_project_ignores_refuse_the_job(check, value):
         check(f"train.py --input {value}")
 
 
-def test_a_folder_stays_at_home_since_the_script_may_fill_it(check):
-    script = check("train.py --input data")
-    assert not extra_files(script) and "will not find its argument data" in script.warnings[0]
+def test_a_folder_is_not_sent_unasked_since_a_word_may_name_it_by_chance(check):
+    with pytest.raises(LocalError, match=r"will not find its argument data.*--include data.*--exclude /data"):
+        check("train.py --input data")
 
 
 def test_an_output_an_excluded_file_and_a_large_file_stay_at_home(check, monkeypatch):

@@ -1,6 +1,7 @@
 """The mistakes that show before the upload: a refusal if the job must fail, and otherwise a warning."""
 
 import json
+import os
 import sys
 
 import pytest
@@ -48,6 +49,19 @@ def check(tmp_path, monkeypatch):
         ("train.py {}/project/run.sh", {}, "write it as run.sh"),
         ("train.py --holdout=local_data/a.csv", {}, "--include local_data/a.csv"),
         ("bash run.sh --resume out/old.pt", {}, "--exclude out/old.pt"),
+        ("train.py --data local_data", {}, "--include local_data; or, if the script does not need it, add --exclude"),
+        ("train.py local_data/", {}, "--include local_data"),
+        ("train.py data.root=local_data/b", {"local_data/b/c/d.png": ""}, "--include local_data/b"),
+        ("train.py --data a", {"a/.gitignore": "*.csv", "a/README.md": "", "a/b.csv": ""}, "--include a"),
+        ("train.py --data ../data", {"../data/a.csv": ""}, "outside the folder"),
+        ("train.py --data {}/project/pkg", {}, "write it as pkg"),
+        ("train.py --resume_from_output out", {}, "--include out"),
+        ("train.py --logits local_data/a.csv", {}, "--include local_data/a.csv"),
+        ("train.py", {"train.py": "import local"}, "--include local.py; or"),
+        ("python -m local", {}, "--include local.py; or"),
+        ("train.py", {".gitignore": "*.txt", "requirements.txt": "trl"}, "--exclude /requirements.txt"),
+        ("python a/b.py", {"a/b.py": "", "a/.gitignore": "p*", "a/pyproject.toml": "[project]"}, "--include a/pyp"),
+        ("train.py", {".gitignore": "*.toml", "pyproject.toml": "[project]"}, "--include pyproject.toml"),
         ("python -m pkg.trian", {}, "pkg.trian is not among"),
         ("python -m pkg/train.py", {}, "write -m pkg.train"),
         ("python -m train.py", {}, "write -m train"),
@@ -60,6 +74,9 @@ def check(tmp_path, monkeypatch):
         ("pkg/train.py", {}, "python -m pkg.train"),
         ("python pkg/train.py", {}, "relative import"),
         ("train.py", {"requirements.txt": "numpy\ntrl=0.9"}, "line 2 of requirements.txt"),
+        ("train.py", {"pyproject.toml": "[project"}, "pyproject.toml is invalid"),
+        ("train.py", {"pyproject.toml": "[project]\ndependencies = ['trl=1']"}, "pyproject.toml is invalid"),
+        ("python pkg/a.py", {"pkg/a.py": "", "pkg/pyproject.toml": "="}, "pkg/pyproject.toml is invalid"),
         ("train.py", {"requirements.txt": "pip install trl"}, "is not a requirement"),
         ("bash run.sh", {"requirements.txt": "-r local.txt", "local.txt": ""}, "local.txt, which is not uploaded"),
     ],
@@ -73,18 +90,11 @@ def test_a_job_that_must_fail_is_refused(check, line, files, text):
 @pytest.mark.parametrize(
     ("line", "files", "text"),
     [
-        ("train.py", {"train.py": "import local"}, "imports local.py"),
         ("train.py", {"train.py": "import pkg", "pkg/__init__.py": "from . import a", "pkg/a.py": "("}, "a.py, line 1"),
         ("train.py", {"train.py": "open('local_data/a.csv')"}, "--include local_data/a.csv"),
-        ("train.py --data local_data", {}, "--include local_data"),
-        ("train.py --results_csv local_data/a.csv", {}, "--include local_data/a.csv"),
-        ("train.py trainer.save_to=out/old.pt", {}, "--include out/old.pt"),
-        ("python -m local", {}, "--include local.py"),
         ("python -m trian", {}, "nor installed here"),
         ("torchrun --new-option hook.py train.py", {}, "hook.py is not among"),
-        ("train.py", {"pyproject.toml": "[project"}, "pyproject.toml is invalid"),
-        ("train.py", {"pyproject.toml": "[project]\ndependencies = ['trl=1']"}, "pyproject.toml is invalid"),
-        ("python pkg/a.py", {"pkg/a.py": "", "pkg/pyproject.toml": "="}, "pkg/pyproject.toml is invalid"),
+        ("train.py", {"pyproject.toml": "[project]\ndependencies = ['trl>=1.0.*']"}, "pyproject.toml is invalid"),
         ("train.py", {"requirements.txt": "trl>=1.0.*"}, "is not a requirement"),
         ("train.py", {"requirements.txt": "-f https://data.pyg.org/whl"}, "data.pyg.org"),
         ("train.py", {"train.py": "import wandb"}, "WANDB_MODE=offline"),
@@ -102,6 +112,12 @@ def test_a_job_that_may_fail_gets_a_warning(check, line, files, text):
     ("line", "files"),
     [
         ("python -m pkg.train --output_dir out /dev/null", {}),
+        ("train.py trainer.save_to=out/old.pt --logdir out -o out --results-dir=out --cache_dir local_data", {}),
+        ("train.py --data local_new --root . --code pkg", {"local_new/.gitkeep": "", "pkg/local.txt": ""}),
+        ("train.py --data .cache", {".cache/a": ""}),
+        ("train.py", {"train.py": "import pkg._version", "pkg/_version.py": "", "pkg/.gitignore": "_version.py"}),
+        ("train.py", {".gitignore": "*.toml\n*.lock", "pyproject.toml": "[tool.ruff]", "uv.lock": ""}),
+        ("python pkg/a.py", {"pkg/a.py": "", "pkg/requirements.txt": "", ".gitignore": "*.txt"}),
         ("python -m pip list", {}),
         ("uv run https://github.com/a/b/raw/main/tool.py", {}),
         ("python -c pass trian.py", {}),
@@ -152,5 +168,19 @@ def test_a_file_that_the_user_excludes_or_an_earlier_job_may_have_is_not_refused
         check_rerun(*rerun)
 
 
+def test_a_class_is_not_taken_for_a_missing_module_where_names_ignore_case(check, monkeypatch):
+    is_file = os.path.isfile
+    monkeypatch.setattr(os.path, "isfile", lambda path: is_file(os.fspath(path).replace("Train.py", "train.py")))
+    assert check("train.py", {"train.py": "from pkg import Train"}) == ()
+
+
 def test_offline_wandb_needs_no_host(check):
-    assert check("train.py", {"train.py": "import wandb"}, env={"WANDB_MODE": "offline"}) == ()
+    files = {"train.py": "import wandb", ".gitignore": "wandb", "wandb/debug.log": ""}
+    assert check("train.py --tracker wandb", files, env={"WANDB_MODE": "offline"}) == ()
+
+
+@pytest.mark.parametrize("option", ["include", "exclude"])
+def test_either_option_settles_what_git_ignores(check, option):
+    files = {".gitignore": "local*\n*.txt", "requirements.txt": "trl", "train.py": "import local"}
+    paths = ["local_data", "local.py", "requirements.txt"]
+    assert check("train.py --data local_data", files, **{option: paths}) == ()
