@@ -1,7 +1,8 @@
 """Finds access tokens and private keys in files, arguments and variables. No result quotes one.
 
-A token is known by its service's prefix, or by the name to which it is assigned. Each pattern is split at an anchor, a
-single character that `re` finds quickly, so a large file takes a few passes, however many kinds of token there are.
+A token is known by its service's prefix, by the name to which it is assigned, or as the password of a URL. Each pattern
+is split at an anchor, a single character that `re` finds quickly, so a large file takes a few passes, however many
+kinds of token there are.
 """
 
 from __future__ import annotations
@@ -27,6 +28,13 @@ _GAP = r"""(?:[\s"',+]|\\{1,2}[rn]){1,60}"""  # a line break, also inside JSON o
 _API_KEY = rf"(?i:key){_ASSIGNED}(?=[A-Za-z]{{0,31}}[0-9])[A-Za-z0-9]{{32,128}}{_END}"
 _HEX_KEY = rf"(?i:(?:api[_-]?)?(?:key|token)){_ASSIGNED}(?:(?:type=str, *)?default=[\"'])?[0-9a-f]{{32,40}}{_END}"
 _AWS_KEY = rf"(?i:key){_ASSIGNED}[A-Za-z0-9/+]{{40}}(?![\w/+])"
+# A password that is neither a variable nor a placeholder, for a host that others can reach.
+_URL_LOGIN = (
+    r"(?P<user>[\w.%+~-]{0,100}):"
+    r"(?!(?:(?P=user)|[A-Z_-]+|%\w+%|(?i:[a-z_.-]{0,40}(?:pass|pwd|secret|token|key|auth|change|test)[a-z_.-]*[0-9]*))@)"
+    r"(?![0-9]{1,5}[^\w@])[\w%][\w.%+~=!*&^-]{5,4096}@"
+    r"(?!127\.|0\.0\.0\.0)(?:[\w-]{1,63}\.){1,8}(?!(?:localhost|test|invalid)\b)[\w-]+"
+)
 
 
 class _Kind(NamedTuple):
@@ -58,6 +66,7 @@ _KINDS = (
     _Kind("a private key", ("PRI",), rf"VATE KEY(?: BLOCK)?-----{_GAP}(?:[\w/+]{{40}}|Proc-Type:|Version:|Comment:)"),
     _Kind("a private key", ("AGE-SECRET-KEY-",), r"1[A-Z0-9]{58}"),
     _Kind("a private key", ("client-key-",), r"data: *[\w/+]{40}"),
+    _Kind("a password in a URL", ("://",), _URL_LOGIN, starts_word=False),
 )
 # What may precede a token: no character of a word, unless that ends an escape, a colour code or a shell's `:-`.
 _WORD_START = re.compile(rb"(?:\A|[^\w-]|\\[nrt]|\\u[0-9a-fA-F]{4}|%[0-9A-F]{2}|[\[;][0-9]{0,3}m|:-)\Z")

@@ -57,6 +57,11 @@ def refusal(*args, **settings):
         f"python train.py --wandb_key {HEX}",
         f"parser.add_argument('--wandb-key', type=str, default='{HEX}')",
         f"os.environ['KAGGLE_KEY'] = '{HEX[:32]}'",
+        f"--extra-index-url https://ben:{HEX}@pypi.corp.io/simple",
+        f"index-url = https://aws:{BODY * 40}@corp.codeartifact.amazonaws.com/pypi/",
+        "url = https://ben%40corp.io:Tr0ub4dor%263@git.corp.io:8443/a.git",
+        'connect("postgresql://ben:sunflower@10.1.2.3/db")',
+        "redis://:k3yb0ard-cat@cache.corp.io",
         f'KEY = """{PEM}"""',
         "key: |\n  " + PEM.replace("\n", "\n  "),
         json.dumps({"key": PEM}),
@@ -99,6 +104,23 @@ def test_placeholders_code_and_data_are_sent(tmp_path):
         "weights.bin": randomness.randbytes(300_000),
     }
     assert checked(tmp_path, files).selection.sizes.keys() == {*files, "train.py"}
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "https://ben:${PASSWORD}@pypi.corp.io", "https://ben:$PASSWORD@pypi.corp.io", "https://ben:{value}@pypi.corp.io",
+        "https://ben:<access>@pypi.corp.io", "https://%s:%(value)s@pypi.corp.io", "https://ben:********@pypi.corp.io",
+        "https://username:password@pypi.corp.io", "https://ben:my_secret123@pypi.corp.io", "ftp://guest:guest@corp.io",
+        "https://oauth2:GITLAB_PAT@git.corp.io", "https://ben:%MY_VALUE%@git.corp.io", "mysql://mlflow:mlflow@db.corp.io",
+        "postgres://ben:k3yb0ard@localhost:5432", "postgres://ben:k3yb0ard@127.0.0.1", "postgres://ben:k3yb0ard@db/a",
+        "https://ben:k3yb0ard@example.com", "https://ben:k3yb0ard@host.test/", "http://ben:k3yb0ard@0.0.0.0:80",
+        "ssh://git@github.com:22/a", "https://corp.io:8443/a@b.io", "docker://ubuntu:jammy-2024@sha256:0a1b",
+        "http://corp.io:8080?mail=ben@corp.io", "http://corp.io:8080,ben@corp.io",
+    ],
+)  # fmt: skip
+def test_a_url_with_a_placeholder_or_a_local_host_is_sent(tmp_path, url):
+    assert checked(tmp_path, {"requirements.txt": f"--extra-index-url {url}\n"}, url)
 
 
 def test_a_file_with_a_token_is_sent_only_by_its_own_path(tmp_path):
