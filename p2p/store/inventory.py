@@ -196,11 +196,14 @@ class BlobInventory:
                 self._storage.remove(name + _LINK)
                 del self._links[name]
 
-    def evict_overdraft(self) -> None:
-        """Evict blobs while space is overcommitted, as far as that is possible."""
-        self._allowance_bytes = -1
+    def evict_overdraft(self, added_bytes: int = 0) -> None:
+        """Evict blobs while space is overcommitted, as far as that is possible, after `added_bytes` were stored."""
+        if self._take_allowance(added_bytes):
+            return
         if (free := self.free_bytes()) < 0:
             self.evict(-free)
+        else:
+            self._renew_allowance(free)
 
     def evict(self, count: int, *, keeps_unfetched: bool = False) -> int:
         """Evict blobs until they add up to `count` bytes, as far as that is possible. Return their size."""
@@ -222,11 +225,8 @@ class BlobInventory:
 
         A blob that exceeds the whole quota together with its `written_bytes` never fits, which is a plain LocalError.
         """
-        now_ms = self._clock.unix_ms()
-        if count <= self._allowance_bytes and 0 <= now_ms - self._counted_at_ms < SPACE_RECOUNT_MS:
-            self._allowance_bytes -= count
+        if self._take_allowance(count):
             return
-        self._allowance_bytes = -1
         self.room()
         free = self.free_bytes() + reserved_bytes
         if count <= free + self._evictable_bytes():
@@ -244,9 +244,18 @@ class BlobInventory:
             )
             error_type = LocalError if written_bytes + count > self.quota_bytes else DiskFull
             raise error_type(message, field="disk", fix="free disk space there, or choose another --home")
+        self._renew_allowance(free - count)
+
+    def _take_allowance(self, count: int) -> bool:
+        """Return whether `count` bytes fit without counting the space again. If not, the allowance ends."""
+        fits = count <= self._allowance_bytes and 0 <= self._clock.unix_ms() - self._counted_at_ms < SPACE_RECOUNT_MS
+        self._allowance_bytes = self._allowance_bytes - count if fits else -1
+        return fits
+
+    def _renew_allowance(self, free_bytes: int) -> None:
         if len(self.blobs) > SPACE_COUNTED_BLOBS_MAX:
-            self._allowance_bytes = (free - count) // SPACE_ALLOWANCE_DIVISOR
-            self._counted_at_ms = now_ms
+            self._allowance_bytes = free_bytes // SPACE_ALLOWANCE_DIVISOR
+            self._counted_at_ms = self._clock.unix_ms()
 
 
 def stored_name(cid: str, blob: StoredBlob) -> str:

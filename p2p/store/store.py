@@ -131,7 +131,7 @@ class BlobStore:
             cid = await self._finish(new_blob, until_ms, key_of)
         finally:
             self._storage.remove(new_blob.name)
-        self._inventory.evict_overdraft()
+        self._inventory.evict_overdraft(length_of(new_blob.size))
         return cid
 
     async def put_named(self, name: str, pieces: AsyncIterable[bytes], *, until_ms: int) -> str:

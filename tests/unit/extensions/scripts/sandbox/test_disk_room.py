@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from cyxnode.extensions.scripts.sandbox import limits
 from cyxnode.extensions.scripts.sandbox.storage import Storage
+from cyxnode.p2p.store.inventory import SPACE_COUNTED_BLOBS_MAX, BlobInventory
+from cyxnode.p2p.store.store import memory_store
 from cyxnode.protocol.errors import DiskFull
 from cyxnode.protocol.limits.data import INDEFINITELY_MS
 from support.processes.script_sandbox import FOREVER_MS, HOME, ScriptNode, needs_bubblewrap
@@ -156,3 +159,17 @@ async def test_an_upload_that_cannot_fit_the_disk_costs_no_cache(tmp_path, monke
     assert (node.blobs.size(cached), cache.exists()) == (5 * MB, True)
     await node.job(files={"data": bytes(10 * MB)})
     assert (node.blobs.size(cached), cache.exists()) == (None, False)
+
+
+async def test_many_small_results_do_not_each_count_the_whole_store_and_the_quota_still_holds(monkeypatch) -> None:
+    store = memory_store(10 * MB, SimpleNamespace(unix_ms=lambda: 1_000))
+    cached = await store.put(bytes(5 * MB), until_ms=0)
+    store.spare(cached, FOREVER_MS)
+    counts = []
+    free_bytes = BlobInventory.free_bytes
+    monkeypatch.setattr(BlobInventory, "free_bytes", lambda self: counts.append(1) or free_bytes(self))
+    for number in range(SPACE_COUNTED_BLOBS_MAX + 200):
+        await store.put_result([b"%d" % number], until_ms=FOREVER_MS)
+    assert len(counts) <= SPACE_COUNTED_BLOBS_MAX + 1 and store.size(cached)
+    await store.put_result([bytes(6 * MB)], until_ms=FOREVER_MS)
+    assert store.size(cached) is None
