@@ -27,6 +27,7 @@ T = TypeVar("T", bound=Message)
 HOME_FILES = "cyxnode-home"
 TMP_FILES = "cyxnode-tmp"
 """The folders of a result that hold what the script has saved in ~ and in /tmp."""
+EMPTY_FOLDER_FILE = ".keep"  # A list of files has no folders, so an entry of this name stands for an empty one.
 LACKS = "but its result lacks"  # in the `detail` of a job that has written more than it delivers
 _CHECKPOINT = re.compile(r"(?:.*?/)??checkpoint-[0-9]+(?=/)")
 EndCause = Literal[
@@ -67,9 +68,14 @@ class FileEntry(Message, frozen=True, kw_only=True):
             raise ValueError(f"the path {self.path!r:.80} {problem}")
 
     @property
+    def marks_empty_folder(self) -> bool:
+        """Whether the entry stands for its folder. Unlike a user's own file of that name, it has the time 0."""
+        return self.modified_ns == 0 and not self.size and self.path.endswith(f"/{EMPTY_FOLDER_FILE}")
+
+    @property
     def checkpoint(self) -> str:
         """The path of the intermediate checkpoint to which this file belongs, or an empty string."""
-        match = _CHECKPOINT.match(self.path)
+        match = _CHECKPOINT.match(self.path.rpartition("/")[0] if self.marks_empty_folder else self.path)
         return "" if match is None else match[0]
 
 
@@ -143,6 +149,10 @@ class ScriptResult(Message, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         _check_distinct(self.files)
+
+    @property
+    def regular_files(self) -> list[FileEntry]:
+        return [entry for entry in self.files if not entry.marks_empty_folder]
 
     @property
     def blobs(self) -> tuple[str, ...]:

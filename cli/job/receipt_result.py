@@ -75,7 +75,9 @@ def _check_script_files(manifest: Path, result: ScriptResult) -> ResultCheck:
     """Hash the log and the files beside a script's manifest. Raises LocalError if one of them differs."""
     folder = manifest.with_suffix(f".{SCRIPT_FILES['folder']}")
     places = file_places(folder, result.files)
-    cids = {manifest.with_suffix(".log"): result.log} | {places[entry.path]: entry.cid for entry in result.files}
+    cids = {manifest.with_suffix(".log"): result.log} | {
+        places[entry.path]: entry.cid for entry in result.regular_files
+    }
     present_paths = list(filter(Path.is_file, cids))
     for path in present_paths:
         if cid_of(_read_result(path)) != cids[path]:

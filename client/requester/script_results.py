@@ -90,7 +90,7 @@ def missing_checkpoints(result: ScriptResult | None, folder: str | None) -> dict
     if result is None or folder is None:
         return {}
     places = file_places(Path(folder), result.files)
-    return checkpoint_sizes(entry for entry in result.files if not os.path.lexists(places[entry.path]))
+    return checkpoint_sizes(entry for entry in result.regular_files if not os.path.lexists(places[entry.path]))
 
 
 def adapter_folders(files: Mapping[str, str]) -> list[Path]:

@@ -14,8 +14,6 @@ from ...protocol.scripts import FileEntry, Manifest, ScriptExit, ScriptResult
 from ...protocol.slots import DeviceSlot
 from ...protocol.units import JobId, NodeId
 
-EMPTY_FOLDER_FILE = ".keep"  # A manifest has no folders, and a script may expect the one for its output.
-
 
 class ScriptConsent(Protocol):
     """Whose scripts the owner allows. The answers change while the node runs, so do not cache them."""

@@ -67,6 +67,6 @@ def _stored_result(script: StoredScript) -> ScriptJob:
         job.exit_code = result.exit.code
         job.files = [
             ScriptFile(path=entry.path, size_bytes=entry.size, is_downloaded=os.path.isfile(script.folder / entry.path))
-            for entry in result.files
+            for entry in result.regular_files
         ]
     return job

@@ -3,6 +3,9 @@
 A large file is a blob of its own. Small files are sorted by the hash of their path, and the largest group of them is
 split at the next bit of that hash until there are enough groups. So the boundaries do not move when one file is edited,
 added or removed, as they would if blobs were filled in order.
+
+Every file is copied, so that the user may edit it while the job waits. A memory map of the file itself would change
+with it, and reading the map of a truncated file kills a process with SIGBUS.
 """
 
 from __future__ import annotations
@@ -12,32 +15,27 @@ import mmap
 import os
 import stat
 import tempfile
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
-from functools import partial
 from hashlib import sha256
 from pathlib import Path
-from typing import IO, TypeVar
+from typing import IO
 
 from ....common.text import plain
 from ....protocol.envelope import codec
 from ....protocol.envelope.cid import CHUNK_BYTES, cid_of, cid_of_leaves, leaf_of
 from ....protocol.errors import LocalError, file_errors
 from ....protocol.limits.scripts import INPUT_BLOBS_MAX, MANIFEST_MAX_BYTES
-from ....protocol.scripts import FileEntry, Manifest
-from ..ports import EMPTY_FOLDER_FILE
+from ....protocol.scripts import EMPTY_FOLDER_FILE, FileEntry, Manifest
 from .edits import file_digest
 from .selection import READ_FIX, Selection
 
-T = TypeVar("T")
 OWN_BLOB_MIN_BYTES = 512 * 1024
 SHARED_BLOBS_MAX = 512  # Each blob costs a request, and a flush to disk on both machines.
 OWN_BLOBS_MAX = (
     INPUT_BLOBS_MAX - SHARED_BLOBS_MAX - 4
 )  # The empty blob, two of generated files and the times come on top.
 SPLIT_MIN_BYTES = 32 * 1024
-MAPPED_MIN_BYTES = 32 * 1024**2  # A smaller file is copied, so that the user may edit it while the job waits.
-MAPPED_FILES_MAX = 100  # Each holds a file descriptor.
 READ_TRIES = 3  # of a file that changes while it is read
 
 
@@ -72,7 +70,6 @@ def blob_groups(sizes: Mapping[str, int]) -> list[list[str]]:
 
 def pack_folder(selection: Selection, scratch: Path, executables: Collection[str] = ()) -> PackedFolder:
     """Read and hash the selected files. Copies go to a nameless file in `scratch`. Raises LocalError."""
-    blobs = dict[str, bytes | memoryview]()
     spans = dict[str, slice]()  # of the copies
     entries = list[FileEntry]()
     modified_ns = dict[str, int]()
@@ -83,17 +80,9 @@ def pack_folder(selection: Selection, scratch: Path, executables: Collection[str
     ):
         for paths in blob_groups(selection.sizes):
             start = copies.tell()
-            is_mapped = len(paths) == 1 and selection.sizes[paths[0]] >= MAPPED_MIN_BYTES
-            if is_mapped and len(blobs) < MAPPED_FILES_MAX:
-                view, cid = _read_unchanged(selection.folder / paths[0], _map_and_hash)
-                blobs[cid] = view
-                sizes = [len(view)]
-            else:
-                sizes = [
-                    _read_unchanged(selection.folder / path, partial(_copy, copies, copies.tell())) for path in paths
-                ]
-                cid = _cid_of_range(copies, start, sum(sizes))
-                spans[cid] = slice(start, copies.tell())
+            sizes = [_copy_unchanged(selection.folder / path, copies) for path in paths]
+            cid = _cid_of_range(copies, start, sum(sizes))
+            spans[cid] = slice(start, copies.tell())
             offset = 0
             for path, size in zip(paths, sizes, strict=True):
                 status = _status(selection.folder / path)
@@ -105,7 +94,7 @@ def pack_folder(selection: Selection, scratch: Path, executables: Collection[str
                 offset += size
         copies.flush()
         all_copies = _mapped(copies)
-    blobs |= {cid: all_copies[span] for cid, span in spans.items()}
+    blobs: dict[str, bytes | memoryview] = {cid: all_copies[span] for cid, span in spans.items()}
     for folder in dict.fromkeys(selection.empty_folders):
         entries.append(FileEntry(path=f"{folder}/{EMPTY_FOLDER_FILE}", size=0, cid=cid_of(b"")))
         blobs[cid_of(b"")] = b""
@@ -132,14 +121,16 @@ def _generated_groups(paths: Collection[str]) -> list[list[str]]:
     return [sorted(group) for group in (objects, set(paths) - objects) if group]
 
 
-def _read_unchanged(path: Path, read: Callable[[Path], T]) -> T:
-    """Read a file again until nothing has written to it meanwhile, since half of two versions is neither."""
+def _copy_unchanged(path: Path, copies: IO[bytes]) -> int:
+    """Copy a file and return its size. It is read again if it changes meanwhile: half of two versions is neither."""
+    start = copies.tell()
     for _ in range(READ_TRIES):
         before = _status(path)
-        value = read(path)
+        copies.seek(start)
+        size = sum(map(copies.write, _read_chunks(path)))
         after = _status(path)
         if all(getattr(before, name) == getattr(after, name) for name in ("st_size", "st_mtime_ns", "st_ctime_ns")):
-            return value
+            return size
     fix = "wait until it is complete, or leave it out with --exclude"
     raise LocalError(plain(f"{path} keeps changing while it is read"), field="folder", fix=fix)
 
@@ -147,18 +138,6 @@ def _read_unchanged(path: Path, read: Callable[[Path], T]) -> T:
 def _status(path: Path) -> os.stat_result:
     with file_errors(plain(str(path)), field="folder", fix=READ_FIX):
         return path.stat()
-
-
-def _map_and_hash(path: Path) -> tuple[memoryview, str]:
-    with file_errors(plain(str(path)), field="folder", fix=READ_FIX), path.open("rb") as file:
-        view = _mapped(file)
-        return view, _cid_of_range(file, 0, len(view))
-
-
-def _copy(copies: IO[bytes], start: int, path: Path) -> int:
-    """Write a file's content at `start`, over that of an earlier try, and return its size."""
-    copies.seek(start)
-    return sum(map(copies.write, _read_chunks(path)))
 
 
 def _read_chunks(path: Path) -> Iterator[bytes]:

@@ -36,7 +36,7 @@ from ....protocol.limits.data import STORED_MAX_BYTES
 from ....protocol.messages.scripts import ListedFile
 from ....protocol.ports.machine import BlobFile, Blobs
 from ....protocol.script_text import path_problem
-from ....protocol.scripts import FileEntry
+from ....protocol.scripts import EMPTY_FOLDER_FILE, FileEntry
 from ..ports import CollectedFiles
 from . import limits
 from .inside.collector import BYTECODE, FOLDERS
@@ -67,6 +67,7 @@ class _Listing(msgspec.Struct, frozen=True):
     left_out: tuple[str, ...] = ()
     is_lacking: bool = False
     links: dict[str, str] = {}
+    markers: tuple[str, ...] = ()  # the paths of the entries that stand for empty folders
     archive: str = ""
     archive_bytes: int = 0
     archived_count: int = 0
@@ -109,6 +110,7 @@ class JobFiles:
                 os.fchmod(descriptor, 0o600)
                 source = BlobFile(Path(f"/proc/self/fd/{descriptor}"), file.size)
                 entries.append(file.entry(path, await blobs.put_result(source, until_ms=until_ms), file.size))
+        entries += await _marker_entries(listing, blobs, until_ms)
         entries.sort(key=lambda entry: entry.path)
         left_out = tuple(map(shortened, [*lost_lines, *listing.left_out][: script_limits.LEFT_OUT_NOTES_MAX]))
         lacking = left_out[0] if listing.is_lacking or lost_lines else ""
@@ -131,7 +133,7 @@ class JobFiles:
                     descriptor = archive.fileno() if is_temporary else resources.enter_context(self._open(file.source))
                     cid = await blobs.put(_pieces(descriptor, file.size), until_ms=until_ms)
                     entries.append(file.entry(path, cid, blobs.size(cid) or 0))
-        return tuple(entries)
+        return (*entries, *await _marker_entries(stored_listing or listing, blobs, until_ms))
 
     async def select(self, regex: str, count_max: int) -> list[ListedFile]:
         """List the files that a regular expression selects."""
@@ -191,6 +193,7 @@ class JobFiles:
             mounts += ["--bind", str(self.folder / name), f"{FOLDERS}/{name}"]
         request = request | {
             "prefixes": OUTSIDE_PREFIXES,
+            "marker_name": EMPTY_FOLDER_FILE,
             "path_max_bytes": script_limits.PATH_MAX_BYTES,
             "large_bytes": limits.LARGE_FILE_BYTES,
             "listed_max": limits.LISTED_FILES_MAX,
@@ -233,6 +236,11 @@ class JobFiles:
 def _with_archive(listing: _Listing) -> dict[str, _File]:
     archive = {listing.archive: _File(_ARCHIVE, listing.archive_bytes, 0, False)} if listing.archive else {}
     return listing.files | archive
+
+
+async def _marker_entries(listing: _Listing, blobs: Blobs, until_ms: int) -> list[FileEntry]:
+    cid = await blobs.put_result([], until_ms=until_ms) if listing.markers else ""
+    return [FileEntry(path=path, size=0, cid=cid, modified_ns=0) for path in listing.markers]
 
 
 def _pieces(descriptor: int, size: int) -> Iterator[bytes]:

@@ -20,7 +20,6 @@ from ....common.files import move_durably, write_atomically
 from ....protocol.errors import RemoteError
 from ....protocol.ports.machine import BlobFile, Blobs
 from ....protocol.scripts import HOME_FILES, TMP_FILES, FileEntry, Manifest, ScriptResult
-from ..ports import EMPTY_FOLDER_FILE
 from . import limits
 
 INPUTS = "inputs.json"  # the size, the time of last change and the SHA-256 of each uploaded file
@@ -42,8 +41,9 @@ async def unpack_files(
     for entry in manifest.files:
         path = partial / entry.path
         try:
-            if _marks_empty_folder(entry):
+            if entry.marks_empty_folder:
                 os.makedirs(path.parent, exist_ok=True)
+                inputs[entry.path] = 0, 0, ""  # So the collector knows that the folder is not new.
                 continue
             digest = await _write_file(path, entry, blobs)
         except OSError as error:
@@ -65,15 +65,13 @@ async def unpack_files(
     await trio.to_thread.run_sync(finish)
 
 
-def _marks_empty_folder(entry: FileEntry) -> bool:
-    """Return whether the buyer's packing has added a file. Unlike a user's own file of that name, it has the time 0."""
-    return entry.modified_ns == 0 and not entry.size and entry.path.endswith(f"/{EMPTY_FOLDER_FILE}")
-
-
 async def _restore(job_folder: Path, earlier: ScriptResult, blobs: Blobs, edited_paths: Collection[str]) -> None:
     """Put an earlier job's files back where it has written them, unless an uploaded file is in the way."""
     for entry in earlier.files:
-        if entry.path != earlier.archive:
+        if entry.marks_empty_folder:
+            with suppress(FileExistsError, NotADirectoryError):
+                _place_of(job_folder, entry.path).parent.mkdir(parents=True)
+        elif entry.path != earlier.archive:
             with suppress(FileExistsError, NotADirectoryError):
                 await _write_file(_place_of(job_folder, entry.path), entry, blobs)
         elif (archive := await blobs.lend(entry.cid)) is None:

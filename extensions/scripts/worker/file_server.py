@@ -64,7 +64,7 @@ class FileServer:
             return None
         if (encoded := await self.records.data_for(record).blobs.read(record.script_result)) is None:
             raise Refusal(_GONE)
-        return read_script_result(encoded).files
+        return tuple(read_script_result(encoded).regular_files)
 
     async def _serve_listing(self, signed: Signed[ListingRequest]) -> Listing:
         job = JobId(signed.message.job)

@@ -35,7 +35,8 @@ _UPLOADED_GIT = "the uploaded repository"
 _ENVIRONMENT = "a Python environment"
 _LINK = "a link, or not a regular file"
 _SPARSE_SCRATCH = "a sparse temporary file"
-_HARMLESS_REASONS = (_LOGIN, _CACHE, BYTECODE, _UPLOADED_GIT, _ENVIRONMENT, _LINK, _SPARSE_SCRATCH)
+_EMPTY_FOLDER = "an empty folder"
+_HARMLESS_REASONS = (_EMPTY_FOLDER, _LOGIN, _CACHE, BYTECODE, _UPLOADED_GIT, _ENVIRONMENT, _LINK, _SPARSE_SCRATCH)
 
 
 class _File(NamedTuple):
@@ -60,6 +61,7 @@ class Collector:
             self._prefixes[root] = f"{prefix}/"
         self._left_out = defaultdict[str, list[str]](list)
         self._links = dict[str, str]()
+        self._empty_folders = list[str]()  # in the script's folder. Tools leave many in ~ and /tmp.
         self._inodes = set[int]()
         self._unstored_bytes = 0
 
@@ -86,10 +88,24 @@ class Collector:
         listing: dict[str, Any] = {"files": {path: files.pop(path)._asdict() for path in paths}, "links": self._links}
         if files:
             listing |= self._write_archive(files, archive)
+        listing["markers"] = self._folder_markers(self._request["files_max"] - len(paths) - bool(files))
         reasons = sorted(self._left_out, key=_HARMLESS_REASONS.__contains__)
         listing["left_out"] = [f"{_first_names(self._left_out[reason])} ({reason})" for reason in reasons]
         listing["is_lacking"] = bool(reasons) and reasons[0] not in _HARMLESS_REASONS
         return listing
+
+    def _folder_markers(self, count_max: int) -> list[str]:
+        """Return the path of the entry that stands for each new empty folder, and name those that get none."""
+        uploaded_folders = {path[: slash.start()] for path in self._inputs for slash in re.finditer("/", path)}
+        markers = list[str]()
+        for source in sorted(self._empty_folders):
+            if (path := self._path_of(source)) not in uploaded_folders:
+                marker = f"{path}/{self._request['marker_name']}"
+                if len(markers) < count_max and self._has_plain_name(marker):
+                    markers.append(marker)
+                else:
+                    self._leave_out(source, _EMPTY_FOLDER)
+        return markers
 
     def _path_of(self, source: str) -> str:
         root, _, rest = source.partition("/")
@@ -104,6 +120,8 @@ class Collector:
             with self._noting_errors(folder):
                 _allow(folder, stat.S_IRUSR | stat.S_IXUSR)
                 names = os.listdir(folder)
+                if not names and folder.startswith("files/"):
+                    self._empty_folders.append(folder)
             is_environment = "/" in folder and not ENVIRONMENT_MARKERS.isdisjoint(names)
             listed_count += len(names)
             if listed_count > self._request["listed_max"]:

@@ -8,7 +8,7 @@ import pytest
 from msgspec import structs
 
 from cyxnode import ScriptJob
-from cyxnode.extensions.scripts.buyer import packing, rerun
+from cyxnode.extensions.scripts.buyer import rerun
 from cyxnode.extensions.scripts.buyer.job import check_script
 from cyxnode.extensions.scripts.buyer.recipe import EarlierJob, Recipe
 from cyxnode.extensions.scripts.worker.inputs import Upload
@@ -29,9 +29,8 @@ def submit(folder, earlier=None):
     return stored.decode(request.recipe, Recipe, "a recipe"), upload.edited_paths
 
 
-@pytest.mark.parametrize("size", [3, 600_000, 800_000])
-def test_content_decides_and_no_time(tmp_path, monkeypatch, size):
-    monkeypatch.setattr(packing, "MAPPED_MIN_BYTES", 700_000)
+@pytest.mark.parametrize("size", [3, 600_000])
+def test_content_decides_and_no_time(tmp_path, size):
     names = ["train.py", "rewritten", "future", "replaced", "untouched"]
     folder = write_files(tmp_path / "project", dict.fromkeys(names, "#" * size))
     (folder / "empty").mkdir()

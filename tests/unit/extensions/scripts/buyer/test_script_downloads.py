@@ -10,12 +10,14 @@ from hypothesis import strategies as st
 
 from cyxnode.client.requester.local_paths import local_paths
 from cyxnode.client.requester.session import JobSession
+from cyxnode.common import files as common_files
+from cyxnode.extensions.scripts.buyer import download
 from cyxnode.extensions.scripts.buyer.following import wait_with_output
 from cyxnode.extensions.scripts.buyer.logs import LogReader, log_tail
 from cyxnode.extensions.scripts.ports import CollectedFiles
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import DiskFull, LocalError, PeerUnreachable, RemoteError, TransientError
-from cyxnode.protocol.scripts import FileEntry
+from cyxnode.protocol.scripts import FileEntry, UploadDetails
 from cyxnode.scheduler.data.service import DataService
 from cyxnode.scheduler.wire.protocols import SCRIPT_OUTPUT
 from cyxnode.scheduler.wire.supervision import plain_nursery
@@ -134,6 +136,33 @@ async def test_an_interrupted_download_resumes_and_checkpoints_come_on_request(
         (folder / "out/checkpoint-10").unlink()
         assert not (await session.result(job, checkpoints=True)).remote_checkpoints
         assert contents(folder) == FILES | {"out/model.bin": b"edited"}
+
+
+@pytest.mark.slow
+async def test_empty_folders_arrive_empty_and_each_folder_is_flushed_once(autojump_clock, tmp_path, monkeypatch):
+    times = {"a/b/.keep": 0, "own/.keep": 1, "checkpoint-1/.keep": 0, **{f"many/{number}": 1 for number in range(5)}}
+
+    async def collect(self, job, blobs, *, until_ms):
+        cid = await blobs.put(b"", until_ms=until_ms)
+        return CollectedFiles(
+            tuple(FileEntry(path=path, size=0, cid=cid, modified_ns=ns) for path, ns in times.items())
+        )
+
+    flushed = []
+    monkeypatch.setattr(SleepingSandbox, "collect", collect)
+    for module in (download, common_files):
+        monkeypatch.setattr(module, "sync_folder", lambda folder: flushed.append(folder.name))
+    async with open_script_group() as (group, _), group.command() as (service, _), plain_nursery() as nursery:
+        session = JobSession(service, nursery, tmp_path)
+        job = await session.submit(sleeping_script(5, details=UploadDetails(modified_ns=(1,))))
+        result = await session.result(job)
+        folder = session.script(job).folder
+        assert flushed.count("many") == 1
+        assert contents(folder).keys() == {path for path, ns in times.items() if ns}
+        assert (folder / "a/b").is_dir() and (folder / "checkpoint-1").is_dir() and not result.remote_checkpoints
+        current = download.FileDownload(service.purchases.records.data, *session.script(job).contract)
+        await download.download_current_files(current, tmp_path / "scratch", tmp_path / "copy")
+        assert not any((tmp_path / "copy/a/b").iterdir())
 
 
 @pytest.mark.slow

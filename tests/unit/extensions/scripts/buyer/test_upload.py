@@ -201,6 +201,15 @@ def test_a_file_that_changes_while_it_is_read_is_read_again_or_refuses_the_job(t
             checked(folder).request(tmp_path / "identity")
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("new_size", [0, 40 * 1024**2])
+def test_a_large_file_is_sent_as_it_was_read_whatever_happens_to_it_later(tmp_path, new_size):
+    folder = write_files(tmp_path / "project", {"model": b"\2" * 40 * 1024**2})
+    request = checked(folder).request(tmp_path / "identity")
+    (folder / "model").write_bytes(bytes(new_size))
+    assert unpacked(request)["model"].count(2) == 40 * 1024**2
+
+
 def test_names_arrive_as_they_are_spelled_or_are_refused(tmp_path):
     names = ["caf\u00e9", "cafe\u0301", " a b ", "-x", "数据/一.txt", "a:b*?", "🙂"]
     script = checked(write_files(tmp_path / "project", dict.fromkeys([*names, "Icon\r"], "")))
@@ -223,8 +232,7 @@ def test_ignored_data_is_named_and_can_be_included(tmp_path):
         assert not any("will not find" in note for note in script.notes())
 
 
-def test_the_blobs_hold_every_file_and_no_secret(tmp_path, monkeypatch):
-    monkeypatch.setattr(packing, "MAPPED_MIN_BYTES", 700_000)
+def test_the_blobs_hold_every_file_and_no_secret(tmp_path):
     randomness = random.Random(0)
     sizes = [0, 1, 1, 262_144, 600_000, 800_000, *[3_000] * 40]
     files = {f"data/é {number}": randomness.randbytes(size) for number, size in enumerate(sizes)}

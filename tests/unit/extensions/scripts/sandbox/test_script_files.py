@@ -62,6 +62,29 @@ async def test_the_result_holds_what_is_new_or_changed(tmp_path) -> None:
     assert not job.collected.lacking
 
 
+async def test_new_empty_folders_are_in_the_result_or_are_named(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(script_limits, "RESULT_FILES_MAX", 3)
+    node = ScriptNode(tmp_path)
+    script = """
+        import os
+        for folder in ("a/deep", "b", "c", "odd\\n", "/tmp/scratch"):
+            os.makedirs(folder)
+        os.remove("data/only")
+        open("model", "w").close()
+    """
+    job = await node.job(script, {"data/only": ""})
+    await job.output()
+    assert (
+        await job.collect() == await job.collect(is_final=True) == {"a/deep/.keep": b"", "b/.keep": b"", "model": b""}
+    )
+    assert job.collected.left_out == ("'c', 'odd\\n' (an empty folder)",) and not job.collected.lacking
+    files = job.collected.files
+    earlier = ScriptResult(
+        exit=ScriptExit(cause="exited", code=0), files=files, log=cid_of(b""), log_bytes=0, seconds=1
+    )
+    assert await node.output("import os; print(os.listdir('a/deep'))", earlier=earlier) == "[]\n"
+
+
 @pytest.mark.ordinary_account(also_as_root=True)
 async def test_no_link_leads_to_the_nodes_key_and_no_file_is_hidden(tmp_path) -> None:
     (tmp_path / "node.key").write_text("key")
