@@ -95,8 +95,10 @@ def _warn_of_undelivered(job_log: JobLog) -> None:
 
 def _cancel_detached(account: Account, job_log: JobLog) -> None:
     """Deliver the stored cancellation of a job that nobody follows, and save its partial result."""
+    from ...client.network.admission import NotAMember
     from ...client.network.outage import joined_policy
     from ...client.requester.cancelling import is_cancellation_delivered
+    from ...ledger.client.routes import means_removed
     from ...scheduler.buyer.log.blocker import JobPaused
 
     async def cancel_and_wait(session: JobSession) -> Result:
@@ -112,6 +114,8 @@ def _cancel_detached(account: Account, job_log: JobLog) -> None:
             _warn_of_undelivered(job_log)
         raise
     except CyxError as error:  # The chain is off, or a suspended process holds this identity's connection.
+        if isinstance(error, NotAMember) or means_removed(error, account.profile.rpc):
+            raise
         policy = joined_policy(account.profile.home, account.profile.rpc)
         is_unreachable = isinstance(error, ChainUnreachable)
         is_group_off = is_unreachable and policy.is_group and not isinstance(error, RpcRefused)

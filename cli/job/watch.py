@@ -19,7 +19,7 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.envelope import Signed
 from ...protocol.envelope.gossip import STATUS_KINDS, job_topic
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import LocalError
+from ...protocol.errors import LocalError, RpcRefused, causes
 from ...protocol.job_kinds import kind_of_pool, pool_traits
 from ...protocol.messages.deal import Moment, Progress
 from ...protocol.ports.ledger import Ledger
@@ -65,9 +65,10 @@ def watch(
     gets the losses and the learning rate from now on. The exit code is 7 if this home knows that the job has failed."""
     from rich.console import Console
 
-    from ...client.network.admission import gate_of
+    from ...client.network.admission import NotAMember, gate_of
     from ...client.network.observer import sharing_peers
-    from ...client.profile import program_id
+    from ...client.profile import identity_folder, program_id
+    from ...client.requester.removal import handle_removal
     from ...client.training.reporters import open_reporters
     from ...client.world import SystemClock, SystemRandomness
     from ...p2p.transport import Libp2pTransport
@@ -131,7 +132,12 @@ def watch(
                 nursery.cancel_scope.cancel()
 
     with open_reporters(terms.get("report_to", ()), name=base58(job)) as record:
-        trio.run(main)
+        try:
+            trio.run(main)
+        except Exception as failure:
+            if not isinstance(error := causes(failure)[0], NotAMember | RpcRefused):
+                raise
+            raise trio.run(handle_removal, identity_folder(home, name), rpc, error) from None
     return WITHOUT_RESULT if _own_outcome(job, home, name) in ("failed", "unsold") else 0
 
 

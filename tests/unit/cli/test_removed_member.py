@@ -38,12 +38,12 @@ def outcomes(home):
         return [job_index.find(base58(job)).outcome or "" for job in (JOB, b"o" * 32)]
 
 
-@pytest.mark.parametrize("name", ["status", "list", "explain", "cancel", "result"])
+@pytest.mark.parametrize("name", ["status", "list", "explain", "cancel", "result", "watch"])
 def test_a_command_ends_the_job_and_says_why(founder, command, home, name):
     with founder.running(new_invite=True):
         result = command("job", name, *([] if name == "list" else [base58(JOB)]))
     assert outcomes(home) == ["failed", ""]
-    assert REASON in result.out + result.err
+    assert REASON in result.out + result.err and "is cancelled" not in result.err
     assert REASON in json.loads(command("job", "status", base58(JOB), "--json").out)["reason"]
 
 
