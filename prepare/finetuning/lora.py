@@ -85,7 +85,7 @@ def lora_job(
             [f"quantize is not applied: the model is stored in {base.quantization.method}, and is used as it is"]
         )
         settings = settings.updated({"quantize": None})
-    terms = {**terms, "run_name": terms.get("run_name") or Path(base.name).name}
+    terms = {**terms, "run_name": terms.get("run_name") or f"{Path(base.name).name}-finetune"}
     if starting_adapter is not None:
         starting_adapter.check_revision(base)
     start = None if starting_adapter is None else starting_adapter.saved

@@ -79,7 +79,7 @@ def find_adapter_job(job_index: JobIndex, name: AdapterName) -> JobLog | None:
 
 
 def _refuse_name_of_base(job_index: JobIndex, namesakes: list[JobLog]) -> None:
-    """Raise LocalError if one of these jobs has its name only because a fine-tuning is named after its base by default.
+    """Raise LocalError if one of these jobs has its base's name, as the fine-tunings up to 0.8.0 had by default.
 
     Whether a node serves the base now is not asked, since the name must not change its meaning when that node is off.
     """

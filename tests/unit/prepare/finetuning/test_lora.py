@@ -317,7 +317,7 @@ def test_a_dry_run_shows_one_example_with_the_trained_part_marked(folder, tmp_pa
     assert "\n<|user|>a<|end|><|assistant|>[[é<|end|>]]<|user|>c<|end|><|assistant|>[[·<|end|>]]\n" in result.stdout
 
 
-@pytest.mark.parametrize(("training", "name"), [({}, "tiny"), ({"run_name": "mine"}, "mine")])
+@pytest.mark.parametrize(("training", "name"), [({}, "tiny-finetune"), ({"run_name": "mine"}, "mine")])
 def test_a_job_is_named_after_its_base_model(folder, training, name):
     from cyxnode.prepare.finetuning.lora import lora_job
 
