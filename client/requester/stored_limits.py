@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 from ...prepare.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import LIMITS, TERMS, JobTerms, terms_of
-from ..config import CONFIG_FILE, load_config_or_default
+from ..config import CONFIG_FILE, ConfigLayer, HomeConfig, load_config_or_default
 
 TRAIN = ("submit", "train")
 PREDICT = ("submit", "predict")
@@ -29,6 +29,7 @@ def stored_limits(home: Path | None, command: Sequence[str], given: Mapping[str,
     if home is None:
         return {}
     config = load_config_or_default(home)
+    _refuse_misplaced(config, command)
     overruled = {TERMS[name].name for name, value in given.items() if name in LIMITS and value is not None}
     if overruled & _JURY_LIMITS:
         overruled |= _JURY_LIMITS
@@ -43,6 +44,14 @@ def stored_limits(home: Path | None, command: Sequence[str], given: Mapping[str,
         message = f"{error.field} in [{'.'.join(command)}] of {config.home / CONFIG_FILE}: {error.message}"
         raise LocalError(message, field="config", fix=error.fix) from None
     return limits
+
+
+def _refuse_misplaced(config: HomeConfig, command: Sequence[str]) -> None:
+    """Raise LocalError for a limit above the tables, or in one that has only a part of the command's name."""
+    for table in ((), *((word,) for word in command if len(command) > 1)):
+        for name in sorted(LIMITS & config.table(table).keys()):
+            message = f"{name} in {ConfigLayer(config.home / CONFIG_FILE, table, {})} has no effect"
+            raise LocalError(message, field="config", fix=f"move it to [{'.'.join(command)}]")
 
 
 def with_stored_limits(home: Path | None, command: Sequence[str], given: Mapping[str, Any]) -> dict[str, Any]:

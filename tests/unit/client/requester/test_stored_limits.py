@@ -125,3 +125,15 @@ async def test_a_run_of_the_gateway_gets_the_stored_limits(tmp_path, monkeypatch
         settings = {"model": "me/Tiny", "data": await upload(http)}
         run = await run_with(http, (await http.post("/runs", json=settings)).json()["id"])
         assert (run["status"], run["jobs"]) == ("failed", []) and "max_cost" in str(run["error"])
+
+
+@pytest.mark.parametrize("table", ["", "[submit]", "[train]"])
+def test_a_misplaced_limit_is_refused_as_by_the_command(tmp_path, table):
+    (tmp_path / "config.toml").write_text(f"{table}\nmax_cost = 1\n")
+    with pytest.raises(LocalError, match=r"max_cost in .*config.toml has no effect .fix: move it to \[submit.train\]"):
+        stored_limits(tmp_path, TRAIN, {})
+
+
+def test_the_settings_of_other_commands_are_no_misplaced_limits(tmp_path):
+    (tmp_path / "config.toml").write_text('[run]\nregion = "eu"\nwait = "1m"\n[chat]\nbudget = 1\n')
+    assert stored_limits(tmp_path, TRAIN, {}) == stored_limits(tmp_path, ("finetune",), {}) == {}
