@@ -95,7 +95,7 @@ def _is_plain(tensor: Tensor) -> bool:
 def _digest(tensor: Tensor) -> bytes:
     """Hash a tensor. Floats are rounded to bf16, so that a cast between that and float32 keeps the hash."""
     hasher = blake3()
-    for piece in tensor.detach().flatten().split(_PIECE_SIZE):
+    for piece in torch.split(tensor.detach().flatten(), _PIECE_SIZE):
         values = piece.bfloat16() if piece.is_floating_point() else piece.resolve_conj()
         hasher.update(values.cpu().clone(memory_format=torch.contiguous_format).view(torch.uint8).numpy().data)
     return hasher.digest(16)

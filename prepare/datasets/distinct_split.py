@@ -138,6 +138,7 @@ def _are_categories(columns: Columns, names: Sequence[str], groups: Array) -> bo
 def _without_shared(columns: Columns, groups: Array) -> tuple[Columns, Columns | None, list[str]]:
     """Keep the source's own validation split, and leave its inputs out of the training."""
     train, validation = split(columns)
+    assert validation is not None, "the source has a validation split"
     return _leave_out(train, validation, groups[: train.rows], groups[train.rows :], of_validation=False)
 
 

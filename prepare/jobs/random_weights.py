@@ -14,7 +14,7 @@ from torch import Tensor, nn
 
 from ..capture.placeholders import has_values
 
-_DRAWS_MAX = 1 << 28  # The search ends here, after a few seconds.
+_DRAWS_MAX = 1 << 26  # The search ends here, after a few seconds. A larger model counts as trained.
 _PIECE_SIZE = 1 << 20
 _PATTERN_SIZE = 8
 _VALUES_MIN = 4  # Fewer values could match by chance.

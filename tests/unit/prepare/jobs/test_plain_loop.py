@@ -405,6 +405,7 @@ def test_a_step_without_labels_is_not_dead_for_worker_or_juror(names):
     assert drive(work, shown_by(trainer)).verdict is Verdict.RIGHT
 
 
+@pytest.mark.filterwarnings("ignore:.*also trained on")
 def test_validation_is_a_mean_over_tokens():
     model = Tagger()
     y = padded(-100)

@@ -10,7 +10,7 @@ from cyxnode.prepare.trainers.settings import trainer_settings
 from cyxnode.protocol.errors import LocalError
 from support.training.trainer_jobs import ARGUMENTS, assert_trains_like_local, language_model
 
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*is not called during training")]
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*(is not called during training|also trained on)")]
 ROWS = [[(7 * row + 3 * column) % 250 for column in range(12)] for row in range(10)]
 
 
