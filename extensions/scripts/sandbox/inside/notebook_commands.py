@@ -10,7 +10,6 @@ import shlex
 import shutil
 import sys
 from functools import wraps
-from subprocess import CalledProcessError
 from typing import Any
 
 _NOT_FOUND = 127  # as in a shell
@@ -36,15 +35,12 @@ def _watch_shell_commands(shell: Any) -> None:
 
 
 def _watch_script_cells(shell: Any) -> None:
-    """Watch `%%script`, which `%%bash`, `%%sh` and `%%python` call."""
+    """Watch `%%script`, which `%%bash` calls. It raises for a failed program, but not for a missing one."""
     script = shell.find_cell_magic("script")
 
     @wraps(script)
     def watched_script(line: str, cell: str) -> None:
-        try:
-            script(line, cell)
-        except CalledProcessError as error:
-            return _report(shell, f"%%script {line}", error.returncode)
+        script(line, cell)
         options, command = script.parser.parse_known_args(shlex.split(line))
         if options.raise_error and not shutil.which(command[0]):
             _report(shell, f"%%script {line}", _NOT_FOUND)

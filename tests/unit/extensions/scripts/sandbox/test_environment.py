@@ -149,7 +149,6 @@ async def test_a_notebook_runs_its_pip_cells_and_is_saved_after_a_failure(node) 
         ("def run(word):\n    !exit {len(word)}\nrun('12345')\n!true", 5, "exit {len(word)}"),
         ("%%capture\n!kill -9 $$", 137, "kill -9 $$"),
         ("%pip no-such-command", 1, "-m pip no-such-command"),
-        ("%%bash\necho a\nexit 4", 4, "%%script bash"),
         ("%%script no-such-program\n1", 127, "%%script no-such-program"),
         ("%run exits.py", 3, "%run exits.py"),
         ("%run -m raises", 1, "%run -m raises"),
@@ -165,6 +164,12 @@ async def test_a_failed_command_fails_its_notebook_after_the_last_cell(node, sou
     assert failure.startswith("cyxnode: code cell 2: `") and failure.endswith(f"{command}` exited with code {code}")
     assert "|| true" in fix
     assert {"in/a.ipynb", "in/last"} <= (await job.collect()).keys()
+
+
+async def test_a_failed_bash_cell_ends_its_notebook_as_in_jupyter(node) -> None:
+    job = await node.job(**notebook("%%bash\nexit 4", "open('last', 'w').close()"))
+    assert (await job.run()).code == 1
+    assert "exit status 4" in job.log and "in/last" not in await job.collect()
 
 
 async def test_the_first_failed_command_gives_the_exit_code_also_before_an_exception(node) -> None:
