@@ -18,9 +18,9 @@ from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.limits.data import STORED_MAX_BYTES
 from ..capture.fused_layers import fuse_layers
+from ..capture.loaded_tensors import LOADED
 from ..capture.placeholders import LINK, Placeholder, parameters_on_meta, read_values
 from ..capture.pretrained import is_pretrained
-from ..loaded_tensors import LOADED
 from .hub_index import PARALLEL_REQUESTS, WEIGHTS, RemoteFile, RemoteTensor, read_folder_index, read_index
 from .hub_names import StoredWeight, StoredWeights, WrongCheckpoint, warn_of_unused
 from .hub_weights import FLOAT_TYPES

@@ -10,10 +10,10 @@ from torch import nn
 
 from ...executor.program.document import decode_document
 from ..capture.capture import CapturedTraining, begin_training
+from ..capture.loaded_tensors import LOADED
 from ..capture.placeholders import Placeholder
 from ..capture.places import is_user_file
 from ..capture.untouched import preserve_state
-from ..loaded_tensors import LOADED
 from .recipe import warn
 
 _NAMED_MAX = 3

@@ -18,9 +18,9 @@ from torch import Tensor, nn
 
 from ...protocol.errors import LocalError
 from ..attributes import temporary_attributes
+from ..capture.loaded_tensors import LoadedTensors
 from ..capture.placeholders import has_values
 from ..capture.places import is_user_file
-from ..loaded_tensors import LoadedTensors
 from ..trainers.discovery import run_file
 from .frozen_record import new_seed, seeded
 from .restoring import restoring_files

@@ -12,7 +12,7 @@ from typing import Any
 import torch
 
 from ...common.import_hooks import PatchingFinder
-from ..loaded_tensors import checkpoint_tensors, noting_load, noting_save
+from ..capture.loaded_tensors import checkpoint_tensors, noting_load, noting_save
 from .deferred_weights import has_deferred_weights
 from .gpu_substitutes import CpuForCuda, cuda_substitutes, matching_marked_layers, without_flash_attention
 

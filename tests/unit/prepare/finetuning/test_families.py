@@ -162,6 +162,7 @@ def test_our_operators_for_a_family_pass_on_a_gpu(hub, device, family):
 
 @pytest.mark.parametrize("precision", ["float32", "bf16"])
 @pytest.mark.long
+@pytest.mark.filterwarnings("ignore:.*also trained on")
 def test_a_unet_of_diffusers_is_trained_from_its_shapes(hub, precision):
     diffusers = pytest.importorskip("diffusers")
     blocks = {"down_block_types": ["CrossAttnDownBlock2D"], "up_block_types": ["CrossAttnUpBlock2D"]}

@@ -84,6 +84,7 @@ def test_a_loss_with_weights_is_trained_unless_they_would_be_clipped(make_traine
     assert_trains_like_local(partial(make_job, max_grad_norm=0))
 
 
+@pytest.mark.filterwarnings("ignore:.*also trained on")
 def test_the_loss_with_a_table(make_trainer):
     trainer = make_trainer(per_device_train_batch_size=6, optim="sgd", lr_scheduler_type="constant")
     table = pd.DataFrame(PAIRS).assign(id=range(6))

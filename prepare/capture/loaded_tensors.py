@@ -16,7 +16,7 @@ import torch
 from blake3 import blake3
 from torch import Tensor, nn
 
-from .attributes import temporary_attributes
+from ..attributes import temporary_attributes
 
 LOADED = "_is_hf_initialized"  # the attribute by which transformers marks a parameter that came from a checkpoint
 _NESTING_MAX = 3  # A checkpoint may keep its state dict under a key.
