@@ -132,10 +132,9 @@ def test_predictions_of_an_untrained_module_are_not_bought() -> None:
     with pytest.raises(LocalError, match="model: has the random weights"):
         buy(module)
     torch.manual_seed(0)
-    module = nn.Linear(3, 2)
     buy(module)
     prepare(Job(model=module, data=(torch.randn(40, 3), torch.arange(40) % 2)))
-    run = run_of(module, weight=[[0.1, 0.2, 0.3], [0.3, 0.2, 0.1]])
+    run = run_of(module)
     with pytest.raises(LocalError, match=r"job job: call run\.load_into"):
         buy(module)
     buy(run.load_into(module))
