@@ -129,8 +129,7 @@ def _are_categories(columns: Columns, names: Sequence[str], groups: Array) -> bo
         if name == _TOKENS or values.ndim > 2:
             return False
         is_measured = any(len(np.unique(column)) > max(2, len(rows) // 2) for column in values.reshape(len(rows), -1).T)
-        is_one_code = len(names) == 1 and values[0].size == 1 and not (np.nan_to_num(values) % 1).any()
-        if is_measured and not is_one_code:
+        if is_measured and (np.nan_to_num(values) % 1).any():
             return False
     return True
 

@@ -48,7 +48,7 @@ def test_equal_examples_stay_on_one_side(tmp_path, kind):
     assert not train & validation and len(train) == 4 * len(validation)
 
 
-@pytest.mark.parametrize(("limit", "width", "copies"), [(100, 3, 10), (2, 30, 2), (4, 8, 3), (1000, 1, 2)])
+@pytest.mark.parametrize(("limit", "width", "copies"), [(100, 3, 4), (2, 30, 2), (4, 8, 3), (1000, 1, 2)])
 @pytest.mark.parametrize("wrap", [tuple, lambda pair: DataLoader(TensorDataset(*pair), 8)], ids=["arrays", "loader"])
 def test_a_few_repeated_rows_of_whole_numbers_stay_on_one_side(limit, width, copies, wrap):
     x = torch.randint(limit, (40, width)).float().repeat(copies, 1)
@@ -111,3 +111,11 @@ def test_a_schedule_for_a_whole_loader_is_refused_only_if_a_part_is_held_out():
     assert prepare(job_from_settings(settings)).order.steps == 10
     with pytest.raises(LocalError, match="scheduler: is made for 10 steps, but the job has 8"):
         prepare(job_from_settings(settings | {"validation": 0.2}))
+
+
+@pytest.mark.parametrize("second_column", [lambda city: city // 3, lambda city: 10_000 + 37 * city])
+def test_nested_categories_are_all_trained_on(second_column):
+    city = torch.arange(1_000) % 10
+    x = torch.stack([city, second_column(city), city % 2], 1).float()
+    assert data_of((x, city % 2), validation=(x[:9], city[:9] % 2)).train.rows == 1_000
+    assert len(rows_of(data_of((x, city % 2), validation=0.2).train["x"])) == 10
