@@ -6,6 +6,7 @@ import ast
 from argparse import Namespace
 from collections.abc import Mapping
 from dataclasses import is_dataclass
+from inspect import isfunction
 from types import SimpleNamespace
 from typing import Any
 
@@ -14,15 +15,18 @@ from torch.utils.data import DataLoader
 from ...protocol.errors import LocalError
 from ..spec.aliases import normal_key
 from .aliases import setting_of
-from .file_names import CLEAR_NAMES, is_held_by_object
+from .file_names import CLEAR_NAMES, is_held_by_object, settings_given_by
 from .file_source import FileSource
 from .recipe import Recipe
 
 
 def check_configs(variables: Mapping[str, Any], settings: Mapping[str, Any], source: FileSource) -> None:
     """Raise LocalError for such a setting if the job lacks it. One that is only in a loaded file does not count."""
-    given = set(map(setting_of, settings))
-    given |= {"epochs", "max_steps"} if given & {"epochs", "max_steps"} else set()
+    given = settings_given_by(settings)
+    for loss in (
+        value.__code__ for name, value in settings.items() if setting_of(name) == "loss" and isfunction(value)
+    ):
+        given |= {"weight_decay"} & {str(word).lower() for word in (*loss.co_names, *loss.co_consts)}  # as an L2 term
     given |= {"batch_size"} if any(isinstance(value, DataLoader) for value in settings.values()) else set()
     for name in () if "recipe" in given else sorted(variables.keys() - settings.keys()):
         for key, value in _entries_of(variables[name]).items():

@@ -30,8 +30,10 @@ _COMMON_WORDS = frozenset({"eps", "scheduler", "dampening", "nesterov", "recipe"
 """Settings whose names programs also use for other things."""
 CLEAR_NAMES = {"epochs", "max_steps", "learning_rate", "batch_size", "weight_decay", "accumulation", *SYNONYMS}
 """Names that mean nothing else, even in uppercase. MOMENTUM, for example, may belong to a batch norm."""
-_OTHER_NAMES = {"replicas": "nodes", "device": "required_device", "batch": "batch_size", "steps": "max_steps"}
-_OTHER_NAMES |= {"wd": "weight_decay"}
+_LENGTHS = {"epochs", "max_steps"}
+_OTHER_NAMES = {
+    "replicas": "nodes", "device": "required_device", "batch": "batch_size", "steps": "max_steps", "wd": "weight_decay",
+}  # fmt: skip
 
 
 def own_variables(variables: Mapping[str, Any], source: FileSource) -> dict[str, Any]:
@@ -51,8 +53,14 @@ def settings_in(variables: Mapping[str, Any], given: Collection[str], source: Fi
     for name, value in variables.items():
         if name not in settings and not isinstance(value, Optimizer | LRScheduler):
             _check_trainer(value, f"{source.path}: {name}", is_read=name in source.read_names)
-            _check_lookalike(name, {*map(setting_of, settings), *given}, source)
+            _check_lookalike(name, settings_given_by([*settings, *given]), source)
     return settings
+
+
+def settings_given_by(names: Collection[str]) -> set[str]:
+    """Return the settings that a job with these names does not lack. `epochs` and `max_steps` replace each other."""
+    given = set(map(setting_of, names))
+    return given | _LENGTHS if given & _LENGTHS else given
 
 
 def is_held_by_object(setting: str, variables: Mapping[str, Any]) -> bool:
@@ -110,9 +118,10 @@ def _check_lookalike(name: str, given: Collection[str], source: FileSource) -> N
     """Refuse a variable whose name resembles a setting that the job lacks, unless the file has another use for it."""
     is_unread = name in source.assigned_names - source.read_names
     if setting_of(name) not in _SETTINGS and (is_unread or source.is_constant(name)):
-        meant = _OTHER_NAMES.get(name.lower()) or nearest(name, _SETTINGS | SYNONYMS.keys())
+        other_names = _OTHER_NAMES if source.is_constant(name) else {}
+        meant = other_names.get(name.lower()) or nearest(name, _SETTINGS | SYNONYMS.keys())
         # A learning rate may reach the job through an optimizer, but the number of epochs has no such way.
-        is_lost = name not in source.used_names or (setting_of(meant) == "epochs" and "max_steps" not in given)
+        is_lost = name not in source.used_names or setting_of(meant) == "epochs"
         if meant and is_lost and setting_of(meant) not in given:
             fix = f"rename it to {meant}, or to _{name} for your own use"
             raise LocalError("has no effect in a job file", field=f"{source.path}: {name}", fix=fix)

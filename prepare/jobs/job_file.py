@@ -33,7 +33,7 @@ from .job import Job
 from .module import load_weights, read_weights
 from .own_loops import PERMISSION, OwnLoops
 from .script_loading import check_has_adapter, load_for_nodes
-from .settings import job_and_rest, overridden
+from .settings import RECIPE_NAMES, job_and_rest, overridden
 
 OTHER_NAMES = (*TERMS, "pin")  # The settings of `train` that are not fields of a Job.
 
@@ -102,7 +102,8 @@ def _python_job(
         del variables["precision"]
     if "auto_preprocess" not in {*variables, *overrides}:  # Then a variable of this name is the file's own.
         variables = {name: value for name, value in variables.items() if name.lower() != "skip_invalid"}
-    settings = settings_in(variables, [*limits, *given_terms, *overrides], source)
+    needless_names = () if is_for_training else RECIPE_NAMES
+    settings = settings_in(variables, [*limits, *given_terms, *overrides, *needless_names], source)
     if is_for_training:
         settings |= unnamed_objects(variables, settings, stepped, path)
         check_configs(variables, {**settings, **overrides, **limits, **given_terms}, source)

@@ -98,6 +98,8 @@ def test_a_setting_inside_a_config_is_refused_until_it_reaches_the_job(tmp_path,
         "class CFG:\n    lr = 0.5\nadam = torch.optim.Adam(model.parameters(), lr=CFG.lr)",
         "class CFG:\n    batch_size = 4\n"
         "data = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(*data), CFG.batch_size)",
+        "class CFG:\n    weight_decay = 0.1\n"
+        "def loss(module, batch):\n    return CFG.weight_decay * module.weight.norm()",
         "class CFG:\n    epochs = 5\nmax_steps = CFG.epochs * 3",
         "class CFG:\n    weight_decay = 0.1\n"
         "adam = torch.optim.AdamW(model.parameters(), 0.1, weight_decay=CFG.weight_decay)",
@@ -149,3 +151,14 @@ def test_a_value_that_only_resembles_a_missing_setting_is_refused(tmp_path, line
 def test_a_printed_number_of_nodes_applies(tmp_path):
     terms = job_of(tmp_path, "NODES = 4\nROUNDS = 2\nprint(NODES, ROUNDS)")[1]
     assert (terms.nodes, terms.rounds) == (4, 2)
+
+
+@pytest.mark.parametrize("lines", ["device = torch.device('cpu')", "batch = data[0][:2]", "epochs = 2\nsteps = 80"])
+def test_a_leftover_of_a_training_loop_is_not_refused(tmp_path, lines):
+    with pytest.warns(UserWarning, match="nothing reads"):
+        job_of(tmp_path, lines)
+
+
+def test_a_file_that_only_predicts_needs_no_epochs(tmp_path):
+    (tmp_path / "job.py").write_text(JOB + "EPOCH = 3\n_path = f'checkpoint-{EPOCH}.pt'")
+    assert read_job(tmp_path / "job.py", is_for_training=False)[0].model.in_features == 2
