@@ -24,10 +24,11 @@ _JOB_FOLDERS = re.compile(r"/(job|content)/")
 # No content tells a script's input from what an earlier run has written, so the name of the option decides.
 _OUTPUT_OPTION = re.compile(
     r"(?i)(?!.*(?<![a-z])(input|load|resume|from)(?![a-z])).*(?<![a-z])"
-    r"((o|out|outputs?|save|logs?|logging|logger|cache|dest|destination|export|write)(dir|path|file|folder)?"
-    r"|(results?|report|work)[-_.]?(dir|path|file|folder|to))(?![a-z])"
+    r"((o|out|outputs?|save|logs?|logging|logger|cache|dest|destination|export|write|results?|report)"
+    r"(dir|path|file|folder|name)?|work[-_.]?(dir|path|folder))(?![a-z])"
 )
 _PLACEHOLDER = re.compile(r"(?i)\..*|readme.*")  # Such files keep a folder in git while its content is ignored.
+_TRACKERS = ("wandb", "tensorboard")  # As arguments they name a tracker, and not the folder of its logs.
 _GENERATED_MODULES = ("_version.py", "version.py", "__version__.py")  # Installing the project writes them.
 # Lines that Python 3.11 rejects and a later one may accept.
 _NEWER_SYNTAX = re.compile(
@@ -71,7 +72,7 @@ def check_inputs(arguments: Sequence[str], selection: Selection, start: str) -> 
         if relative_path and selection.excluded.match_file(relative_path + "/" * is_folder):
             continue
         problem = f"the script will not find its argument {value}"
-        if is_folder and (value == "wandb" or not _has_content(path)):  # That word names a tracker, and its logs.
+        if is_folder and (value in _TRACKERS or not _has_content(path)):
             continue
         if is_folder and relative_path and not os.path.isabs(os.path.expanduser(value)):
             if _is_left_out_folder(relative_path, selection):

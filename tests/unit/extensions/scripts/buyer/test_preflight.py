@@ -112,6 +112,8 @@ def test_a_job_that_may_fail_gets_a_warning(check, line, files, text):
     ("line", "files"),
     [
         ("python -m pkg.train --output_dir out /dev/null", {}),
+        ("train.py --results out/old.pt --report out/old.pt --outname out/old.pt --savename=out/old.pt", {}),
+        ("train.py --tracker tensorboard", {"tensorboard/.gitignore": "*", "tensorboard/events": ""}),
         ("train.py trainer.save_to=out/old.pt --logdir out -o out --results-dir=out --cache_dir local_data", {}),
         ("train.py --data local_new --root . --code pkg", {"local_new/.gitkeep": "", "pkg/local.txt": ""}),
         ("train.py --data .cache", {".cache/a": ""}),

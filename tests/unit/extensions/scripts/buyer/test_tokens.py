@@ -172,3 +172,9 @@ def test_a_file_of_variables_with_a_secret_stays_here_and_a_rerun_reads_it_again
     os.unlink(tmp_path / "project/vars.txt")
     with pytest.raises(LocalError, match="needs MY_API_KEY"):
         check_rerun(script.recipe, ScriptChanges(), JobTerms(), tmp_path / "home")
+
+
+@pytest.mark.parametrize("password", ["Hunter$2024x", "!Winter2024", "monkey123"])
+def test_a_password_with_signs_or_an_ordinary_word_is_found(tmp_path, password):
+    with pytest.raises(LocalError, match="password in a URL"):
+        checked(tmp_path, {"config.yaml": f"database: postgres://admin:{password}@db.corp.io/a"})
