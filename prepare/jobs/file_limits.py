@@ -28,13 +28,13 @@ def limits_in(variables: Mapping[str, Any], source: FileSource, flags: Collectio
         value = variables.get(name)
         if name in source.loop_names:
             values = (value if bound is COMPUTED_IN_LOOP else bound for bound in source.bindings.get(name, ()))
-            if any(bound is UNKNOWN or _has_type(term.name, bound) for bound in values):
+            if any(bound is UNKNOWN or has_type(term.name, bound) for bound in values):
                 raise LocalError("is a limit, and also a loop's variable", field=field, fix="rename one of the two")
         elif name not in variables:
-            if name in source.assigned_names and any(_has_type(term.name, bound) for bound in source.bindings[name]):
+            if name in source.assigned_names and any(has_type(term.name, bound) for bound in source.bindings[name]):
                 fix = "set it before trainer.train(), and do not delete it"
                 raise LocalError("is not defined when the job is read", field=field, fix=fix)
-        elif _has_type(term.name, value):
+        elif has_type(term.name, value):
             if not is_same(limits.setdefault(term.name, value), value):
                 raise LocalError(f"sets {term.name} a second time", field=field, fix="rename one of the two")
         elif value is not None and name in source.bindings.keys() - source.read_names and not callable(value):
@@ -43,7 +43,7 @@ def limits_in(variables: Mapping[str, Any], source: FileSource, flags: Collectio
     return limits
 
 
-def _has_type(limit: str, value: Any) -> bool:
+def has_type(limit: str, value: Any) -> bool:
     """Return whether a value has a limit's type. It may still be invalid, which the limit's parser reports."""
     if limit == "node" and isinstance(value, list | tuple | set | frozenset):
         return all(isinstance(item, str) for item in value)

@@ -7,6 +7,7 @@ have a rule of their own, in `file_limits.py`.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Collection, Mapping
 from os import PathLike
 from types import ModuleType
@@ -30,6 +31,7 @@ _COMMON_WORDS = frozenset({"eps", "scheduler", "dampening", "nesterov", "recipe"
 """Settings whose names programs also use for other things."""
 CLEAR_NAMES = {"epochs", "max_steps", "learning_rate", "batch_size", "weight_decay", "accumulation", *SYNONYMS}
 """Names that mean nothing else, even in uppercase. MOMENTUM, for example, may belong to a batch norm."""
+_VALIDATION_SET = re.compile(r"val(id|idation)?_?(ds|dl|(data)?_?(set|loader))")
 _LENGTHS = {"epochs", "max_steps"}
 _OTHER_NAMES = {
     "replicas": "nodes", "device": "required_device", "batch": "batch_size", "steps": "max_steps", "wd": "weight_decay",
@@ -120,6 +122,7 @@ def _check_lookalike(name: str, given: Collection[str], source: FileSource) -> N
     if setting_of(name) not in _SETTINGS and (is_unread or source.is_constant(name)):
         other_names = _OTHER_NAMES if source.is_constant(name) else {}
         meant = other_names.get(name.lower()) or nearest(name, _SETTINGS | SYNONYMS.keys())
+        meant = "validation" if is_unread and _VALIDATION_SET.fullmatch(name) else meant
         # A learning rate may reach the job through an optimizer, but the number of epochs has no such way.
         is_lost = name not in source.used_names or setting_of(meant) == "epochs"
         if meant and is_lost and setting_of(meant) not in given:

@@ -72,6 +72,12 @@ DATACLASS = "from dataclasses import dataclass\n@dataclass\nclass _Config:\n    
     [
         ("class CFG:\n    epochs = 5", "epochs = CFG.epochs"),
         ("class CFG:\n    LR = 0.5", "lr = CFG.LR"),
+        ("class cfg:\n    epoch = 20", "epochs = cfg.epoch"),
+        ("class CFG:\n    node = 'anna'", "node = CFG.node"),
+        ("class CFG:\n    BUDGET = '2 CYX'", "budget = CFG.BUDGET"),
+        ("class CFG:\n    min_jurors = 1", "min_jurors = CFG.min_jurors"),
+        ("class CFG:\n    class train:\n        lr = 0.5", "lr = CFG.train.lr"),
+        ('config = {"training": {"max_cost": 0.5}}\nprint(config)', 'max_cost = config["training"]["max_cost"]'),
         ("class CFG:\n    weight_decay = 0.1", "weight_decay = CFG.weight_decay"),
         ("class CFG:\n    max_grad_norm = 1.0", "max_grad_norm = CFG.max_grad_norm"),
         ("class CFG:\n    warmup_ratio = 0.1", "warmup_ratio = CFG.warmup_ratio"),
@@ -100,6 +106,9 @@ def test_a_setting_inside_a_config_is_refused_until_it_reaches_the_job(tmp_path,
         "data = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(*data), CFG.batch_size)",
         "class CFG:\n    weight_decay = 0.1\n"
         "def loss(module, batch):\n    return CFG.weight_decay * module.weight.norm()",
+        "class CFG:\n    node = 3\n    wait = 5\n    no_jury = False\n    region = None",
+        "class CFG:\n    second_is_worth = 1\nvalue_of_time = CFG.second_is_worth",
+        "graph = {}\ngraph['self'] = graph",
         "class CFG:\n    epochs = 5\nmax_steps = CFG.epochs * 3",
         "class CFG:\n    weight_decay = 0.1\n"
         "adam = torch.optim.AdamW(model.parameters(), 0.1, weight_decay=CFG.weight_decay)",
@@ -162,3 +171,9 @@ def test_a_leftover_of_a_training_loop_is_not_refused(tmp_path, lines):
 def test_a_file_that_only_predicts_needs_no_epochs(tmp_path):
     (tmp_path / "job.py").write_text(JOB + "EPOCH = 3\n_path = f'checkpoint-{EPOCH}.pt'")
     assert read_job(tmp_path / "job.py", is_for_training=False)[0].model.in_features == 2
+
+
+@pytest.mark.parametrize("name", ["val_loader", "valid_ds", "validation_set"])
+def test_an_unread_validation_set_is_refused(tmp_path, name):
+    with pytest.raises(LocalError, match="rename it to validation"):
+        job_of(tmp_path, f"{name} = data")
