@@ -6,6 +6,7 @@ Money is an unsigned integer of micro-CYX (10^-6 CYX). Ids are 32 bytes; their t
 from __future__ import annotations
 
 import re
+from decimal import Decimal
 from functools import lru_cache
 from typing import TYPE_CHECKING, Annotated, Literal, NewType
 
@@ -64,11 +65,16 @@ def parse_cyx(text: str, *, field: str) -> MicroCyx:
     return MicroCyx(amount)
 
 
+def amount_text(value: object) -> str:
+    """Write an amount without an exponent, which `str(0.00001)` has and amounts may not have."""
+    return f"{Decimal(str(value)):f}" if isinstance(value, float) else str(value or "0")
+
+
 def parse_max_cost(value: object) -> MicroCyx:
     """Parse a cost limit such as 5, "5" or "5 CYX". None gives 0, which means no limit, so zero itself is refused."""
     if value is None:
         return MicroCyx(0)
-    amount = parse_cyx(str(value).removesuffix("CYX").strip(), field="max_cost")
+    amount = parse_cyx(amount_text(value).removesuffix("CYX").strip(), field="max_cost")
     if not amount:
         raise LocalError("is zero, and no job is free", field="max_cost", fix="allow more, or omit it")
     return amount

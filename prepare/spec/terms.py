@@ -7,7 +7,8 @@ from functools import partial
 from typing import Any
 
 from ...common.options import Heading
-from ...scheduler.buyer.terms import TERMS, Term, amount_text
+from ...protocol.units import amount_text
+from ...scheduler.buyer.terms import TERMS, Term
 from .setting import Setting
 from .value_types import Choice, Integer, Names, Switch, ValueType
 

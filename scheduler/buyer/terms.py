@@ -6,7 +6,6 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from datetime import timedelta
-from decimal import Decimal
 from functools import partial
 from typing import Any, Literal, TypedDict
 
@@ -14,7 +13,7 @@ from ...protocol.contract.draw import JURORS_MAX, JURORS_MIN
 from ...protocol.errors import LocalError
 from ...protocol.limits.job import NODE_NAME_MAX_CHARS, WAIT_MAX_S
 from ...protocol.limits.trade import INSTALMENT_S
-from ...protocol.units import MicroCyx, NodeId, parse_cyx, parse_id, parse_max_cost
+from ...protocol.units import MicroCyx, NodeId, amount_text, parse_cyx, parse_id, parse_max_cost
 from .auction.sellers import ANYBODY, Sellers
 
 NODES_MAX = 64
@@ -23,11 +22,6 @@ REPLACE_AFTER_MIN_S = 30  # a worker reports every 10 s, and is dialled after 15
 REPORTERS = ("tensorboard", "wandb")
 _DURATION = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9})?) ?(s|m|min|h|d)")
 _UNIT_S = {"s": 1, "m": 60, "min": 60, "h": 3_600, "d": 86_400}
-
-
-def amount_text(value: Any) -> str:
-    """Write an amount without an exponent, which `str(0.00001)` has and amounts may not have."""
-    return f"{Decimal(str(value)):f}" if isinstance(value, float) else str(value or "0")
 
 
 def _parse_amount(name: str, value: Any) -> MicroCyx:

@@ -10,6 +10,7 @@ from cyxnode.client.requester.stored_limits import TRAIN, spec_with_stored_limit
 from cyxnode.client.training import train as train_module
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
+from cyxnode.scheduler.buyer.terms import terms_of
 from support.gateway.runs_world import run_with, runs_world, upload
 from support.processes.commands import in_process
 
@@ -137,3 +138,8 @@ def test_a_misplaced_limit_is_refused_as_by_the_command(tmp_path, table):
 def test_the_settings_of_other_commands_are_no_misplaced_limits(tmp_path):
     (tmp_path / "config.toml").write_text('[run]\nregion = "eu"\nwait = "1m"\n[chat]\nbudget = 1\n')
     assert stored_limits(tmp_path, TRAIN, {}) == stored_limits(tmp_path, ("finetune",), {}) == {}
+
+
+def test_a_tiny_stored_amount_holds(tmp_path):
+    (tmp_path / "config.toml").write_text("[submit.train]\nmax_cost = 0.000001\n")
+    assert terms_of(stored_limits(tmp_path, TRAIN, {})).max_cost == 1
