@@ -30,9 +30,10 @@ _HEX_KEY = rf"(?i:(?:api[_-]?)?(?:key|token)){_ASSIGNED}(?:(?:type=str, *)?defau
 _AWS_KEY = rf"(?i:key){_ASSIGNED}[A-Za-z0-9/+]{{40}}(?![\w/+])"
 # A password that is neither a variable nor a placeholder, for a host that others can reach.
 _URL_LOGIN = (
-    r"(?P<user>[\w.%+~-]{0,100}):"
-    r"(?!(?:(?P=user)|[A-Z_-]+|%\w+%|(?i:[a-z_.-]{0,40}(?:pass|pwd|secret|token|(?<![a-z])key|apikey|auth|change|test)[a-z_.-]*[0-9]*))@)"
-    r"(?![0-9]{1,5}[^\w@])[\w%!][\w.%+~=!*&^$-]{5,4096}@"
+    r"(?P<user>[\w.%+~@-]{0,100}):"
+    r"(?!(?:(?P=user)|[A-Z_-]+|%\w+%"
+    r"|(?i:[a-z_.-]{0,40}(?:pass|pwd|secret|token|(?<![a-z])key|apikey|auth|change|test)[a-z_.-]*[0-9]*))@)"
+    r"(?![0-9]{1,5}[^\w@])[\w%!][\w.%+~=!*&^$#@-]{5,4096}@"
     r"(?!127\.|0\.0\.0\.0)(?:[\w-]{1,63}\.){1,8}(?!(?:localhost|test|invalid)\b)[\w-]+"
 )
 

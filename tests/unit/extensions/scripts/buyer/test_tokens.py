@@ -62,6 +62,7 @@ def refusal(*args, **settings):
         "url = https://ben%40corp.io:Tr0ub4dor%263@git.corp.io:8443/a.git",
         'connect("postgresql://ben:sunflower@10.1.2.3/db")',
         "redis://:k3yb0ard-cat@cache.corp.io",
+        "https://ben@corp.io:k3yb0ard-cat@pypi.corp.io/simple",
         f'KEY = """{PEM}"""',
         "key: |\n  " + PEM.replace("\n", "\n  "),
         json.dumps({"key": PEM}),
@@ -174,7 +175,7 @@ def test_a_file_of_variables_with_a_secret_stays_here_and_a_rerun_reads_it_again
         check_rerun(script.recipe, ScriptChanges(), JobTerms(), tmp_path / "home")
 
 
-@pytest.mark.parametrize("password", ["Hunter$2024x", "!Winter2024", "monkey123"])
+@pytest.mark.parametrize("password", ["Hunter$2024x", "!Winter2024", "monkey123", "Xk29vb#Q7z", "Summer@2024"])
 def test_a_password_with_signs_or_an_ordinary_word_is_found(tmp_path, password):
     with pytest.raises(LocalError, match="password in a URL"):
         checked(tmp_path, {"config.yaml": f"database: postgres://admin:{password}@db.corp.io/a"})
