@@ -24,18 +24,21 @@ from .recipe import Recipe
 _NESTING_MAX = 3  # as in config["training"]["optimizer"]["lr"]
 
 
-def check_configs(variables: Mapping[str, Any], settings: Mapping[str, Any], source: FileSource) -> None:
+def check_configs(
+    variables: Mapping[str, Any], settings: Mapping[str, Any], source: FileSource, *, is_for_training: bool
+) -> None:
     """Raise LocalError for such a setting if the job lacks it. One that is only in a loaded file does not count."""
-    given = settings_given_by(settings)
+    only_limits = not is_for_training or "recipe" in map(setting_of, settings)
+    given = settings_given_by([*settings, *(CLEAR_NAMES if only_limits else ())])
+    written_keys = _written_keys(source)
     given |= {"batch_size"} if any(isinstance(value, DataLoader) for value in settings.values()) else set()
     for loss in (value for name, value in settings.items() if setting_of(name) == "loss" and isfunction(value)):
         words = (*loss.__code__.co_names, *loss.__code__.co_consts)
         given |= {"weight_decay"} & {str(word).lower() for word in words}  # It is the loss's own L2 term.
-    for name in () if "recipe" in given else sorted(variables.keys() - settings.keys()):
+    for name in sorted(variables.keys() - settings.keys()):
         for path, key, value in _entries_of(variables[name], name, _NESTING_MAX):
-            meant = _name_meant_by(normal_key(key), value)
-            is_missing = meant and setting_of(meant) not in given and not is_held_by_object(setting_of(meant), settings)
-            if is_missing and _is_written(key, source):
+            meant = _name_meant_by(normal_key(key), value) if key in written_keys else ""
+            if meant and setting_of(meant) not in given and not is_held_by_object(setting_of(meant), settings):
                 fix = f"add {meant} = {path} to the file, or rename {name} to _{name} for your own use"
                 raise LocalError("does not reach the job", field=f"{source.path}: {path}", fix=fix)
 
@@ -61,7 +64,16 @@ def _entries_of(config: Any, path: str, depth: int) -> Iterator[tuple[str, str, 
             yield from _entries_of(value, entry_path, depth - 1)
 
 
-def _is_written(key: str, source: FileSource) -> bool:
-    """Return whether the source has a key as a name, a keyword, a string or a flag."""
-    words = (getattr(node, field, None) for node in ast.walk(source.tree) for field in ("id", "arg", "value"))
-    return any(isinstance(word, str) and word.lstrip("-").replace("-", "_") == key for word in words)
+def _written_keys(source: FileSource) -> set[str]:
+    """Return the keys that the source has as a name, a keyword, a string or a flag.
+
+    Checkpoints and records have keys such as "epoch" and "region" too, so those do not count as in `row["region"]`.
+    """
+    nodes = list(ast.walk(source.tree))
+    lookups = {node.slice for node in nodes if isinstance(node, ast.Subscript) and isinstance(node.ctx, ast.Load)}
+    return {
+        word.lstrip("-").replace("-", "_")
+        for node in nodes
+        for word in (getattr(node, field, None) for field in ("id", "arg", "value"))
+        if isinstance(word, str) and (node not in lookups or word in CLEAR_NAMES | {"max_cost"})
+    }

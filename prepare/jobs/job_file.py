@@ -102,11 +102,12 @@ def _python_job(
         del variables["precision"]
     if "auto_preprocess" not in {*variables, *overrides}:  # Then a variable of this name is the file's own.
         variables = {name: value for name, value in variables.items() if name.lower() != "skip_invalid"}
-    needless_names = () if is_for_training else RECIPE_NAMES
+    needless_names = () if is_for_training else (*RECIPE_NAMES, "validation")
     settings = settings_in(variables, [*limits, *given_terms, *overrides, *needless_names], source)
     if is_for_training:
         settings |= unnamed_objects(variables, settings, stepped, path)
-        check_configs(variables, {**settings, **overrides, **limits, **given_terms}, source)
+    given = {**settings, **overrides, **limits, **given_terms}
+    check_configs(variables, given, source, is_for_training=is_for_training)
     return job_and_rest(limits | overridden(settings, overrides), TERMS, f"the top level of {path}")
 
 

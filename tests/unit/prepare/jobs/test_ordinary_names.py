@@ -108,6 +108,8 @@ def test_a_setting_inside_a_config_is_refused_until_it_reaches_the_job(tmp_path,
         "def loss(module, batch):\n    return CFG.weight_decay * module.weight.norm()",
         "class CFG:\n    node = 3\n    wait = 5\n    no_jury = False\n    region = None",
         "class CFG:\n    second_is_worth = 1\nvalue_of_time = CFG.second_is_worth",
+        """import json\nsaved = json.loads('{"epoch": 5, "a": {"region": "north"}}')\n"""
+        "print(saved['epoch'], saved['a']['region'])",
         "graph = {}\ngraph['self'] = graph",
         "class CFG:\n    epochs = 5\nmax_steps = CFG.epochs * 3",
         "class CFG:\n    weight_decay = 0.1\n"
@@ -169,7 +171,7 @@ def test_a_leftover_of_a_training_loop_is_not_refused(tmp_path, lines):
 
 
 def test_a_file_that_only_predicts_needs_no_epochs(tmp_path):
-    (tmp_path / "job.py").write_text(JOB + "EPOCH = 3\n_path = f'checkpoint-{EPOCH}.pt'")
+    (tmp_path / "job.py").write_text(JOB + "EPOCH = 3\n_path = f'checkpoint-{EPOCH}.pt'\nclass CFG:\n    lr = 0.5")
     assert read_job(tmp_path / "job.py", is_for_training=False)[0].model.in_features == 2
 
 
@@ -177,3 +179,16 @@ def test_a_file_that_only_predicts_needs_no_epochs(tmp_path):
 def test_an_unread_validation_set_is_refused(tmp_path, name):
     with pytest.raises(LocalError, match="rename it to validation"):
         job_of(tmp_path, f"{name} = data")
+
+
+@pytest.mark.parametrize(("lines", "trains"), [("import cyxnode\nrecipe = cyxnode.Recipe()", True), ("", False)])
+def test_a_limit_in_a_config_is_refused_beside_a_recipe_and_for_a_prediction(tmp_path, lines, trains):
+    (tmp_path / "job.py").write_text(f"{JOB}class CFG:\n    max_cost = 1\n{lines}")
+    with pytest.raises(LocalError, match=r"CFG\.max_cost: does not reach the job"):
+        read_job(tmp_path / "job.py", is_for_training=trains)
+
+
+def test_a_file_that_only_predicts_needs_no_validation_set(tmp_path):
+    (tmp_path / "job.py").write_text(JOB + "val_loader = data")
+    with pytest.warns(UserWarning, match="nothing reads"):
+        read_job(tmp_path / "job.py", is_for_training=False)
