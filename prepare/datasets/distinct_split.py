@@ -20,6 +20,7 @@ from .notes import warn
 DISTINCT_INPUTS_MIN = 50
 """Fewer distinct rows can be combinations of a few categories, each of which the model has to see."""
 _REPEATS_MIN = 5  # If each combination occurs this often on average, new data has hardly any others.
+_CODE_COLUMNS_MAX = 8  # A city has a name and a postal code, but a row of many varied whole numbers is no category.
 _TOKENS = "input_ids"
 _DERIVED_SUFFIXES = ("label", "labels", "_mask", "token_type_ids", "position_ids", "decoder_input_ids")
 
@@ -128,8 +129,9 @@ def _are_categories(columns: Columns, names: Sequence[str], groups: Array) -> bo
         values = as_numeric(columns[name][rows]).astype(np.float64)
         if name == _TOKENS or values.ndim > 2:
             return False
-        is_measured = any(len(np.unique(column)) > max(2, len(rows) // 2) for column in values.reshape(len(rows), -1).T)
-        if is_measured and (np.nan_to_num(values) % 1).any():
+        columns_of_values = values.reshape(len(rows), -1).T
+        varied_count = sum(len(np.unique(column)) > max(2, len(rows) // 2) for column in columns_of_values)
+        if varied_count > (0 if (np.nan_to_num(values) % 1).any() else _CODE_COLUMNS_MAX):
             return False
     return True
 

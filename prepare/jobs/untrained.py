@@ -65,7 +65,7 @@ def _is_as_created(module: nn.Module) -> bool:
     """Return whether all trainable linear and convolutional layers still have PyTorch's default initialization."""
     layers = (layer for layer in module.modules() if isinstance(layer, nn.Linear | nn.modules.conv._ConvNd))
     weights = [weight for layer in layers if (weight := layer._parameters.get("weight")) is not None]
-    weights = [weight for weight in weights if weight.requires_grad and has_values(weight) and weight.numel()]
+    weights = [weight for weight in weights if weight.requires_grad and has_values(weight)]
     return bool(weights) and all(map(_has_default_values, weights))
 
 
@@ -74,7 +74,7 @@ def _has_default_values(weight: torch.Tensor) -> bool:
 
     Loading and training write it again. Assigning to `.data` does not count as a write, so the range is checked too.
     """
-    if weight._version != 1:
+    if nn.parameter.is_lazy(weight) or weight.is_inference() or weight._version != 1 or not weight.numel():
         return False
     filled_share = float(weight.detach().abs().max()) * weight[0].numel() ** 0.5
     return bool(_CHANCE_MIN ** (1 / weight.numel()) - _ROUNDING <= filled_share <= 1 + _ROUNDING)

@@ -1,4 +1,4 @@
-"""Predictions are refused for a module whose layers are as PyTorch has created them, and for no other."""
+"""Predictions are refused for a module whose layers are as PyTorch has created them."""
 
 import pytest
 import torch
@@ -50,3 +50,11 @@ def test_a_new_adapter_of_a_loaded_model_is_accepted():
     module = nn.Sequential(nn.Linear(8, 4), nn.Linear(4, 8))
     nn.init.zeros_(module[1].weight)
     check_module_is_trained(module)
+
+
+def test_a_lazy_module_and_one_from_inference_mode_are_accepted():
+    with torch.inference_mode():
+        module = nn.Linear(8, 4)
+        module.load_state_dict(nn.Linear(8, 4).state_dict())
+    check_module_is_trained(module)
+    check_module_is_trained(nn.LazyLinear(4))

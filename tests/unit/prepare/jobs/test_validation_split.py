@@ -48,7 +48,9 @@ def test_equal_examples_stay_on_one_side(tmp_path, kind):
     assert not train & validation and len(train) == 4 * len(validation)
 
 
-@pytest.mark.parametrize(("limit", "width", "copies"), [(100, 3, 4), (2, 30, 2), (4, 8, 3), (1000, 1, 2)])
+@pytest.mark.parametrize(
+    ("limit", "width", "copies"), [(100, 3, 4), (30_000, 64, 10), (2, 30, 2), (4, 8, 3), (1000, 1, 2)]
+)
 @pytest.mark.parametrize("wrap", [tuple, lambda pair: DataLoader(TensorDataset(*pair), 8)], ids=["arrays", "loader"])
 def test_a_few_repeated_rows_of_whole_numbers_stay_on_one_side(limit, width, copies, wrap):
     x = torch.randint(limit, (40, width)).float().repeat(copies, 1)
