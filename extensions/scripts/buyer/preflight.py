@@ -24,8 +24,8 @@ _JOB_FOLDERS = re.compile(r"/(job|content)/")
 # No content tells a script's input from what an earlier run has written, so the name of the option decides.
 _OUTPUT_OPTION = re.compile(
     r"(?i)(?!.*(?<![a-z])(input|load|resume|from)(?![a-z])).*(?<![a-z])"
-    r"((o|out|outputs?|save|logs?|logging|logger|cache|dest|destination|export|write|results?|report)"
-    r"(dir|path|file|folder|name)?|work[-_.]?(dir|path|folder))(?![a-z])"
+    r"((o|out|outputs?|save|logs?|logging|logger|cache|dest|destination|export|write)(dir|path|file|folder|name)?"
+    r"|(results?|report|work)[-_.]?(dir|path|file|folder|to))(?![a-z])"
 )
 _PLACEHOLDER = re.compile(r"(?i)\..*|readme.*")  # Such files keep a folder in git while its content is ignored.
 _TRACKERS = ("wandb", "tensorboard")  # As arguments they name a tracker, and not the folder of its logs.

@@ -29,11 +29,13 @@ _API_KEY = rf"(?i:key){_ASSIGNED}(?=[A-Za-z]{{0,31}}[0-9])[A-Za-z0-9]{{32,128}}{
 _HEX_KEY = rf"(?i:(?:api[_-]?)?(?:key|token)){_ASSIGNED}(?:(?:type=str, *)?default=[\"'])?[0-9a-f]{{32,40}}{_END}"
 _AWS_KEY = rf"(?i:key){_ASSIGNED}[A-Za-z0-9/+]{{40}}(?![\w/+])"
 # A password that is neither a variable nor a placeholder, for a host that others can reach.
+_PASSWORD_SIGNS = r"\w.%+~=!*&^$#"
+_PLACEHOLDER_WORD = r"pass|pwd|secret|token|(?:(?<![a-z])|api|access|private|my)key|auth|change|test"
 _URL_LOGIN = (
-    r"(?P<user>[\w.%+~@-]{0,100}):"
-    r"(?!(?:(?P=user)|[A-Z_-]+|%\w+%"
-    r"|(?i:[a-z_.-]{0,40}(?:pass|pwd|secret|token|(?<![a-z])key|apikey|auth|change|test)[a-z_.-]*[0-9]*))@)"
-    r"(?![0-9]{1,5}[^\w@])[\w%!][\w.%+~=!*&^$#@-]{5,4096}@"
+    r"(?!git@)(?P<user>[\w.%+~@-]{0,100}):"
+    r"(?!(?:(?P=user)|[A-Z_-]+|%\w+%|[\w.-]{0,40}\$[A-Z_]{3,}"
+    rf"|(?i:[a-z_.-]{{0,40}}(?:{_PLACEHOLDER_WORD})[a-z_.-]*[0-9]*))@(?![{_PASSWORD_SIGNS}-]{{0,100}}@))"
+    rf"(?![0-9]{{1,5}}[^\w@])[\w%!][{_PASSWORD_SIGNS}@-]{{5,4096}}@"
     r"(?!127\.|0\.0\.0\.0)(?:[\w-]{1,63}\.){1,8}(?!(?:localhost|test|invalid)\b)[\w-]+"
 )
 

@@ -50,6 +50,8 @@ def check(tmp_path, monkeypatch):
         ("train.py --holdout=local_data/a.csv", {}, "--include local_data/a.csv"),
         ("bash run.sh --resume out/old.pt", {}, "--exclude out/old.pt"),
         ("train.py --data local_data", {}, "--include local_data; or, if the script does not need it, add --exclude"),
+        ("train.py --results local_data/a.csv", {}, "--include local_data/a.csv"),
+        ("train.py --results_csv local_data/a.csv", {}, "--include local_data/a.csv"),
         ("train.py local_data/", {}, "--include local_data"),
         ("train.py data.root=local_data/b", {"local_data/b/c/d.png": ""}, "--include local_data/b"),
         ("train.py --data a", {"a/.gitignore": "*.csv", "a/README.md": "", "a/b.csv": ""}, "--include a"),
@@ -112,7 +114,7 @@ def test_a_job_that_may_fail_gets_a_warning(check, line, files, text):
     ("line", "files"),
     [
         ("python -m pkg.train --output_dir out /dev/null", {}),
-        ("train.py --results out/old.pt --report out/old.pt --outname out/old.pt --savename=out/old.pt", {}),
+        ("train.py --outname out/old.pt --savename=out/old.pt", {}),
         ("train.py --tracker tensorboard", {"tensorboard/.gitignore": "*", "tensorboard/events": ""}),
         ("train.py trainer.save_to=out/old.pt --logdir out -o out --results-dir=out --cache_dir local_data", {}),
         ("train.py --data local_new --root . --code pkg", {"local_new/.gitkeep": "", "pkg/local.txt": ""}),

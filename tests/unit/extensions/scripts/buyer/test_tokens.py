@@ -117,6 +117,8 @@ def test_placeholders_code_and_data_are_sent(tmp_path):
         "postgres://ben:k3yb0ard@localhost:5432", "postgres://ben:k3yb0ard@127.0.0.1", "postgres://ben:k3yb0ard@db/a",
         "https://ben:k3yb0ard@example.com", "https://ben:k3yb0ard@host.test/", "http://ben:k3yb0ard@0.0.0.0:80",
         "ssh://git@github.com:22/a", "https://corp.io:8443/a@b.io", "docker://ubuntu:jammy-2024@sha256:0a1b",
+        "https://oauth2:glpat-$TOKEN@gitlab.com", "https://ben:myAccessKey@hub.corp.io",
+        "git+ssh://git@git.corp.io:library.git@v1.2.0",
         "http://corp.io:8080?mail=ben@corp.io", "http://corp.io:8080,ben@corp.io",
     ],
 )  # fmt: skip
@@ -175,7 +177,9 @@ def test_a_file_of_variables_with_a_secret_stays_here_and_a_rerun_reads_it_again
         check_rerun(script.recipe, ScriptChanges(), JobTerms(), tmp_path / "home")
 
 
-@pytest.mark.parametrize("password", ["Hunter$2024x", "!Winter2024", "monkey123", "Xk29vb#Q7z", "Summer@2024"])
+@pytest.mark.parametrize(
+    "password", ["Hunter$2024x", "!Winter2024", "monkey123", "Xk29vb#Q7z", "Summer@2024", "P@ssw0rd123", "admin@9xK2m"]
+)
 def test_a_password_with_signs_or_an_ordinary_word_is_found(tmp_path, password):
     with pytest.raises(LocalError, match="password in a URL"):
         checked(tmp_path, {"config.yaml": f"database: postgres://admin:{password}@db.corp.io/a"})
