@@ -126,7 +126,8 @@ def test_tensorboard_sees_the_curve_of_a_running_job_grow(group, project):
     log = project.with_name("sync.log")
     with started(group.laptop, "job", "sync", job, "*tfevents*", "*.json", "--output", "live", log=log) as follower:
         until(lambda: list(project.glob("live/runs/first/*tfevents*")), "the event file has arrived")
-        events = EventAccumulator("live/runs/first")  # It keeps the file's position, as TensorBoard's server does.
+        # It keeps the file's position, as TensorBoard's server does. By default it would keep only ten points.
+        events = EventAccumulator("live/runs/first", size_guidance={"tensors": 0})
 
         def points():
             return events.Tensors("loss") if "loss" in events.Reload().Tags()["tensors"] else []
