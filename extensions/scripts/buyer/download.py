@@ -16,7 +16,7 @@ from msgspec import UNSET, UnsetType
 
 from ....client.requester.local_paths import file_places, local_places
 from ....client.requester.script_results import StoredScript, missing_checkpoints
-from ....common.files import replace_file, set_aside, sync_file, sync_folder, write_atomically
+from ....common.files import move_durably, replace_file, set_aside, sync_folder, write_atomically
 from ....common.text import size_text
 from ....protocol.envelope.cid import chunks_in
 from ....protocol.errors import CyxError, DiskFull, LocalError, RemoteError, TransientError, file_errors
@@ -79,17 +79,6 @@ def _missing_files(folder: Path, files: Sequence[FileEntry], checkpoints: bool) 
     return target, missing
 
 
-def _flush_and_rename(source: Path, target: Path) -> None:
-    sync_file(source)
-    replace_file(source, target)
-
-
-def _sync_folders(top: Path) -> None:
-    """Flush the names of a download's files once per folder. Each file's content is flushed before it gets its name."""
-    for folder, _, _ in os.walk(top):
-        sync_folder(Path(folder))
-
-
 @dataclass(frozen=True, slots=True)
 class FileDownload:
     """Downloads one job's blobs from its worker. Each is in the blob store only until it is copied to its file."""
@@ -107,8 +96,6 @@ class FileDownload:
         with file_errors(folder, field="output", fix=DISK_FIX):
             target, missing = await trio.to_thread.run_sync(_missing_files, folder, files, checkpoints)
             await self._download_all(missing, target)
-            if target != folder or missing:
-                await trio.to_thread.run_sync(_sync_folders, target)
             if target != folder:
                 replace_file(target, folder)
                 sync_folder(folder.parent)
@@ -118,7 +105,6 @@ class FileDownload:
         """Write one blob to a file. Raises CyxError."""
         with file_errors(path, field="output", fix=DISK_FIX):
             await self._download(cid, [(path, size, UNSET)], path)
-            await trio.to_thread.run_sync(sync_folder, path.parent)
 
     async def confirm(self, result: ScriptResult, *, keeps_checkpoints: bool) -> None:
         """Tell the worker that the files have arrived. If it does not hear that, it only keeps them longer."""
@@ -174,7 +160,7 @@ class FileDownload:
                         await trio.lowlevel.checkpoint()
                 set_modified_time(temporary_path, modified_ns)
                 path.parent.mkdir(parents=True, exist_ok=True)
-                await trio.to_thread.run_sync(_flush_and_rename, temporary_path, path)
+                await trio.to_thread.run_sync(move_durably, temporary_path, path)
         finally:
             temporary_path.unlink(missing_ok=True)
         data.blobs.drop(cid)
@@ -252,5 +238,4 @@ def _move_files(source: Path, target: Path, files: Sequence[FileEntry]) -> None:
         check_inside(path, target)
         path.parent.mkdir(parents=True, exist_ok=True)
         if not entry.marks_empty_folder:
-            replace_file(old_places[entry.path], path)
-    _sync_folders(target)
+            move_durably(old_places[entry.path], path)

@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 
 from cyxnode.client.requester.local_paths import local_paths
 from cyxnode.client.requester.session import JobSession
-from cyxnode.common import files as common_files
 from cyxnode.extensions.scripts.buyer import download
 from cyxnode.extensions.scripts.buyer.following import wait_with_output
 from cyxnode.extensions.scripts.buyer.logs import LogReader, log_tail
@@ -139,8 +138,8 @@ async def test_an_interrupted_download_resumes_and_checkpoints_come_on_request(
 
 
 @pytest.mark.slow
-async def test_empty_folders_arrive_empty_and_each_folder_is_flushed_once(autojump_clock, tmp_path, monkeypatch):
-    times = {"a/b/.keep": 0, "own/.keep": 1, "checkpoint-1/.keep": 0, **{f"many/{number}": 1 for number in range(5)}}
+async def test_empty_folders_arrive_empty(autojump_clock, tmp_path, monkeypatch):
+    times = {"a/b/.keep": 0, "own/.keep": 1, "checkpoint-1/.keep": 0}
 
     async def collect(self, job, blobs, *, until_ms):
         cid = await blobs.put(b"", until_ms=until_ms)
@@ -148,16 +147,12 @@ async def test_empty_folders_arrive_empty_and_each_folder_is_flushed_once(autoju
             tuple(FileEntry(path=path, size=0, cid=cid, modified_ns=ns) for path, ns in times.items())
         )
 
-    flushed = []
     monkeypatch.setattr(SleepingSandbox, "collect", collect)
-    for module in (download, common_files):
-        monkeypatch.setattr(module, "sync_folder", lambda folder: flushed.append(folder.name))
     async with open_script_group() as (group, _), group.command() as (service, _), plain_nursery() as nursery:
         session = JobSession(service, nursery, tmp_path)
         job = await session.submit(sleeping_script(5, details=UploadDetails(modified_ns=(1,))))
         result = await session.result(job)
         folder = session.script(job).folder
-        assert flushed.count("many") == 1
         assert contents(folder).keys() == {path for path, ns in times.items() if ns}
         assert (folder / "a/b").is_dir() and (folder / "checkpoint-1").is_dir() and not result.remote_checkpoints
         current = download.FileDownload(service.purchases.records.data, *session.script(job).contract)
