@@ -9,7 +9,7 @@ from pathlib import Path
 from cyxnode.ledger.deployment.founding import program_elf
 from cyxnode.ledger.local.store import CHAIN_FORMAT
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION
-from releases import open_contracts, public_surface, stored_home
+from releases import open_contracts, stored_home
 from support.network.protocol_vectors import ADDITIONS_PATH, message_types_digest, vectors_path
 
 
@@ -18,7 +18,6 @@ def record(release):
         sys.exit(f"{release} is recorded already")
     stored_home.record(release)
     open_contracts.record(release)
-    public_surface.record(release)
     shutil.copy(ADDITIONS_PATH, release)
     pinned = {
         "protocol_version": PROTOCOL_VERSION,

@@ -15,10 +15,10 @@ STORED_NAMES_BELOW = {
 DISTINCTIVE_CHARACTERS_MIN = 6  # A shorter value, such as 4 or false, can be under another key by chance.
 
 
-def accepted_changes(release, part):
-    """Return the part `checks` or `surface` of a release's `accepted.json`, which lists the intended changes."""
+def accepted_changes(release):
+    """Return the intended changes in a release's `accepted.json`, by the name of their check."""
     path = release / "accepted.json"
-    return json.loads(path.read_text()).get(part, {}) if path.exists() else {}
+    return json.loads(path.read_text())["checks"] if path.exists() else {}
 
 
 def expected_outputs(release):
@@ -29,7 +29,7 @@ def expected_outputs(release):
     """
     stages = json.loads((release / "checks.json").read_text())["stages"]
     expected = {check["what"]: check["gives"] for stage in stages for check in stage}
-    for what, change in accepted_changes(release, "checks").items():
+    for what, change in accepted_changes(release).items():
         if "first" in change:
             expected[what] = [change["first"], *expected[what][:-1]]
         for path, value in change.get("now", {}).items():

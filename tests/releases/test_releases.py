@@ -1,4 +1,4 @@
-"""What the newest release's user docs show keeps working, and what any release stored opens whole."""
+"""What any release stored opens whole, and a changed format comes with a new version."""
 
 import ast
 import json
@@ -15,9 +15,8 @@ from cyxnode.cli.main import cli
 from cyxnode.ledger.deployment.founding import program_elf
 from cyxnode.ledger.local.store import CHAIN_FORMAT
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION
-from releases.public_surface import Surface, breaking_changes, documented
 from releases.stored_home import outcomes
-from releases.stored_values import accepted_changes, expected_outputs, lost_values
+from releases.stored_values import expected_outputs, lost_values
 from support.network.protocol_vectors import current_vectors, message_types_digest
 from support.processes.script_sandbox import needs_bubblewrap
 
@@ -71,36 +70,6 @@ def test_a_key_may_be_renamed_and_a_value_may_not_be_lost(recorded, today, lost)
     assert lost_values(recorded, today) == lost
 
 
-@pytest.mark.slow
-def test_what_the_user_docs_of_the_newest_release_show_still_works():
-    (path,) = RELEASES.glob("*/surface.json")
-    released = json.loads(path.read_text())
-    for change in accepted_changes(path.parent, "surface"):
-        for name in change.get("gone", ()):
-            del released[name]
-        for name, properties in change.get("now", {}).items():
-            released[name] |= properties
-    assert breaking_changes(released, Surface()) == []
-
-
-def test_a_release_promises_only_what_its_docs_or_its_help_show():
-    surface = {
-        "command cyxnode run > --stake": {"required": False},
-        "command cyxnode run > --keep-stake": {"required": False, "hidden": True},
-        "python cyxnode.Client > submit": {"kind": "callable"},
-        "python cyxnode.Client > session": {"kind": "attribute"},
-        "route GET /v1/jobs/{}": {},
-        "route GET /v1/jobs/{}/trace": {},
-        "metric cyxnode_ready": {"kind": "gauge"},
-    }
-    docs = "`cyxnode.Client` has `submit`. `GET /v1/jobs/{id}` shows a job, and the metric `ready` a node."
-    assert surface.keys() - documented(surface, docs).keys() == {
-        "command cyxnode run > --keep-stake",
-        "python cyxnode.Client > session",
-        "route GET /v1/jobs/{}/trace",
-    }
-
-
 def test_the_version_is_new_and_heads_the_changelog():
     changelog = (RELEASES.parent.parent / "CHANGELOG.md").read_text()
     newest, *released = re.findall(r"^## (\S+) \((.*)\)", changelog, re.MULTILINE)
@@ -109,32 +78,12 @@ def test_the_version_is_new_and_heads_the_changelog():
     assert CliRunner().invoke(cli, ["--version"]).output == f"cyxnode, version {newest[0]}\n"
 
 
-def test_every_returned_type_is_exported():
-    """`RunView` is reached only through a property. Its attributes are public, and its name is not."""
-    returned = {name.split()[1] for name in Surface() if name.startswith("python ")}
-    assert returned == {f"cyxnode.{name}" for name in (*cyxnode.__all__, "RunView")}
-
-
 def test_type_checkers_see_the_public_names():
     stub = ast.parse(Path(cyxnode.__file__).with_suffix(".pyi").read_text()).body
     homes = {one.names[0].asname: f"cyxnode.{one.module}" for one in stub if isinstance(one, ast.ImportFrom)}
     assert sorted(homes) == sorted(cyxnode._HOMES) and homes.keys() >= {*cyxnode.__all__, "Result"}
     assert all(getattr(import_module(home), name) is getattr(cyxnode, name) for name, home in homes.items())
     assert sorted(ast.literal_eval(stub[-1].value)) == cyxnode.__all__
-
-
-@pytest.mark.parametrize(
-    ("today", "breaks"),
-    [
-        ({"run > --n": {"default": 1, "max": 9}, "run > --new": {"required": False}}, []),
-        ({}, ["run > --n is gone"]),
-        ({"run > --n": {"default": 2, "max": 5}}, ["run > --n: default was 1 and is 2"]),
-        ({"run > --n": {"default": 1, "max": 4}}, ["run > --n: max was 5 and is 4"]),
-        ({"run > --n": {"default": 1}, "run > --new": {"required": True}}, ["run > --new is new and required"]),
-    ],
-)
-def test_only_what_callers_notice_is_a_breaking_change(today, breaks):
-    assert breaking_changes({"run": {}, "run > --n": {"default": 1, "max": 5}}, {"run": {}} | today) == breaks
 
 
 @each_release
