@@ -8,7 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from cyxnode.protocol import order, scripts
-from cyxnode.protocol.envelope.envelope import KINDS, Envelope, wire_name
+from cyxnode.protocol.envelope.envelope import KINDS, Envelope
 from cyxnode.protocol.evidence import replies
 from cyxnode.protocol.evidence.frozen import receipt3
 from cyxnode.protocol.messages import deal, metrics
@@ -61,12 +61,12 @@ ROUTES: dict[str, str] = {
     "ClaimRequest": f"`{protocols.CLAIM_FILE}`, buyer to worker or juror",
     "Claimed": "answer to ClaimRequest",
     "Summons": f"{SUMMONS}, worker to juror, first frame",
-    "Looking": f"{SUMMONS}, juror to worker",
+    "JurorKeepalive": f"{SUMMONS}, juror to worker",
     "Opinion": f"{SUMMONS}, last frame; inside Update",
     "PrefetchRequest": f"`{protocols.PREFETCH}`, worker to juror",
     "ShowRequest": f"`{protocols.SHOW}` or `{protocols.SHOW_REST}`, juror to worker, "
     f"or `{protocols.SHOW_AGAIN}`, to a juror; first frame",
-    "Shown": "answer to ShowRequest",
+    "PartHeader": "answer to ShowRequest",
     "AcceptAnswer": f"{CONVERSATION_STREAM}, buyer to worker",
     "Prompt": f"{CONVERSATION_STREAM}, buyer to worker",
     "PromptPart": f"{CONVERSATION_STREAM}, buyer to worker",
@@ -106,6 +106,5 @@ def message_list() -> str:
     routes = [(kind, ROUTES[name]) for name, kind in KINDS.items()] + list(NESTED_TYPES.values())
     names_by_route: dict[str, list[str]] = {}
     for kind, route in routes:
-        alias = "" if wire_name(kind) == kind.__name__ else f" (`{kind.__name__}` in the code)"
-        names_by_route.setdefault(route, []).append(f"**{wire_name(kind)}**{alias}")
+        names_by_route.setdefault(route, []).append(f"**{kind.__name__}**")
     return "\n".join(f"- {', '.join(names)}: {route}" for route, names in names_by_route.items())

@@ -17,7 +17,6 @@ from ...client.profile import DEFAULT_RPC
 from ...common.text import plain
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError, file_errors
-from ...protocol.evidence.frozen import receipt7
 from ...protocol.evidence.receipt import (
     RECEIPT_MAX_BYTES,
     is_version_1,
@@ -97,7 +96,7 @@ def verify(
     lines = [f"ok  {line}" for line in checks]
     lines += [f"failed claim  {_failure_text(failure)}" for failure in verification.failed_claims]
     lines += [f"not checked  {line}" for line in not_checked]
-    is_script = document.get("version") == receipt7.ReceiptFormat.version and document["precision"] is None
+    is_script = "precision" in document and document["precision"] is None
     label = "" if is_script else f"precision {assessment.precision}: "
     lines += [label + assessment.guarantee, "the receipt is valid"]
     condition = ", if the chain confirms it" if rpc is None and verification.verdict == VERIFIED else ""

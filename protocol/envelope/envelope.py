@@ -24,21 +24,13 @@ from ..units import Bytes32, NodeId
 from . import codec
 from .identity import KeyPair, verify
 
-PROTOCOL_VERSION = 3
+PROTOCOL_VERSION = 4
 """Incremented when a signed message differs from that of the last release (docs/internals/releases.md)."""
 
 M = TypeVar("M", bound=msgspec.Struct)
 M_co = TypeVar("M_co", bound=msgspec.Struct, covariant=True)
 
-_WIRE_NAMES: dict[type[msgspec.Struct], str] = {deal.JurorKeepalive: "Looking", deal.PartHeader: "Shown"}
-
-
-def wire_name(kind: type[msgspec.Struct]) -> str:
-    """Return a message type's name on the wire. Signatures cover it, so a class that is renamed must keep it."""
-    return _WIRE_NAMES.get(kind, kind.__name__)
-
-
-KINDS: dict[str, type[Message]] = {wire_name(kind): kind for kind in (
+KINDS: dict[str, type[Message]] = {kind.__name__: kind for kind in (
     presence.Heartbeat, presence.Capability, presence.PeersRequest, presence.PeersAnswer,
     trade.Announce, trade.NoBid, trade.Bid, trade.Award,
     deal.OrderRequest, deal.OrderAnswer, deal.Started, deal.Progress, deal.Cancel, deal.Update, deal.ClaimRequest,
@@ -51,7 +43,7 @@ KINDS: dict[str, type[Message]] = {wire_name(kind): kind for kind in (
     scripts.SnapshotRequest, scripts.Snapshot, hosting.DownloadHint, scripts.FilesReceived, scripts.ListingRequest,
     scripts.Listing, scripts.FilePieceRequest, scripts.FilePiece,
 )}  # fmt: skip
-"""The message types that an envelope can carry, by their name on the wire."""
+"""The message types that an envelope can carry, by their names. Signatures cover the name."""
 
 
 class Envelope(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -88,7 +80,7 @@ Verifier = Callable[[bytes, bytes, bytes], bool]  # checks a signature as `verif
 
 def kind_of(message: msgspec.Struct) -> str:
     """Return the name of a message's type on the wire."""
-    name = wire_name(type(message))
+    name = type(message).__name__
     if KINDS.get(name) is not type(message):
         raise TypeError(f"{name} cannot be sent in an envelope")
     return name
@@ -140,5 +132,5 @@ def open_as(
     """Decode and verify an envelope that must contain a message of type `kind`."""
     signed = opener(data, genesis, max_bytes=max_bytes)
     if not isinstance(signed.message, kind):
-        raise RemoteError(f"expected {wire_name(kind)}, got {kind_of(signed.message)}", peer=signed.sender)
+        raise RemoteError(f"expected {kind.__name__}, got {kind_of(signed.message)}", peer=signed.sender)
     return Signed(signed.sender, signed.message, data)

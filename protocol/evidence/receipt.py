@@ -25,18 +25,22 @@ from ..envelope.identity import KeyPair
 from ..errors import CyxError, LocalError
 from ..job_kinds import traits
 from ..units import format_cyx
-from .frozen import receipt1, receipt2, receipt3, receipt4, receipt5, receipt6, receipt7
+from .frozen import receipt1, receipt2, receipt3, receipt4, receipt5, receipt6, receipt7, receipt8
 from .frozen.receipt2 import Evidence, ReceiptFormat, Settled
 from .frozen.receipt4 import ProvenStage
 from .verification import FailedClaim
 
 RECEIPT_MAX_BYTES = 64 * 1024 * 1024  # a training of a million steps in 1,024 instalments takes about 12 MB
 _UNIX_S_MAX = 2**34  # An RPC server may report any time, and this bound is within the range of `datetime`.
-NEWEST = receipt7.ReceiptFormat()
+NEWEST = receipt8.ReceiptFormat()
+VERSION_7 = receipt7.ReceiptFormat()
 VERSION_6 = receipt6.ReceiptFormat()
 VERSION_5 = receipt5.ReceiptFormat()
-_RELEASED = receipt2.ReceiptFormat(), receipt3.ReceiptFormat(), receipt4.ReceiptFormat(), VERSION_5, VERSION_6
-FORMATS: dict[int, ReceiptFormat] = {receipt_format.version: receipt_format for receipt_format in (*_RELEASED, NEWEST)}
+_BEFORE_INSTALMENTS = receipt2.ReceiptFormat(), receipt3.ReceiptFormat(), receipt4.ReceiptFormat()
+FORMATS: dict[int, ReceiptFormat] = {
+    receipt_format.version: receipt_format
+    for receipt_format in (*_BEFORE_INSTALMENTS, VERSION_5, VERSION_6, VERSION_7, NEWEST)
+}
 
 
 def format_for(evidence: Evidence) -> ReceiptFormat:
@@ -53,23 +57,23 @@ def format_for(evidence: Evidence) -> ReceiptFormat:
 def job_fields(stages: Sequence[ProvenStage], failed_claims: Sequence[FailedClaim] = ()) -> dict[str, Any]:
     """Return the fields that follow from a job's contracts. Raises RemoteError if they do not continue each other.
 
-    The oldest version that says the same as the newest is used, so that earlier releases can verify the receipt.
+    A job of protocol 3 gets the version that its release chose, so that a rewritten receipt keeps its bytes.
     """
+    failures = {"failed_claims": [asdict(claim) for claim in failed_claims]}
+    if any(format_for(stage.found.evidence) is NEWEST for stage in stages):
+        return NEWEST.derive_job(stages) | failures
     if receipt7.is_script(stages[-1].found.award):
-        return NEWEST.derive_job(stages)
+        return VERSION_7.derive_job(stages)
     fields = VERSION_6.derive_job(stages)
     has_acceptance = any(receipt6.accepted_instalments(stage.found) for stage in stages)
     has_replay_fee = any(receipt6.has_replay_fee(stage.found) for stage in stages)
     if failed_claims or has_acceptance or has_replay_fee or fields["stages"][0]["first_unit"]:
-        return fields | {"failed_claims": [asdict(claim) for claim in failed_claims]}
+        return fields | failures
     return {"version": VERSION_5.version, **VERSION_5.derive_job(stages)}
 
 
 def payment_fields(signature: str, slot: int, unix_s: int | None) -> dict[str, str | int]:
-    """Return the entries of `transactions` that name the last payment.
-
-    They lie in that field because its keys are free, so that earlier releases still verify the receipt.
-    """
+    """Return the entries of `transactions` that name the last payment."""
     fields: dict[str, str | int] = {"payment": signature, "payment_slot": slot}
     if unix_s is not None and 0 <= unix_s < _UNIX_S_MAX:
         fields["payment_time"] = datetime.fromtimestamp(unix_s, UTC).isoformat()

@@ -14,7 +14,7 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.contract.draw import SIGNERS_MAX
 from ...protocol.envelope.identity import KeyPair, verify
 from ...protocol.errors import CyxError, LocalError, RemoteError
-from ...protocol.evidence.frozen import receipt5, receipt6, receipt7
+from ...protocol.evidence.frozen import receipt5, receipt6
 from ...protocol.evidence.frozen.protocol1 import Answered, AuditedAward
 from ...protocol.evidence.frozen.receipt2 import Evidence, Network, Settled
 from ...protocol.evidence.frozen.receipt4 import ProvenStage, is_leaf
@@ -106,18 +106,18 @@ class ReceiptLog:
         job_log = self.recorder.job_log
         award = job_log.evidence.get("award", b"")
         try:
-            if format_for(Evidence(award)) is not VERSION_5:
+            if format_for(Evidence(award)).version < VERSION_5.version:
                 file = work.claims[-1].file if work.claims else job_log.evidence.get("claim", b"")
                 evidence = Evidence(award, file, opinions=(*work.stored.opinions, *job_log.opinions.values()))
                 return prove_former_stage(work.contract, work.stored, evidence, network, self.chain.party.wire.key)
-            audited = receipt7.audit_award(network, award)
+            audited = NEWEST.audit_award(network, award)
             claims = []
             paid_units = 0
             for claim in work.claims:
                 paid_units += read_claim(claim.file).charged
                 signers = work.contract.signers if claim is work.claims[-1] else None
                 claims.append(_claim_evidence(claim, network, audited, paid_units, signers))
-            settled = receipt7.prove_claims(network, award, work.order, claims)
+            settled = NEWEST.prove_claims(network, award, work.order, claims)
             if (settled.contract.digest, settled.contract.units) != (work.contract.result, work.contract.paid_units):
                 raise RemoteError("the claims are not those that the chain has paid")
             approvals = sum(len(claim.approvals) for claim in claims)
@@ -168,9 +168,9 @@ def answer_receipt(job_log: JobLog, chain: ContractWatcher, answered: bytes, at_
     writer = format_for(evidence)
     units = writer.open_envelope(answered, network.genesis, Answered).message.units
     settled: Settled
-    if writer is VERSION_5:
-        accepted = key.sign(receipt5.acceptance(network, receipt5.audit_award(network, evidence.award), units))
-        settled = receipt5.prove_answer(network, replace(evidence, acceptance=accepted))
+    if writer.version >= VERSION_5.version:
+        accepted = key.sign(receipt5.acceptance(network, NEWEST.audit_award(network, evidence.award), units))
+        settled = NEWEST.prove_answer(network, replace(evidence, acceptance=accepted))
     else:
         settled = writer.accept(writer.settle(network, evidence, draw=0, fault=False), key, units)
     earlier_stages = {name: ms for name, ms in job_log.stages.items() if ms <= at_ms}

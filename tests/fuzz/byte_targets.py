@@ -37,7 +37,7 @@ from cyxnode.protocol.envelope.gossip import (
 )
 from cyxnode.protocol.errors import ChainUnreachable, LocalError, RemoteError, TransientError
 from cyxnode.protocol.evidence import receipt as receipts
-from cyxnode.protocol.evidence.frozen import receipt2, receipt5, receipt6
+from cyxnode.protocol.evidence.frozen import receipt2, receipt5, receipt6, receipt8
 from cyxnode.protocol.evidence.verdict import assess
 from cyxnode.protocol.limits.shared import ADDRESS_MAX_CHARS, FRAME_MAX_BYTES, RESPONSE_MAX_BYTES
 from cyxnode.protocol.members.enrolment import decode_change, decode_request, decode_response
@@ -176,7 +176,7 @@ def receipt(data: bytes) -> None:
         with ExitStack() as patches:
             if odd:
                 patches.enter_context(mock.patch.object(receipt2.ReceiptFormat, "_check_digests", lambda *_: None))
-                for verifier in (receipt2, receipt5, receipt6):
+                for verifier in (receipt2, receipt5, receipt6, receipt8):
                     patches.enter_context(mock.patch.object(verifier, "verify", lambda *_: True))
             if refused(lambda: receipts.verify_receipt(decoded), LocalError):
                 refused(lambda: assess(decoded), LocalError)

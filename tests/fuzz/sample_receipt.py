@@ -18,9 +18,9 @@ from cyxnode.protocol.evidence.frozen.receipt2 import Network
 from cyxnode.protocol.evidence.frozen.receipt3 import report_statement
 from cyxnode.protocol.evidence.frozen.receipt4 import ProvenStage
 from cyxnode.protocol.evidence.frozen.receipt5 import ClaimEvidence
-from cyxnode.protocol.evidence.frozen.receipt6 import AcceptedClaim, prove_claims
+from cyxnode.protocol.evidence.frozen.receipt6 import AcceptedClaim
 from cyxnode.protocol.evidence.ranking import terms_of
-from cyxnode.protocol.evidence.receipt import job_fields, sign_receipt
+from cyxnode.protocol.evidence.receipt import NEWEST, job_fields, sign_receipt
 from cyxnode.protocol.evidence.verification import FailedClaim
 from cyxnode.protocol.messages.deal import Approval, ApprovedClaim, ClaimFile
 from cyxnode.protocol.messages.trade import Announce, Award, Bid
@@ -82,7 +82,7 @@ class SampleContract:
         for claim in self.claims:
             fields = claim.file, claim.number, tuple((vote.juror, vote.signature) for vote in claim.approvals)
             claims.append(AcceptedClaim(*fields, claim.acceptance) if claim.acceptance else ClaimEvidence(*fields))
-        return ProvenStage(prove_claims(NETWORK, self.award, self.order, claims), self.order)
+        return ProvenStage(NEWEST.prove_claims(NETWORK, self.award, self.order, claims), self.order)
 
 
 def awarded(

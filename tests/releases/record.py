@@ -1,7 +1,6 @@
 """Records the installed code as a release: `PYTHONPATH=tests python tests/releases/record.py tests/releases/NAME`."""
 
 import json
-import shutil
 import sys
 from hashlib import sha256
 from pathlib import Path
@@ -10,7 +9,7 @@ from cyxnode.ledger.deployment.founding import program_elf
 from cyxnode.ledger.local.store import CHAIN_FORMAT
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION
 from releases import open_contracts, stored_home
-from support.network.protocol_vectors import ADDITIONS_PATH, message_types_digest, vectors_path
+from support.network.protocol_vectors import message_types_digest, vectors_path
 
 
 def record(release):
@@ -18,7 +17,6 @@ def record(release):
         sys.exit(f"{release} is recorded already")
     stored_home.record(release)
     open_contracts.record(release)
-    shutil.copy(ADDITIONS_PATH, release)
     pinned = {
         "protocol_version": PROTOCOL_VERSION,
         "vectors_sha256": sha256(vectors_path(PROTOCOL_VERSION).read_bytes()).hexdigest(),

@@ -18,7 +18,7 @@ from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.deployment.deploy import program_data
 from cyxnode.ledger.deployment.founding import program_elf
 from cyxnode.ledger.server.direct import DirectRpc
-from cyxnode.protocol.evidence.receipt import VERSION_5, open_receipt, verify_receipt
+from cyxnode.protocol.evidence.receipt import NEWEST, VERSION_5, open_receipt, verify_receipt
 from cyxnode.scheduler.buyer.log.job_log import read_job_logs
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.simulation.world.world import BALANCE, STAKE
@@ -74,7 +74,7 @@ def test_an_open_contract_goes_on_after_the_upgrade(archive, moment, tmp_path):
     assert (result.phase, result.result.hex()) == (JobPhase.SETTLED, expected["result"])
     assert verify_receipt(result.receipt)
     assert result.receipt["result"]["uri"] == expected["receipt"]["result"]["uri"]
-    assert result.receipt["version"] == VERSION_5.version
+    assert result.receipt["version"] == (NEWEST if is_refunded else VERSION_5).version
     assert (result.receipt["job"] != expected["receipt"]["job"]) == is_refunded
     found = open_receipt(result.receipt)
     paid = result.receipt["paid"]

@@ -17,7 +17,7 @@ from cyxnode.ledger.local.store import CHAIN_FORMAT
 from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION
 from releases.stored_home import outcomes
 from releases.stored_values import expected_outputs, lost_values
-from support.network.protocol_vectors import current_vectors, message_types_digest
+from support.network.protocol_vectors import message_types_digest
 from support.processes.script_sandbox import needs_bubblewrap
 
 RELEASES = Path(__file__).parent
@@ -92,13 +92,6 @@ def test_other_message_types_come_with_a_higher_protocol_version(release):
     recorded = json.loads((release / "release.json").read_text())
     same_types = message_types_digest() == recorded["message_types_sha256"]
     assert same_types or recorded["protocol_version"] < PROTOCOL_VERSION, "raise PROTOCOL_VERSION"
-
-
-@each_release_with("additions.json")
-def test_the_messages_that_a_release_added_to_its_protocol_keep_their_bytes(release):
-    recorded = json.loads((release / "release.json").read_text())
-    same_bytes = json.loads((release / "additions.json").read_text()).items() <= current_vectors().items()
-    assert same_bytes or recorded["protocol_version"] < PROTOCOL_VERSION, "raise PROTOCOL_VERSION"
 
 
 @each_release

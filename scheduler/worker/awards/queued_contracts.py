@@ -17,7 +17,8 @@ from ....protocol.causes import shortened
 from ....protocol.contract.accounts import Contract
 from ....protocol.contract.money import largest_deposit
 from ....protocol.errors import CyxError, LocalError
-from ....protocol.evidence.ranking import MB, AwardAudit, audit
+from ....protocol.evidence.ranking import MB, AwardAudit
+from ....protocol.evidence.stored_award import read_stored_award
 from ....protocol.limits import trade as limits
 from ....protocol.limits.deal import REPORT_S
 from ....protocol.messages.deal import Update
@@ -133,7 +134,7 @@ class QueuedContracts:
         store.prune_endings()
         for job, stored_job in sorted(store.jobs(), key=lambda item: item[1].arrival):
             try:
-                award = audit(stored_job.award, self._party.wire.genesis, self._party.ledger.program)
+                award = read_stored_award(stored_job.award, self._party.wire.genesis, self._party.ledger.program)
                 record = self._records.get(job)
             except CyxError as error:  # For example, the award belongs to another network.
                 self._chain.warn(job, f"a queued job cannot be restored: {error}")

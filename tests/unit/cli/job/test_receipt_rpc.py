@@ -16,7 +16,7 @@ from cyxnode.protocol.contract.statements import award_message
 from cyxnode.protocol.envelope.envelope import open_as, seal
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.evidence.frozen.receipt4 import ProvenStage
-from cyxnode.protocol.evidence.frozen.receipt5 import approval, prove_claims
+from cyxnode.protocol.evidence.frozen.receipt5 import approval
 from cyxnode.protocol.evidence.receipt import NEWEST, open_receipt, sign_receipt
 from cyxnode.protocol.messages.trade import Award
 from cyxnode.protocol.units import NodeId
@@ -109,7 +109,7 @@ def test_the_chain_contradicts_a_forgery_that_holds_offline(job, forge, field, t
     found = open_receipt(job.receipt)
     claims = [one.evidence for one in found.instalments]
     honest = {"network": found.network, "award": found.evidence.award, "order": found.evidence.order, "claims": claims}
-    stage = ProvenStage(prove_claims(**honest | forge(job, found, claims)), found.evidence.order)
+    stage = ProvenStage(NEWEST.prove_claims(**honest | forge(job, found, claims)), found.evidence.order)
     forged = sign_receipt(job.receipt | NEWEST.derive_job([stage]), job.key)
     assert_one_line(verify(job, forged, tmp_path), f"receipt.{field}", 2)
 

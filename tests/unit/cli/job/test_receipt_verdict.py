@@ -40,17 +40,17 @@ def verify(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("earlier", "version", "detail"),
+    ("earlier", "detail"),
     [
-        ([awarded(instalments=2, min_jury=0).paid(jurors=[], state=CID)], 5, "1 to 500 were sold without a jury"),
-        ([awarded(instalments=4).paid().accepted(state=CID)], 6, "251 to 500 were accepted by the buyer"),
-        ([awarded(instalments=4).accepted().accepted(state=CID)], 6, "1 to 500 were accepted by the buyer"),
-        ([], 6, "1 to 500 were not on record"),
+        ([awarded(instalments=2, min_jury=0).paid(jurors=[], state=CID)], "1 to 500 were sold without a jury"),
+        ([awarded(instalments=4).paid().accepted(state=CID)], "251 to 500 were accepted by the buyer"),
+        ([awarded(instalments=4).accepted().accepted(state=CID)], "1 to 500 were accepted by the buyer"),
+        ([], "1 to 500 were not on record"),
     ],
 )
-def test_unverified_steps_before_the_last_contract_decide_the_verdict(verify, earlier, version, detail):
+def test_unverified_steps_before_the_last_contract_decide_the_verdict(verify, earlier, detail):
     document = receipt(*earlier, SECOND_HALF)
-    assert (document["version"], document["verification"]) == (version, "not verified")
+    assert (document["version"], document["verification"]) == (8, "not verified")
     assert verify(document).stdout.splitlines()[-1] == f"verdict: not verified: steps {detail}"
     assert "work was done" not in assess(document, on_chain=True).guarantee
 

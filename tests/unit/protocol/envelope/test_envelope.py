@@ -54,7 +54,7 @@ def test_an_envelope_of_another_network_is_refused() -> None:
 def test_the_signature_covers_the_kind() -> None:
     twin = JurorKeepalive(job=CANCEL.job)
     assert codec.encode(twin) == codec.encode(CANCEL)
-    assert_refused(changed(kind="Looking"), "signature is wrong")
+    assert_refused(changed(kind="JurorKeepalive"), "signature is wrong")
 
 
 def test_the_signature_covers_the_sender() -> None:

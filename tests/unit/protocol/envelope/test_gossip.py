@@ -105,7 +105,7 @@ def test_an_announce_without_an_address_is_rejected() -> None:
 
 
 def test_topic_names_have_their_specified_format() -> None:
-    assert presence_topic(bytes(range(32))) == "cyx/3/presence/0001020304050607"
-    assert presence_topic(bytes(range(32)), 4, 3) == "cyx/3/presence/0001020304050607/4-3"
-    assert trade_topic(b"\xab" * 32) == "cyx/3/trade/" + "ab" * 8
-    assert job_topic(b"\xcd" * 32) == "cyx/3/jobs/" + "cd" * 16
+    assert presence_topic(bytes(range(32))) == "cyx/4/presence/0001020304050607"
+    assert presence_topic(bytes(range(32)), 4, 3) == "cyx/4/presence/0001020304050607/4-3"
+    assert trade_topic(b"\xab" * 32) == "cyx/4/trade/" + "ab" * 8
+    assert job_topic(b"\xcd" * 32) == "cyx/4/jobs/" + "cd" * 16

@@ -11,7 +11,7 @@ from hashlib import sha256
 import pytest
 
 from cyxnode.protocol.envelope import codec
-from cyxnode.protocol.envelope.envelope import KINDS, PROTOCOL_VERSION, kind_of, open_as, wire_name
+from cyxnode.protocol.envelope.envelope import KINDS, PROTOCOL_VERSION, kind_of, open_as
 from cyxnode.protocol.envelope.gossip import PRESENCE_KINDS, check_gossip
 from cyxnode.protocol.evidence.receipt import load_receipt, verify_receipt
 from cyxnode.protocol.limits.shared import RESPONSE_MAX_BYTES
@@ -20,7 +20,6 @@ from cyxnode.protocol.messages.fields import Message
 from cyxnode.protocol.ports.transport import GossipVerdict
 from support.network.protocol_vectors import (
     PRESENCE,
-    all_recorded_vectors,
     current_vectors,
     recorded_vectors,
     released_vectors,
@@ -28,7 +27,7 @@ from support.network.protocol_vectors import (
 )
 from support.network.sample_messages import GENESIS, INNER, KEY, MESSAGES, NOW_MS
 
-VECTORS = all_recorded_vectors()
+VECTORS = recorded_vectors(PROTOCOL_VERSION)
 
 
 def test_no_byte_of_any_message_has_changed() -> None:
@@ -63,7 +62,7 @@ def test_every_kind_is_frozen() -> None:
 
 @pytest.mark.parametrize("message", [*MESSAGES, *INNER], ids=lambda message: type(message).__name__)
 def test_frozen_bytes_still_mean_the_same(message: Message) -> None:
-    frozen = bytes.fromhex(VECTORS[f"body.{wire_name(type(message))}"])
+    frozen = bytes.fromhex(VECTORS[f"body.{type(message).__name__}"])
     assert codec.decode(frozen, type(message), max_bytes=RESPONSE_MAX_BYTES) == message
 
 

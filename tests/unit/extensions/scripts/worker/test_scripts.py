@@ -62,7 +62,7 @@ async def test_a_script_is_paid_for_its_seconds_and_gets_a_receipt_of_version_7(
         assert [entry.path for entry in script_result.files] == ["out/model.bin"]
         assert result.money.cost_micro_cyx == pytest.approx(30 * MACHINE.rate, rel=0.01)
         receipt = load_receipt(json.dumps(result.receipt).encode())
-        assert (receipt["version"], receipt["verification"]) == (7, "not verified")
+        assert (receipt["version"], receipt["verification"]) == (8, "not verified")
         assert any("30 of at most 43200 units" in line for line in verify_receipt(receipt))
         with pytest.raises(LocalError, match=r"evidence\.award"):
             verify_receipt(VERSION_6.sign(receipt | {"version": 6}, group.buyer.key))

@@ -1,0 +1,86 @@
+"""Receipt version 8: adds evidence of protocol version 4. After its release it never changes.
+
+Each envelope is read by the rules of its own version, so a job's contracts may have begun under either protocol.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from hashlib import sha256
+from typing import Any
+
+from ...envelope.identity import verify
+from ...errors import RemoteError
+from ...units import parse_id
+from . import protocol3, protocol4, receipt2, receipt5, receipt6, receipt7
+from .protocol1 import Answered, AuditedAward
+from .receipt2 import Network, ProvenContract, _named
+from .receipt5 import ClaimEvidence, Instalment, Settled
+
+
+class ReceiptFormat(receipt7.ReceiptFormat):
+    """Has the fields of version 6."""
+
+    version = 8
+    protocols = (*receipt7.ReceiptFormat.protocols, protocol4.Rules())
+
+    def audit_award(self, network: Network, award: bytes) -> AuditedAward:
+        """Verify an award and everything in it. Raises RemoteError."""
+        with _named("evidence.award"):
+            return self.rules_of(award).audit(award, network.genesis, network.program)
+
+    def prove_claims(self, network: Network, award: bytes, order: bytes, claims: Sequence[ClaimEvidence]) -> Settled:
+        """Prove a contract from all its paid claims, oldest first. RemoteError names the evidence that is invalid."""
+        audited = self._audit_with_instalments(network, award)
+        if sha256(order).digest() != audited.terms.spec_hash:
+            raise RemoteError("evidence.order: not the order that was awarded")
+        if not claims:
+            raise RemoteError("evidence.claims: no claim was paid")
+        is_script = receipt7.is_script(audited)
+        if is_script and (len(claims) > 1 or claims[0].approvals or isinstance(claims[0], receipt6.AcceptedClaim)):
+            raise RemoteError("evidence.claims: a script job has one claim, which nobody else signs")
+        instalments: list[Instalment] = []
+        units = 0
+        for index, evidence in enumerate(claims):
+            previous = instalments[-1] if index else None
+            with _named(f"evidence.claims[{index}]"):
+                instalments.append(receipt6._instalment(network, audited, evidence, previous, units))
+            units += instalments[-1].claim.charged
+        last = instalments[-1]
+        signers = tuple(dict.fromkeys(juror for instalment in instalments for juror in instalment.signers))
+        has_fault = bool(last.claim.fault) and not is_script
+        parties = audited.job, audited.requester, audited.worker
+        contract = ProvenContract(*parties, audited.terms, units, has_fault, last.digest, 0, "PAID", signers)
+        last_evidence = receipt2.Evidence(award, last.evidence.file, order=order)
+        return Settled(network, last_evidence, audited, contract, last.claim, tuple(instalments))
+
+    def prove_answer(self, network: Network, evidence: receipt2.Evidence) -> Settled:
+        """Prove a conversation as if it had ended with the response in `evidence`. Raises RemoteError."""
+        award = self._audit_with_instalments(network, evidence.award)
+        with _named("evidence.answered"):
+            units = self.open_envelope(evidence.answered, network.genesis, Answered).message.units
+        acceptance = receipt5.acceptance(network, award, units)
+        if units > award.terms.units or not verify(award.requester, acceptance, evidence.acceptance):
+            raise RemoteError("evidence.acceptance: not the buyer's signature under these units")
+        parties = award.job, award.requester, award.worker
+        contract = ProvenContract(*parties, award.terms, units, False, bytes(32), 0, "PAID")
+        return Settled(network, evidence, award, contract, None)
+
+    def open(self, receipt: dict[str, Any]) -> Settled:
+        evidence = receipt["evidence"]
+        names = ("genesis", "program", "treasury")
+        network = Network(*(parse_id(receipt["network"][name], field=f"receipt.network.{name}") for name in names))
+        award = bytes.fromhex(evidence["award"])
+        order = bytes.fromhex(evidence["order"])
+        if "answered" in evidence:
+            acceptance = bytes.fromhex(evidence["acceptance"])
+            answered = bytes.fromhex(evidence["answered"])
+            return self.prove_answer(network, receipt2.Evidence(award, b"", (), acceptance, order, answered))
+        claims = [receipt6._claim_evidence(entry) for entry in evidence["claims"]]
+        return self.prove_claims(network, award, order, claims)
+
+    def _audit_with_instalments(self, network: Network, award: bytes) -> AuditedAward:
+        audited = self.audit_award(network, award)
+        if not isinstance(audited.terms, protocol3.Terms):
+            raise RemoteError(f"evidence.award: protocol version {audited.rules.version} has no instalments")
+        return audited
