@@ -27,7 +27,7 @@ class KindTraits:
     needs_queue: bool = False
     """Only a queue admits it, so no bid for it travels by gossip."""
     runs_buyers_code: bool = False
-    """It runs an uploaded folder as a program. So it needs a closed member list, and the consent of a node's owner."""
+    """It runs an uploaded folder as a program. So it needs a member list, and the consent of a node's owner."""
     is_movable: bool = True
     """Its buyer gives notice to a silent or late worker, and sells what that has left to another."""
     is_tried_first: bool = True

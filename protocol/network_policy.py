@@ -1,6 +1,6 @@
 """Names every rule that depends on the kind of network (docs/reference/network.md, Groups and markets).
 
-A network with a closed member list and a faucet is a group: its members know each other, and its money is free. Every
+A network with a member list and a faucet is a group: its members know each other, and its money is free. Every
 other network is a market, whose rules protect money from strangers. A few rules need only a list, or only a faucet.
 """
 
@@ -17,7 +17,7 @@ from .units import NodeId
 
 @dataclass(frozen=True, slots=True)
 class NetworkPolicy:
-    """The rules of one network. Read a rule at each use, since a network can be closed while it runs."""
+    """The rules of one network. They never change while a process runs."""
 
     members: Members = PUBLIC
     has_faucet: bool = False
@@ -26,7 +26,7 @@ class NetworkPolicy:
 
     @property
     def is_group(self) -> bool:
-        return self.members.is_closed and self.has_faucet
+        return self.members.has_list and self.has_faucet
 
     @property
     def is_local(self) -> bool:
@@ -97,14 +97,9 @@ class NetworkPolicy:
         return self.members.has_list
 
     @property
-    def lets_scripts_wait(self) -> bool:
-        """False on a network from before 0.5.0 that is still open, whose scripts expect their commands to end."""
-        return self.members.is_closed or not self.members.has_list
-
-    @property
     def runs_scripts(self) -> bool:
         """Whether an owner may allow a member's script jobs."""
-        return self.members.is_closed
+        return self.members.has_list
 
     @property
     def refused_open_s(self) -> int:

@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 
 
 def membership_lines(status: MembershipStatus, providers: Sequence[MemberRow]) -> Iterator[str]:
-    """Yield the table of homes, and what remains to be done on an open network."""
-    yield f"Homes: {len(status.homes)} enrolled" + (", and only they can connect" if status.closed else "")
+    """Yield the table of homes, and the providers that belong to none."""
+    yield f"Homes: {len(status.homes)} enrolled, and only they can connect"
     rows = [("id", "name", "enrolled", "providers")]
     for home in status.homes:
         provider_ids = ", ".join(provider.short_id for provider in providers if provider.node in home.nodes)
@@ -24,6 +24,4 @@ def membership_lines(status: MembershipStatus, providers: Sequence[MemberRow]) -
     if status.not_enrolled:
         latecomers = (provider for provider in providers if provider.node in status.not_enrolled)
         yield "Not enrolled: " + ", ".join(f"{provider.short_id} {provider.name}".strip() for provider in latecomers)
-        yield f"  They must upgrade cyxnode and {'join with the current invite' if status.closed else 'restart'}."
-    if not status.closed:
-        yield "This network is open: anybody can connect. Its founder ends that with `cyxnode network close`."
+        yield "  Each enrols by itself when it next connects. If you have replaced the invite, it needs the new one."

@@ -23,7 +23,7 @@ from ...common.options import Heading, included, setting
 from ...ledger.client.endpoint import check_url, secrets_in
 from ...ledger.private.quotas import MemberLimits
 from ...node.network.addresses import AUTO, default_listen, parse_bind_address, parse_host
-from ...node.network.state import FORMAT_VERSION, LISTED_VERSION, NetworkFolder, NetworkState
+from ...node.network.state import FORMAT_VERSION, NetworkFolder, NetworkState
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.units import parse_cyx
@@ -203,7 +203,7 @@ def next_state(options: NetworkOptions, last: NetworkState | None) -> NetworkSta
         changes["plain_http"] = False
     if (options.new_invite or options.tls) and not (state.cluster_rpc or options.rpc):
         changes["tls"] = True
-    changes["version"] = FORMAT_VERSION if state.is_open else LISTED_VERSION
+    changes["version"] = FORMAT_VERSION
     changes["operator_token"] = state.operator_token or secrets.token_hex(16)
     limits = _explicit_options(options, *_LIMIT_OPTIONS)
     state = replace(state, limits=replace(state.limits.migrate(), **limits), **changes)
@@ -233,7 +233,7 @@ def _first_state(options: NetworkOptions) -> NetworkState:
         min_jurors=JURORS_MIN if options.rpc or options.open else 0,
         invite_path=f"{re.sub(r'[^a-z0-9]+', '-', name.lower()).strip('-') or 'network'}.invite",
         token=secrets.token_hex(16),
-        begins_open=False,
+        predates_list=False,
         is_open=bool(options.open),
         tls=not options.rpc,
         plain_http=False,

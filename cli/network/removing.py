@@ -1,9 +1,8 @@
-"""`cyxnode network remove` and `close`: the founder decides who may connect."""
+"""`cyxnode network remove` and `replace-invite`: the founder decides who may connect."""
 
 from __future__ import annotations
 
 import json
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -28,36 +27,30 @@ if TYPE_CHECKING:
 def remove(member: str, home: Path, as_json: bool) -> None:
     """Remove a member with all its keys, and replace the invite. The other members need to do nothing.
 
-    NAME is the name or id of a home or provider in `cyxnode network status`. An open network is also closed.
+    NAME is the name or id of a home or provider in `cyxnode network status`.
     """
-    from ...node.network.managing import list_members, remove_member
+    from ...node.network.managing import remove_member
 
-    was_open = not list_members(home).closed
     removed_home, result = trio.run(remove_member, home, member)
-    lines = [f'Removed "{removed_home.name}". It keeps what it has already downloaded.']
-    if was_open:
-        lines.append("The network is now closed: homes that have not enrolled must upgrade and join again.")
-    _report(result, lines, as_json, new_invite=True, removed=removed_home.name)
+    text = f'Removed "{removed_home.name}". It keeps what it has already downloaded.'
+    _report(result, [text], as_json, removed=removed_home.name)
 
 
-@click.command()
+@click.command("replace-invite")
 @home_option
-@click.option("--new-invite", is_flag=True, help="Also replace the invite. Homes that have enrolled stay members.")
 @json_option
-def close(home: Path, new_invite: bool, as_json: bool) -> None:
-    """Let only enrolled homes connect, if the network does not enforce its member list yet."""
-    from ...node.network.managing import close_network
+def replace_invite(home: Path, as_json: bool) -> None:
+    """Revoke the invite and write a new one, for example after it has leaked. All members stay."""
+    from ...node.network.managing import revoke_invite
 
-    result = trio.run(partial(close_network, home, new_invite=new_invite))
-    lines = ["The network is closed. A home that has not enrolled can join with the invite, and keeps its money."]
-    _report(result, lines, as_json, new_invite=new_invite)
+    _report(trio.run(revoke_invite, home), [], as_json)
 
 
-def _report(result: ChangeResult, lines: list[str], as_json: bool, *, new_invite: bool, **fields: str) -> None:
+def _report(result: ChangeResult, lines: list[str], as_json: bool, **fields: str) -> None:
     names = [home.name for home in result.members.homes]
     if result.warning:
         click.echo(f"warning: {result.warning.text}", err=True)
-    elif new_invite:
+    else:
         lines = [*lines, f"The old invite is revoked. Give newcomers the new one: {result.invite}"]
     if as_json:
         invite = None if result.invite is None else str(result.invite)

@@ -60,13 +60,7 @@ def stored_members(home: Path, program: bytes) -> Members:
 
 def _stored_roster(home: Path, invite: Invite) -> Roster:
     genesis = parse_id(invite.genesis, field="genesis")
-    return Roster(
-        genesis,
-        signer_of(invite),
-        stored_list(home, invite),
-        starts_closed=bool(invite.token),
-        has_faucet=invite.faucet,
-    )
+    return Roster(genesis, signer_of(invite), stored_list(home, invite), has_faucet=invite.faucet)
 
 
 async def follow_stored_list(home: Path, roster: Roster) -> None:
@@ -128,16 +122,16 @@ class _HomeAdmission:
                 log.warning("this home is not on the member list", network=self._invite.name, cause=str(error))
 
     async def _ensure_enrolled(self, transport: GatedTransport, answer: Greeting) -> None:
-        """Enrol the home if the founder's list lacks it, as after an upgrade."""
+        """Enrol the home if the founder's list lacks it, as if it joined before the network had a list."""
         if answer.standing == "removed":
             raise NotAMember(f'this home was removed from the network "{self._invite.name}"')
         self._was_admitted |= answer.standing == "admitted"
-        if answer.version is None or (answer.standing == "admitted" and self._roster.home_of(self._home_key.node_id)):
+        if answer.standing == "admitted" and self._roster.home_of(self._home_key.node_id):
             return
         try:
             await enrol(self._home, self._invite, transport)
         except InviteRevoked as error:
             if self._was_admitted:
-                raise  # The list is open, or a restored founder has not received the newest one yet.
+                raise  # A restored founder has not received the newest list yet.
             raise NotAMember(f"this home is not a member, and {error.message}") from None
         await self.gate.exchange.greet(transport, self._roster.signer)

@@ -3,9 +3,8 @@
 The signature covers the values and not the text, so line endings, comments and spacing may change in transit. A valid
 signature alone proves nothing, since anyone can sign a file: `chain_check.py` checks the signer against the chain.
 
-Version 2 adds `sequence`, a pinned certificate and further addresses in `rpc`, and fewer than three jurors. An invite
-that uses none of these is written as version 1, with the signature that it always had. Version 3 adds `token`, so a
-release that cannot enrol declines the invite of a closed network. Version 4 adds `open` and `funds`.
+Version 2 added `sequence`, version 3 `token`, and version 4 `open` and `funds`. One class reads them all, since an
+absent field has its default and is not signed.
 """
 
 from __future__ import annotations
@@ -74,16 +73,6 @@ class Invite(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     funds: str = ""
 
     @property
-    def version(self) -> int:
-        """The oldest format version that can represent this invite."""
-        if self.open:
-            return 4
-        if self.token:
-            return 3
-        is_new = self.sequence or self.min_jurors < JURORS_MIN or routes_of(self.rpc).certificate
-        return 2 if is_new else 1
-
-    @property
     def fingerprint(self) -> str:
         """Identifies the network and its authority. It stays the same when addresses or the access token change."""
         identity = " ".join((self.genesis, self.program, self.authority)).encode()
@@ -97,7 +86,7 @@ class Invite(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 def sign_invite(invite: Invite, authority: KeyPair) -> bytes:
     """Sign an invite and return the file's bytes. Raises LocalError for content that `parse_invite` would refuse."""
     signature = authority.sign(_SIGNATURE_DOMAIN + codec.encode(invite)).hex()
-    values = {"kind": INVITE_KIND, "version": invite.version, **msgspec.to_builtins(invite), "signature": signature}
+    values = {"kind": INVITE_KIND, "version": INVITE_VERSION, **msgspec.to_builtins(invite), "signature": signature}
     raw = (_HEADER + toml_lines(values)).encode()
     parse_invite(raw, "the new invite")
     return raw

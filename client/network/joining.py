@@ -244,7 +244,7 @@ class _Joining:
         if self.get_token is not None:
             save_chain_token(home, invite, self.get_token())
         elif self.verify and invite_token(invite) and (self.confirm or not chain_token(home, invite)):
-            with suppress(RemoteError, TransientError):  # The founder may be offline, or run release 0.4.0.
+            with suppress(RemoteError, TransientError):  # The founder may be offline.
                 save_enrolment(home, invite, _run(partial(request_enrolment, home, invite, self.display_name)))
         save_settings(home, invite)
         return JoinResult(invite, is_new=False, home_name=enrolled_name(home, invite))
@@ -267,8 +267,8 @@ async def contact_network(
 ) -> tuple[Enrolment | None, ProgramCode]:
     """Enrol the home if the network has a member list, and verify the invite against its chain. Raises LocalError.
 
-    A failed enrolment is an error only if that list is closed. The chain is asked even if the bootstrap node is silent,
-    since only the chain can tell that another network has taken the address.
+    The chain is asked even if the bootstrap node is silent, since only the chain can tell that another network has
+    taken the address.
     """
     enrolment = silence = None
     try:
@@ -278,12 +278,11 @@ async def contact_network(
     except TransientError as error:
         silence = error
     except RemoteError as error:
-        if invite.token:
-            text = f'the network "{invite.name}" did not enrol this home: {error}'
-            raise LocalError(text, field="invite", fix="tell its operator") from None
+        text = f'the network "{invite.name}" did not enrol this home: {error}'
+        raise LocalError(text, field="invite", fix="tell its operator") from None
     token = own_token or invite_token(invite)
     code = await verify_on_chain(with_chain_token(view_to_verify(home, invite, record), token))
-    if silence is not None and invite.token:
+    if silence is not None:
         raise NetworkUnreachable(invite, f"its bootstrap node does not answer: {silence}")
     return enrolment, code
 

@@ -49,7 +49,7 @@ class NetworkLocator:
         self._ended_s = -math.inf
 
     async def recover(self, rpc: str, is_refused: bool) -> None:
-        """Search for a silent chain. If it refuses the token, enrol instead: the network may have been closed."""
+        """Search for a silent chain. If it refuses the token, enrol instead: the home may only have an invite's."""
         from ...ledger.client.routes import redirect
         from .enrolment import enrol
         from .membership import current_rpc, joined_invite

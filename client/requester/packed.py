@@ -36,14 +36,6 @@ PACKED_VERSION = 7
 version 6 `stops_on_dead_step`, and version 7 the preprocessing."""
 _MAGIC = b"cyx/order/%d\n"
 _ANY_MAGIC = re.compile(rb"cyx/order/([0-9]{1,9})\n")
-_FIELDS_OF_VERSION_1 = frozenset([
-    "order", "sizes", "terms", "work_mflop", "state_bytes", "judged_bytes", "budget", "memory_mb", "region", "device",
-    "worth_micro_per_s", "metrics", "patience", "max_cost", "kind", "program", "fixed", "train", "validation",
-    "optimizer", "learning_rate_nano", "schedule", "warmup", "weight_decay_micro", "clip_micro", "accumulation",
-    "epochs", "steps", "first_step", "first_state", "seed", "secret", "mixed_precision", "hub", "optimizer_table",
-    "gpus", "optimizer_steps", "also_deliver", "beta1_micro", "beta2_micro",
-])  # fmt: skip
-"""A job whose header, terms and order use only these fields is written as version 1, which earlier releases read."""
 
 
 class _Terms(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -75,13 +67,10 @@ class _Workers(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_def
     wait: str | None = None
 
 
-class _Requirements(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Further fields of `JobRequest.flat`, for a job that can be offloaded to RAM.
+class _Requirements(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Further fields of `JobRequest.flat`. A file without them always announces the memory for a jury."""
 
-    Other jobs omit them, so that earlier releases read their files. They then always announce the memory for a jury.
-    """
-
-    needs_0_6: bool  # Release 0.6.0 requires the key. Nothing reads its value.
+    needs_0_6: bool | msgspec.UnsetType = msgspec.UNSET  # Only versions 5 and 6 have the key, and nothing reads it.
     offloaded_mb: Count
     unverified_offloaded_mb: Count
     unverified_memory_mb: Count
@@ -106,44 +95,28 @@ def write_packed(request: JobRequest, path: Path) -> None:
     blobs = [request.blobs[cid] for cid in request.order.blobs]
     flat = request.flat()
     terms = _Terms(*map(flat.__getitem__, _Terms.__struct_fields__))
-    intervals = flat["evaluation_mflop"], flat["checkpoint_bytes"]
     adapter = adapter_archive(request.adapter) if request.adapter else b""
-    fields = _PackedHeader(
-        encode_order(request.order), tuple(map(len, blobs)), terms, *intervals, adapter_bytes=len(adapter)
-    )
-    fields = msgspec.structs.replace(
-        fields, stops_on_dead_step=request.stops_on_dead_step, preprocessing_bytes=len(request.preprocessing)
-    )
     nodes = request.terms.sellers.as_given
     wait = f"{request.terms.wait_s}s" if request.terms.wait_s else None
-    workers = _Workers(nodes or None, request.terms.no_jury or None, request.terms.replace_after_s or None, wait)
-    if workers != _Workers():
-        fields = msgspec.structs.replace(fields, workers=workers)
-    requirements = _Requirements(False, *map(flat.__getitem__, _Requirements.__struct_fields__[1:]))
-    if requirements.offloaded_mb or requirements.unverified_offloaded_mb:
-        fields = msgspec.structs.replace(fields, requirements=requirements)
-    field_names = {name for part in (fields, terms, request.order) for name in msgspec.to_builtins(part)}
+    fields = _PackedHeader(
+        order=encode_order(request.order),
+        sizes=tuple(map(len, blobs)),
+        terms=terms,
+        evaluation_mflop=flat["evaluation_mflop"],
+        checkpoint_bytes=flat["checkpoint_bytes"],
+        workers=_Workers(nodes or None, request.terms.no_jury or None, request.terms.replace_after_s or None, wait),
+        adapter_bytes=len(adapter),
+        requirements=_Requirements(**{name: flat[name] for name in _Requirements.__struct_fields__[1:]}),
+        stops_on_dead_step=request.stops_on_dead_step,
+        preprocessing_bytes=len(request.preprocessing),
+    )
     header = codec.encode(fields)
-    if field_names <= _FIELDS_OF_VERSION_1:
-        version = 1
-    elif request.preprocessing:
-        version = 7
-    elif fields.stops_on_dead_step:
-        version = 6
-    elif fields.requirements:
-        version = 5
-    elif adapter:
-        version = 4
-    elif fields.workers or "data_format" in field_names:
-        version = 3
-    else:
-        version = 2
     fix = "free some disk space, or choose another file"
     with file_errors(path, field="pack", fix=fix):
         if path.is_file() and not _ANY_MAGIC.match(bytes(read_or_map(path)[:32])) and path.stat().st_size:
             raise LocalError(f"{path} exists, and is not a packed job", field="pack", fix="choose another file")
     with file_errors(path, field="pack", fix=fix), output_file(path) as file:
-        file.writelines([_MAGIC % version, len(header).to_bytes(4, "little"), header, *blobs])
+        file.writelines([_MAGIC % PACKED_VERSION, len(header).to_bytes(4, "little"), header, *blobs])
         file.writelines([request.preprocessing, adapter])
 
 

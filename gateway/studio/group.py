@@ -13,7 +13,7 @@ from starlette.requests import Request
 
 from ...common.platforms import is_linux, needs_linux
 from ...node.checks.background import BackgroundChecks, CheckRun
-from ...node.network.managing import ChangeResult, close_network, remove_member, valid_invite
+from ...node.network.managing import ChangeResult, remove_member, revoke_invite, valid_invite
 from ...node.network.overview import GroupOverview, NodeControls, group_overview, is_founder, node_controls, node_names
 from ...node.owner.chosen_hours import choose_hours
 from ...node.owner.hours import parse_hours
@@ -127,10 +127,10 @@ async def show_invite(group: GroupContext) -> GroupInvite:
 
 @route("POST", "/v1/group/invite/replace", access=_OWNER)
 async def replace_invite(group: GroupContext) -> MembershipChange:
-    """Revoke the invite and write a new one. Enrolled homes stay members, and only they can connect."""
+    """Revoke the invite and write a new one. Enrolled homes stay members."""
     group.require_founder()
     async with group.change_lock:
-        return _change_response(await close_network(group.home, new_invite=True), None)
+        return _change_response(await revoke_invite(group.home), None)
 
 
 @route("DELETE", "/v1/group/members/{name}", access=_OWNER)

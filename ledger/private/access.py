@@ -10,9 +10,9 @@ from ..client.endpoint import PRIVATE_CHAIN_PATH
 OPERATOR = ""
 """The founder, to whom the limits per home do not apply."""
 INVITEE = "invitee"
-"""A holder of a closed network's invite. It may read only what it needs to verify that invite."""
-UNENROLLED = "unenrolled"
-"""A holder of an open network's shared token. Its IP address stands in for the home that it has not enrolled."""
+"""A holder of the invite of a network with a member list. It may read only what it needs to verify that invite."""
+ANYBODY = "anybody"
+"""A holder of an open network's shared token. Its IP address stands in for a home."""
 
 
 class ChainAccess:

@@ -23,7 +23,7 @@ from ..client.replacement import CHAIN_HEADER, chain_tag
 from ..json_encoding.params import RpcFault
 from ..limits import RATE_WINDOW_S, RPC_KEEPALIVE_S
 from ..server.http import answer
-from .access import UNENROLLED, ChainAccess
+from .access import ANYBODY, ChainAccess
 
 if TYPE_CHECKING:
     from starlette.types import Receive, Scope, Send
@@ -102,7 +102,7 @@ class PrivateEndpoint:
         caller = self._access.caller_of(scope["raw_path"])
         if caller is None:  # It was removed while it sent the body.
             return await _refuse(send, 401, _MEMBERS_ONLY)
-        if caller == UNENROLLED:
+        if caller == ANYBODY:
             caller = _client_address(scope)
         if wait_s := self._budget.wait_s(caller, trio.current_time()):
             calls = str(int(RATE_WINDOW_S * TIME_SHARE / CALL_MIN_S))

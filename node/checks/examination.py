@@ -109,8 +109,8 @@ class Examination:
     def _gate(self, key: KeyPair) -> MemberGate | None:
         return gate_of(self.profile.home, key.node_id, program_id(self.profile.program), temporary=True)
 
-    def is_closed(self) -> bool:
-        return stored_members(self.profile.home, program_id(self.profile.program)).is_closed
+    def has_list(self) -> bool:
+        return stored_members(self.profile.home, program_id(self.profile.program)).has_list
 
     def checks(self) -> tuple[Check, ...]:
         """Return all checks in the order of the report. Raises LocalError if an option is invalid."""
@@ -128,7 +128,7 @@ class Examination:
             self.genesis,
             self.addresses,
             chain,
-            self.is_closed,
+            self.has_list,
             self.provider_addresses,
         )
         reach = ReachChecks(self.open_listening, self.addresses, self.listen, port)

@@ -169,7 +169,7 @@ class PeerChecks:
     genesis: Callable[[], AbstractAsyncContextManager[bytes]]
     addresses: Callable[[], tuple[str, ...]]
     chain: ChainChecks | None = None
-    is_closed: Callable[[], bool] = lambda: False  # A closed network corrects for a wrong clock.
+    has_list: Callable[[], bool] = lambda: False  # A network with a member list corrects for a wrong clock.
     provider_addresses: Callable[[], Sequence[str]] = tuple
 
     async def peers(self) -> Sequence[CheckResult]:
@@ -244,7 +244,7 @@ class PeerChecks:
         if abs(ahead_ms) <= CLOCK_SKEW_MS or abs(ahead_ms + median(peers_ahead_ms.values())) > abs(ahead_ms) / 2:
             named_peers = distant_peers[:NAMED_PEERS_MAX]
             return [warning(peer_clock_text(peer, peers_ahead_ms[peer]), CLOCK_FIX) for peer in named_peers]
-        if self.is_closed():
+        if self.has_list():
             return [
                 warning(f"this clock is {difference_text(ahead_ms)} the peers'; cyxnode corrects for it", CLOCK_FIX)
             ]

@@ -12,7 +12,7 @@ from ...client.network.invite import Invite
 from ...client.network.joining import join_network
 from ...client.network.open_settings import serve_settings
 from ...client.world import SystemClock
-from ...ledger.private.access import OPERATOR, UNENROLLED, ChainAccess
+from ...ledger.private.access import ANYBODY, OPERATOR, ChainAccess
 from ...p2p.members.gate import MemberGate
 from ...protocol.members.enrolment import MANAGE_PROTOCOL
 from ...protocol.members.greeting import ENROL_PROTOCOL
@@ -22,11 +22,6 @@ from ...scheduler.peers.service import PresenceService
 from .publishing import AddressPublisher
 from .registry import MemberRegistry, share_with_own_home
 from .state import CURRENT_INVITE, NetworkFolder, NetworkState
-
-NOT_CLOSED_WARNING = (
-    "this network is open: anybody can connect to its members (fix: have all members upgrade, check with "
-    "`cyxnode network status` that they have enrolled, then run `cyxnode network close`)"
-)
 
 
 class Admission(Protocol):
@@ -46,8 +41,6 @@ class Admission(Protocol):
 
     def is_local(self, provider: NodeId) -> bool:
         """Return whether a provider is known to belong to the founder's home."""
-
-    def warnings(self) -> list[str]: ...
 
 
 class ListedAdmission:
@@ -101,9 +94,6 @@ class ListedAdmission:
         roster = self._registry.roster
         return provider in roster.keys_of(roster.home_of(self._home_id) or "")
 
-    def warnings(self) -> list[str]:
-        return [] if self._registry.members.closed else [NOT_CLOSED_WARNING]
-
 
 class OpenAdmission:
     """Admits anybody. The private chain applies its limits per home to each IP address instead."""
@@ -111,7 +101,7 @@ class OpenAdmission:
     def __init__(self, folder: NetworkFolder, state: NetworkState, access: ChainAccess) -> None:
         self._folder = folder
         self._state = state
-        access.replace({state.operator_token: OPERATOR, state.token: UNENROLLED})
+        access.replace({state.operator_token: OPERATOR, state.token: ANYBODY})
 
     def with_terms(self, invite: Invite) -> Invite:
         return replace(invite, open=True, funds=self._state.funds)
@@ -128,6 +118,3 @@ class OpenAdmission:
 
     def is_local(self, provider: NodeId) -> bool:
         return False
-
-    def warnings(self) -> list[str]:
-        return []

@@ -50,8 +50,6 @@ def find_home(members: MemberList, name: str, display_names: Iterable[tuple[byte
     fix = f"give an id from `cyxnode network status`, or one of {names}"
     if was_removed:
         raise LocalError(f"{name!r} has already been removed", field="name", fix=fix)
-    if not members.closed:
-        fix += "; to exclude somebody who has not enrolled, run `cyxnode network close --new-invite`"
     raise LocalError(f"no member is called {name!r}", field="name", fix=fix)
 
 

@@ -33,7 +33,6 @@ class HomeRow(Struct, frozen=True, kw_only=True):
 class MembershipStatus(Struct, frozen=True, kw_only=True):
     """A network's member list. `not_enrolled` has the ids of the known providers that belong to no home."""
 
-    closed: bool
     homes: tuple[HomeRow, ...]
     removed: tuple[HomeRow, ...]
     not_enrolled: tuple[str, ...]
@@ -46,9 +45,9 @@ def membership_status(home: Path, providers: Sequence[MemberRow]) -> MembershipS
         return None
     homes = tuple(map(_row, signed.content.homes))
     removed = tuple(map(_row, signed.content.removed))
-    listed_nodes = {node for row in (homes + removed if signed.content.closed else homes) for node in row.nodes}
+    listed_nodes = {node for row in homes + removed for node in row.nodes}
     not_enrolled = tuple(provider.node for provider in providers if provider.node not in listed_nodes)
-    return MembershipStatus(closed=signed.content.closed, homes=homes, removed=removed, not_enrolled=not_enrolled)
+    return MembershipStatus(homes=homes, removed=removed, not_enrolled=not_enrolled)
 
 
 def own_home_entry(home: Path, invite: Invite) -> dict[str, str] | None:
@@ -64,7 +63,7 @@ def own_home_entry(home: Path, invite: Invite) -> dict[str, str] | None:
 
 def current_providers(status: MembershipStatus, providers: Sequence[MemberRow]) -> tuple[MemberRow, ...]:
     """Return the providers without those of removed homes, which would otherwise be shown as missing."""
-    removed_nodes = {node for home in status.removed for node in home.nodes} if status.closed else set()
+    removed_nodes = {node for home in status.removed for node in home.nodes}
     return tuple(provider for provider in providers if provider.node not in removed_nodes)
 
 

@@ -98,7 +98,7 @@ async def open_network(
             admission = OpenAdmission(folder, state, access)
         else:
             admission = ListedAdmission(folder, state, access, warn, new_invite=new_invite, founder_name=founder_name)
-        state = replace(state, begins_open=False)
+        state = replace(state, predates_list=False)
         folder.save(state)
         program = folder.key("program").node_id
         profile = Profile(folder.path, "bootstrap", None, state.own_rpc, base58(program))
@@ -122,7 +122,7 @@ async def open_network(
                 open_bootstrap_node(node, policy, key, node_folder, (), serve, gate=gate) as (_, metrics_url),
                 keep_awake(state, key, program, policy, admission.is_local) as sleep_warning,
             ):
-                warnings = changes + join_warnings + admission.warnings()
+                warnings = changes + join_warnings
                 warnings += [sleep_warning] if sleep_warning else []
                 has_joined = not join_warnings
                 yield StartReport(

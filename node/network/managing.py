@@ -33,7 +33,7 @@ from .state import CURRENT_INVITE, NetworkFolder, NetworkIsRunning, local_host
 
 @dataclass(frozen=True, slots=True)
 class ChangeResult:
-    """The list after a change. `invite` is None if a new invite is due, but has not been written yet."""
+    """The list after a change. `invite` is None if the new invite has not been written yet."""
 
     members: MemberList
     is_running: bool
@@ -97,17 +97,17 @@ def list_members(home: Path) -> MemberList:
 
 
 async def remove_member(home: Path, name: str) -> tuple[Home, ChangeResult]:
-    """Remove the member with this name or id, close the network, and replace the invite. Raises CyxError."""
+    """Remove the member with this name or id, and replace the invite. Raises CyxError."""
     display_names = [(provider.node, provider.name) for provider in load_roster(home).members]
     member = find_home(list_members(home), name, display_names)
     if member.key == load_key(home / FOUNDER_KEY_FILE).node_id:
         raise LocalError(f"{member.name!r} is the founder's own home", field="name", fix="name another member")
-    return member, await _change(home, ListChange(remove=member.key, new_invite=True))
+    return member, await _change(home, ListChange(remove=member.key))
 
 
-async def close_network(home: Path, *, new_invite: bool = False) -> ChangeResult:
-    """Admit only enrolled homes from now on. With `new_invite`, earlier invites stop enrolling. Raises CyxError."""
-    return await _change(home, ListChange(new_invite=new_invite))
+async def revoke_invite(home: Path) -> ChangeResult:
+    """Write a new invite, so that earlier ones stop enrolling. All members stay. Raises CyxError."""
+    return await _change(home, ListChange())
 
 
 async def _change(home: Path, change: ListChange) -> ChangeResult:
@@ -118,7 +118,7 @@ async def _change(home: Path, change: ListChange) -> ChangeResult:
     is_running = not await trio.to_thread.run_sync(_apply_if_stopped, folder, change)
     if is_running:
         await _ask_running_network(folder, change)
-    is_outdated = change.new_invite and _current_invite(folder).token == previous_token
+    is_outdated = _current_invite(folder).token == previous_token
     return ChangeResult(list_members(home), is_running, None if is_outdated else folder.invite_path(state))
 
 

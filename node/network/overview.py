@@ -39,7 +39,6 @@ class Permissions(Struct, frozen=True, kw_only=True):
 
 
 class Membership(Struct, frozen=True):
-    closed: bool
     homes: tuple[HomeRow, ...]
     removed: tuple[HomeRow, ...]
 
@@ -78,7 +77,7 @@ def group_overview(home: Path) -> GroupOverview:
         is_hosting=has_founded and NetworkFolder.of(home).is_running(),
         can=Permissions(invite=manages_members, remove=manages_members, control=is_linux(), check=is_linux()),
         own_home=None if status is None else base58(home_key(home).node_id),
-        membership=None if status is None else Membership(status.closed, status.homes, status.removed),
+        membership=None if status is None else Membership(status.homes, status.removed),
         nodes=tuple(node_controls(home / name) for name in node_names(home)),
         timezone=time.strftime("%Z"),
     )

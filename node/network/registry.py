@@ -21,7 +21,7 @@ from ...client.network.membership import joined_invite
 from ...client.profile import identity, load_key, save_key
 from ...common.files import set_aside
 from ...ledger.client.routes import with_token
-from ...ledger.private.access import INVITEE, OPERATOR, UNENROLLED
+from ...ledger.private.access import INVITEE, OPERATOR
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError, Refusal, RemoteError
@@ -42,7 +42,8 @@ _SALT_BYTES = 16
 class MemberRegistry:
     """Changes a network's member list. Only the process that holds the folder's lock may create one.
 
-    A network without a stored list gets one with the founder's home: open if it is being upgraded, otherwise closed.
+    A network without a stored list gets one with the founder's home. If the network is older than member lists, that
+    list has no salt, which means that the invites from before it enrol their holders until the first revocation.
     """
 
     def __init__(
@@ -69,8 +70,8 @@ class MemberRegistry:
                 path = set_aside(folder.path / LIST_FILE, ".damaged")
                 fix = "check the members with `cyxnode network status`, and send the new invite to missing ones"
                 warn(f"the member list is damaged, and is kept as {path} (fix: {fix})")
-            salt = b"" if state.begins_open else secrets.token_bytes(_SALT_BYTES)
-            self._commit(MemberList(closed=not state.begins_open, invite_salt=salt))
+            salt = b"" if state.predates_list else secrets.token_bytes(_SALT_BYTES)
+            self._commit(MemberList(closed=True, invite_salt=salt))
         self.enrol(self._founder, preferred_name(home, founder_name))
 
     @property
@@ -97,22 +98,17 @@ class MemberRegistry:
         return Enrolment(self._token(b"home", key), self.signed)
 
     def apply(self, change: ListChange) -> None:
-        """Close the network, and remove a home or revoke the invite as `change` says. Raises LocalError."""
-        members = replace(self.members, closed=True)
-        if change.remove is not None and (home := self._home(change.remove)) is not None:
-            members = members.without_home(home)
-        if change.new_invite:
-            self._revoke_invite(members)
-        elif members != self.members:
-            self._commit(members)
+        """Revoke the invite, and remove the home that `change` names. Raises LocalError."""
+        home = None if change.remove is None else self._home(change.remove)
+        self._revoke_invite(self.members if home is None else self.members.without_home(home))
 
     def remove_all(self) -> None:
-        """Revoke the invite and remove every home but the founder's. An open network stays open."""
+        """Revoke the invite and remove every home but the founder's."""
         members = self.members
         for home in members.homes:
             if home.key != self._founder:
                 members = members.without_home(home)
-        self._revoke_invite(replace(members, closed=self.members.closed))
+        self._revoke_invite(members)
 
     def chain_callers(self) -> dict[str, str]:
         """Return the private chain's callers by their access tokens."""
@@ -120,17 +116,14 @@ class MemberRegistry:
         callers[self._state.operator_token] = OPERATOR
         if self._home(self._founder) is not None:
             callers[self._token(b"home", self._founder)] = OPERATOR
-        if self.members.closed:
-            return callers | {self._invite_token(): INVITEE}
-        return callers | {self._shared_token(): UNENROLLED}
+        return callers | {self._invite_token(): INVITEE}
 
     def with_invite_token(self, invite: Invite) -> Invite:
-        """Return the invite with the current token. An open network's invite stays readable for release 0.4.0."""
-        members = self.members
-        if self._state.cluster_rpc:
-            return replace(invite, token=self._invite_token() if members.closed or members.invite_salt else "")
-        token = self._invite_token() if members.closed else ""
-        return replace(invite, token=token, rpc=with_token(invite.rpc, token or self._shared_token()))
+        """Return the invite with the current token."""
+        token = self._invite_token()
+        return replace(
+            invite, token=token, rpc=invite.rpc if self._state.cluster_rpc else with_token(invite.rpc, token)
+        )
 
     async def answer_enrolment(self, peer: NodeId, payload: bytes) -> bytes:
         """Handle a request on ENROL_PROTOCOL. A stranger's request costs at most three signature checks."""
@@ -178,7 +171,7 @@ class MemberRegistry:
         return self._token(b"invite", self.members.invite_salt)
 
     def _shared_token(self) -> str:
-        """Return the token of an open network's invite. After `close` it still enrols, but opens the chain no more."""
+        """Return the token of an invite in the format from before release 0.5.0. It enrols, but opens no chain."""
         salt = self.members.invite_salt
         return self._token(b"shared", salt) if salt else self._state.token
 
@@ -190,7 +183,7 @@ class MemberRegistry:
 
     def _commit(self, members: MemberList) -> None:
         """Sign a changed list, and store it before it takes effect. Raises LocalError."""
-        sequence = members.sequence_after(self.members) if self.roster.has_list else 1
+        sequence = members.sequence_after(self.members) if self.roster.signed else 1
         signed = sign_list(replace(members, sequence=sequence), self.roster.genesis, self._key)
         self._store(signed)
         self.roster.keep(signed)

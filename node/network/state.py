@@ -21,7 +21,6 @@ from ...protocol.errors import DamagedRecord, LocalError, file_errors
 from ...protocol.stored import refuse_newer
 
 FORMAT_VERSION = 4  # Version 2 added TLS and allows an empty `host`, 3 the member list, and 4 open networks.
-LISTED_VERSION = 3  # Any other network is still written like this, so that release 0.5.0 can run it.
 _LOCK_FILE = "network.lock"
 CURRENT_INVITE = "signed-invite.toml"  # The newest invite. Members get a copy of this file.
 
@@ -32,7 +31,7 @@ class NetworkState(msgspec.Struct, frozen=True, kw_only=True):
     The defaults describe a network of version 1.
     """
 
-    version: int = LISTED_VERSION
+    version: int = FORMAT_VERSION
     name: str
     host: str
     host_was_own: bool = False  # whether this machine had that address at some start
@@ -41,9 +40,10 @@ class NetworkState(msgspec.Struct, frozen=True, kw_only=True):
     peer_port: int
     min_jurors: int
     invite_path: str  # relative to the folder if it is inside the home
-    token: str  # the token that all members share while the network has no member list
+    token: str  # the chain's token for everybody on an open network, and in invites from before release 0.5.0
     operator_token: str = ""  # opens the private chain to the network's own processes
-    begins_open: bool = True  # whether the network is older than member lists, and has yet to get its first
+    # Whether the network is older than member lists, and has yet to get its first.
+    predates_list: bool = msgspec.field(default=True, name="begins_open")
     is_open: bool = False  # whether the network was created without a member list
     funds: str = ""  # the advice for an open network's newcomers
     limits: MemberLimits = MemberLimits()

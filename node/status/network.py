@@ -228,7 +228,7 @@ class NetworkWatcher:
         """Let the chain decide whose clock is wrong. An observer has no connection to it of its own."""
         with suppress(CyxError), trio.move_on_after(CHAIN_TIMEOUT_S):
             async with self._open_ledger(url, program) as ledger:
-                wire.time.compare(await ledger.unix_ms(), may_correct=wire.members.is_closed)
+                wire.time.compare(await ledger.unix_ms(), may_correct=wire.members.has_list)
 
     def _publish(
         self, members: tuple[MemberRow, ...], problems: Sequence[Diagnosis], warnings: tuple[Diagnosis, ...] = ()

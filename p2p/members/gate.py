@@ -142,10 +142,9 @@ class MemberGate:
         """
 
         def validate(message: GossipMessage) -> GossipVerdict:
-            if self.roster.is_closed:
-                keys = (message.forwarder, message.author, claimed_sender(message.data) or message.author)
-                if not all(map(self.roster.admits, keys)):
-                    return GossipVerdict.IGNORE
+            keys = (message.forwarder, message.author, claimed_sender(message.data) or message.author)
+            if not all(map(self.roster.admits, keys)):
+                return GossipVerdict.IGNORE
             return validator(message)
 
         return validate
@@ -204,7 +203,7 @@ class MemberGate:
     async def _keep_asking_founder(self) -> None:
         while True:
             if not self._founder_pushes_lists and (answer := await self._ask_founder()) is not None:
-                is_member = answer.standing == "admitted" and self.roster.is_closed
+                is_member = answer.standing == "admitted"
                 self._founder_pushes_until_s = trio.current_time() + (limits.CONNECTED_ROUND_S if is_member else 0)
                 if self._on_founder_answer is not None:
                     await self._on_founder_answer(self._transport, answer)

@@ -42,10 +42,9 @@ class EnrolResponse(Message, frozen=True, kw_only=True):
 
 
 class ListChange(Message, frozen=True, kw_only=True):
-    """The founder's request on MANAGE_PROTOCOL. It closes the network, and may name the key of a home to `remove`."""
+    """The founder's request on MANAGE_PROTOCOL. It replaces the invite, and may name the key of a home to `remove`."""
 
     remove: Bytes32 | None = None
-    new_invite: bool
 
 
 def decode_request(raw: bytes) -> EnrolRequest:

@@ -42,10 +42,10 @@ class Home(Message, frozen=True, kw_only=True):
 
 
 class MemberList(Message, frozen=True, kw_only=True):
-    """The signed content. Until it is `closed`, anybody may connect. `removed` ends with the latest removal."""
+    """The signed content. `removed` ends with the latest removal."""
 
     sequence: UInt53 = 0
-    closed: bool
+    closed: bool  # Nothing reads it, but the signature of every stored list covers it.
     homes: Annotated[tuple[Home, ...], Meta(max_length=limits.HOMES_MAX)] = ()
     removed: Annotated[tuple[Home, ...], Meta(max_length=limits.REMOVED_HOMES_MAX)] = ()
     invite_salt: Annotated[bytes, Meta(max_length=16)] = b""  # the founder derives the invite's token from this
@@ -57,9 +57,9 @@ class MemberList(Message, frozen=True, kw_only=True):
         return replace(self, homes=tuple(homes.values()), removed=removed)
 
     def without_home(self, home: Home) -> MemberList:
-        """Return the list after the removal of `home`, which also closes it."""
+        """Return the list after the removal of `home`."""
         homes = tuple(other for other in self.homes if other.key != home.key)
-        return replace(self, closed=True, homes=homes, removed=(*self.removed, home)[-limits.REMOVED_HOMES_MAX :])
+        return replace(self, homes=homes, removed=(*self.removed, home)[-limits.REMOVED_HOMES_MAX :])
 
     def sequence_after(self, previous: MemberList) -> int:
         """Return the sequence number that this list needs to replace `previous`.
@@ -69,7 +69,7 @@ class MemberList(Message, frozen=True, kw_only=True):
         """
         home_keys = {home.key for home in self.homes}
         previous_keys = {home.key for home in previous.homes}
-        if previous_keys - home_keys or self.closed != previous.closed or self.invite_salt != previous.invite_salt:
+        if previous_keys - home_keys or self.invite_salt != previous.invite_salt:
             return previous.sequence + _REVOCATION_STEP
         return previous.sequence + (_ENROLMENT_STEP if home_keys - previous_keys else 1)
 

@@ -17,9 +17,11 @@ from .member_list import Home, MemberList, SignedList, sign_list
 class Roster:
     """The `Members` port of a network whose list `signer` signs.
 
-    Until it has a list, it admits everybody, or only the signer if the invite says that the network `starts_closed`.
-    Only the founder's bootstrap node has the `signing_key`. Each of the `listeners` is called with every newer list.
+    Until it has received a list, it admits only the signer. Only the founder's bootstrap node has the `signing_key`.
+    Each of the `listeners` is called with every newer list.
     """
+
+    has_list = True
 
     def __init__(
         self,
@@ -28,7 +30,6 @@ class Roster:
         signed: SignedList | None = None,
         *,
         signing_key: KeyPair | None = None,
-        starts_closed: bool = False,
         has_faucet: bool = False,
     ) -> None:
         self.genesis = genesis
@@ -38,26 +39,17 @@ class Roster:
         self.signed: SignedList | None = None
         self.listeners: list[Callable[[SignedList], None]] = []
         self._signing_key = signing_key
-        self._starts_closed = starts_closed
         self._homes: dict[bytes, Home] = {}  # by every listed key
         self._removed: set[bytes] = set()
         self._vouched: dict[NodeId, bytes] = {}  # the home's key for each unlisted key, the oldest first
         self.keep(signed)
 
     @property
-    def has_list(self) -> bool:
-        return self.signed is not None or self._starts_closed
-
-    @property
-    def is_closed(self) -> bool:
-        return self._starts_closed if self.signed is None else self.signed.content.closed
-
-    @property
     def founder(self) -> str | None:
         return next(iter(self.names()), None)  # It is enrolled first, and cannot be removed.
 
     def admits(self, node: NodeId) -> bool:
-        return not self.is_closed or node in self._homes or node in self._vouched or node == self.signer
+        return node in self._homes or node in self._vouched or node == self.signer
 
     def home_of(self, node: NodeId) -> str | None:
         home = self._homes.get(self._vouched.get(node, node))
@@ -90,7 +82,6 @@ class Roster:
 
     def start_over(self, signer: NodeId) -> None:
         """Discard the list, because a new invite names another bootstrap node as `signer`."""
-        self._starts_closed = self.is_closed
         self.signer = signer
         self.signed = None
         self._homes = {}

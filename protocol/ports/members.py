@@ -9,15 +9,11 @@ from ..units import NodeId
 
 
 class Members(Protocol):
-    """The current members. The answers change while a process runs, so do not cache them."""
+    """The current members. They change while a process runs, but `has_list` and `has_faucet` never do."""
 
     @property
     def has_list(self) -> bool:
-        """Whether the network has a member list, even if it has not been closed to strangers yet."""
-
-    @property
-    def is_closed(self) -> bool:
-        """Whether only the homes on the member list may take part."""
+        """Whether the network has a member list. Only the homes on it may take part."""
 
     @property
     def has_faucet(self) -> bool:
@@ -32,7 +28,7 @@ class Members(Protocol):
         """The voucher that this process's key presents in its greeting, or None if it has none."""
 
     def admits(self, node: NodeId) -> bool:
-        """Return whether `node` may take part. Only a closed list refuses any key."""
+        """Return whether `node` may take part."""
 
     def home_of(self, node: NodeId) -> str | None:
         """Return the unique name of the home to which `node` belongs, or None if it is unknown."""
@@ -48,7 +44,6 @@ class PublicNetwork:
     """A network without a member list, in which every key may take part."""
 
     has_list = False
-    is_closed = False
     has_faucet = False
     founder = None
     own_voucher = None

@@ -35,7 +35,6 @@ from .quote import Quote
 from .receipts import ReceiptLog, record_payment
 from .recorder import JobRecorder
 from .request import JobResult
-from .waiting import ends_as_in_0_4
 
 UNVERIFIABLE_FIX = 'order it with precision="float32" or a lower learning rate'
 
@@ -185,9 +184,6 @@ class JobEnding:
                 await self.save(purchase.work.result)
                 job.end()  # The result of an earlier contract must not replace these weights.
             return await self.end_early("failed", Problem.of(error))
-        if isinstance(error, JobStopped) and ends_as_in_0_4(job.request.terms, self.purchases.chain.party.policy):
-            fix = UNVERIFIABLE_FIX if job.plan.inconclusive else ""
-            return await self.end_early("failed", Problem(error.message, fix, error.cause_codes))
         is_expired = self.recorder.clock.unix_ms() >= (job.log.deadline_ms or 0) + UNFETCHED_KEPT_MS
         if isinstance(error, ResultUnavailable) and is_expired:
             return await self.end_early("failed", Problem(f"after a year, {error.message}"))

@@ -46,7 +46,7 @@ from .quote import Quote
 from .request import Stage
 from .sale_turns import SaleTurns
 from .upload_meter import UploadMeter
-from .waiting import ends_as_in_0_4, is_outage, is_patient
+from .waiting import is_outage, is_patient
 
 _ENDED_BY_AWARD = (BlockerCause.NO_PROVIDER, BlockerCause.BUSY, BlockerCause.AWAITING_JURY)
 _JUROR_AWAY = Blocker.of(
@@ -163,7 +163,7 @@ class JobSeller:
     def _can_queue(self) -> bool:
         request = self.job.request
         policy = self.party.policy
-        return policy.queues_jobs and traits(request.kind).is_queued and not ends_as_in_0_4(request.terms, policy)
+        return policy.queues_jobs and traits(request.kind).is_queued
 
     async def _missing_provider(self) -> Blocker | None:
         try:

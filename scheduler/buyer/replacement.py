@@ -30,7 +30,6 @@ from .providers import Providers
 from .purchase.purchase import Purchase
 from .queues import can_start_now, remaining_slots
 from .request import JobRequest
-from .waiting import ends_as_in_0_4
 
 
 @dataclass(slots=True)
@@ -163,8 +162,6 @@ class Replacement:
         status = self.purchase.status
         if not self.job.is_resumable:
             return "" if overdue is None else overdue.cause
-        if status.refusal and ends_as_in_0_4(self.job.request.terms, self.successors.policy):
-            return status.refusal
         may_move = status.awaits_first_turn and status.expected_wait_ms > MOVE_GAIN_MS
         if not (overdue or may_move) or trio.current_time() < self._next_search_s:
             return ""

@@ -26,16 +26,9 @@ from .terms import JobTerms
 TIMED_OUT = "timed out"  # The stage of a job that is being cancelled because of `wait`.
 
 
-def ends_as_in_0_4(terms: JobTerms, policy: NetworkPolicy) -> bool:
-    """Return whether a job waits neither for a provider, nor in a queue, nor for its buyer's decision."""
-    return terms.is_script and not (terms.wait_s or policy.lets_scripts_wait)
-
-
 def is_patient(terms: JobTerms, policy: NetworkPolicy) -> bool:
     """Return whether a job waits for a provider that is offline, or that is busy and cannot queue it."""
-    return bool(terms.wait_s) or (
-        terms.waits_for_provider and policy.waits_for_peers and not ends_as_in_0_4(terms, policy)
-    )
+    return bool(terms.wait_s) or (terms.waits_for_provider and policy.waits_for_peers)
 
 
 def is_outage(error: CyxError) -> bool:

@@ -168,7 +168,7 @@ class Connections:
         if not transport.connected() and not exchange.candidates:
             self._load_stored_peers()
         # A member would dial the founder again within seconds, to ask for the member list.
-        if transport.connected() - exchange.bootstrap_only and not self.presence.wire.members.is_closed:
+        if transport.connected() - exchange.bootstrap_only and not self.presence.wire.members.has_list:
             for node in sorted(exchange.bootstrap_only & transport.connected()):
                 await transport.disconnect(node)
 

@@ -92,7 +92,7 @@ class PresenceService(PeerView):
             previous_ms = wire.time.correction_ms
             if wire.read_chain_time is not None:
                 with suppress(CyxError), trio.move_on_after(limits.CLOCK_READ_TIMEOUT_S):
-                    wire.time.compare(await wire.read_chain_time(), may_correct=wire.members.is_closed)
+                    wire.time.compare(await wire.read_chain_time(), may_correct=wire.members.has_list)
             is_corrected = bool(wire.time.correction_ms)
             if trio.current_time() >= warned_at_s.get(is_corrected, -math.inf) + limits.CLOCK_WARNING_INTERVAL_S:
                 # A message also looks old if this process was stopped before reading it, so its author is asked again.

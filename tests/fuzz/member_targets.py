@@ -25,7 +25,7 @@ def member_list(data: bytes) -> None:
 
 def greeting(data: bytes) -> None:
     """A greeting admits its sender only with the genuine list and the genuine voucher."""
-    roster = Roster(GENESIS, FOUNDER.node_id, starts_closed=True)
+    roster = Roster(GENESIS, FOUNDER.node_id)
     received = refused(lambda: GreetingExchange(roster, lambda: None)._receive(PEER, data), RemoteError)
     assert received is None or codec.encode(received) == data
     assert roster.signed in (None, SIGNED_LIST)

@@ -1,32 +1,22 @@
-"""The rules for unreadable orders, local networks, slow workers, an empty faucet, restores and the scripts of 0.4.0."""
+"""The rules for unreadable orders, local networks, slow workers, an empty faucet and restores."""
 
 from dataclasses import replace
 
 import pytest
 import trio
-from msgspec import structs
 
 from cyxnode.client.requester.checkpoint import computed_checkpoint, last_checkpoint
-from cyxnode.executor.inprocess.simulated import SimulatedWork, fixed_verdict
+from cyxnode.executor.inprocess.simulated import SimulatedWork
 from cyxnode.protocol.errors import DeviceFailed, LocalError, RemoteError
 from cyxnode.protocol.limits.trade import LARGE_POOL_MIN_MFLOP_PER_S, LARGE_UNIT_MFLOP
-from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.simulation.plan import A100
-from cyxnode.simulation.world.owners import pause_node
 from cyxnode.simulation.world.world import REAL_BALANCE
 from support.chain.chain_backups import back_up
 from support.market.group_world import WEAK_MACHINE, open_group, until
 from support.market.node_world import MACHINE, sample_request
 
 pytestmark = pytest.mark.slow
-
-
-async def reopen(group):
-    """Give the network the open member list that an upgrade from 0.4.0 leaves."""
-    roster = group.world.founder.roster
-    roster.publish(structs.replace(roster.signed.content, closed=False))
-    await until(lambda: not any(peer.node.party.policy.is_group for peer in group.world.peers))
 
 
 async def test_a_juror_that_cannot_read_an_order_is_absent_until_it_is_updated(autojump_clock, monkeypatch):
@@ -95,26 +85,7 @@ async def test_weights_whose_payment_a_restore_has_lost_go_to_their_buyer_alone(
             assert (checkpoint.result, checkpoint.units, checkpoint.is_paid) == (job.weights_at(200), 200, False)
             record = service.purchases.records.of(job.id)
             assert await computed_checkpoint(other.node.data, job.id, record) is None
-            await reopen(group)
-            assert await computed_checkpoint(service.purchases.records.data, job.id, record) is None
         group.auditor.violations.clear()  # A restore undoes payments.
-
-
-@pytest.mark.parametrize("obstacle", ["offline", "paused", "refused"])
-async def test_a_script_ends_on_a_network_that_is_still_open(autojump_clock, obstacle):
-    request = sample_request().with_terms(waits_for_provider=True, is_script=True, budget=10**7)
-    async with open_group(MACHINE, WEAK_MACHINE) as (group, *providers):
-        await reopen(group)
-        for provider in providers:
-            provider.compute.says = fixed_verdict(ClaimStatus.INVALID)
-            if obstacle == "paused":
-                pause_node(group.world, provider)
-            if obstacle == "offline":
-                await group.shut_down(provider)
-        async with group.command() as (service, _):
-            with trio.fail_after(150):
-                result = await service.submit(request)
-        assert result.phase is (JobPhase.FAILED if obstacle == "refused" else JobPhase.UNSOLD)
 
 
 async def test_an_open_claim_that_cannot_be_replayed_can_still_be_accepted(autojump_clock, monkeypatch):

@@ -81,8 +81,6 @@ class ScriptGrants:
     @property
     def network_obstacle(self) -> str:
         """Why no script may run on this network, or an empty string."""
-        if not self.roster.is_closed:
-            return "scripts need a closed member list, which the founder gets with `cyxnode network close`"
         if not self.allows_no_jury:
             return "this network requires a jury, until its founder runs `cyxnode network run --min-jurors 0`"
         return ""

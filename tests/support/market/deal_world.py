@@ -310,17 +310,18 @@ class DealWorld:
         return tuple(purse.balance + purse.stake - 1_000 * CYX - STAKE for purse in purses)
 
 
-def make_private(world: DealWorld) -> None:
-    """Give the worker the rules of a network with a member list and a faucet, also after a restart."""
+def make_private(world: DealWorld, *, has_faucet: bool = True) -> None:
+    """Give the worker the rules of a group, or of a market with a member list, also after a restart."""
     founder = world["juror0"]
     roster = Roster(founder.node.chain.config.genesis, founder.me, signing_key=founder.key)
     home = Home(name="buyer", key=bytes(32), keys=(world["buyer"].me, SECOND_BUYER_KEY))
-    roster.publish(MemberList(closed=False, homes=(home,)))
+    others = [Home(name=name, key=machine.me) for name, machine in world.machines.items() if name != "buyer"]
+    roster.publish(MemberList(closed=True, homes=(home, *others)))
 
     def configure(node: Node) -> None:
         if node.party.me == world["worker"].me:
             node.party.wire.members = roster
-            node.party.wire.has_faucet = True
+            node.party.wire.has_faucet = has_faucet
 
     world.configure = configure
     configure(world["worker"].node)

@@ -24,9 +24,9 @@ class Founder:
         self.home = home
         self.folder = NetworkFolder.of(home)
         self.invite = self.folder.path / CURRENT_INVITE
-        self._first_state = NetworkState(
+        self.first_state = NetworkState(
             name="lab", host="127.0.0.1", listen="127.0.0.1", rpc_port=spare_port(), peer_port=spare_port(),
-            min_jurors=3, invite_path="a.invite", token="shared", operator_token="operator", begins_open=False,
+            min_jurors=3, invite_path="a.invite", token="shared", operator_token="operator", predates_list=False,
             upnp=False, allow_sleep=True,
         )  # fmt: skip
 
@@ -35,7 +35,7 @@ class Founder:
 
         async def serve(task_status):
             self.folder.path.mkdir(parents=True, exist_ok=True)
-            state = self.folder.load() or await prepare(self.folder, self._first_state, SendPolicy(), None)
+            state = self.folder.load() or await prepare(self.folder, self.first_state, SendPolicy(), None)
             async with open_network(self.folder, state, SendPolicy(), lambda _: None, new_invite=new_invite):
                 task_status.started()
                 await trio.sleep_forever()

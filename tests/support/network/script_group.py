@@ -30,9 +30,7 @@ PROGRAM = parse_id(SAMPLE.program, field="program")
 class ScriptGroup:
     """The home "desktop" is the founder's, and has the node. Each change of the list reaches every home's file."""
 
-    def __init__(
-        self, root: Path, *, host: str = "127.0.0.1", min_jurors: int = 0, is_open: bool = False, chain: int = 1
-    ) -> None:
+    def __init__(self, root: Path, *, host: str = "127.0.0.1", min_jurors: int = 0, chain: int = 1) -> None:
         self.root = root
         self.home = root / "desktop"
         self.folder = identity(self.home, "node", None)[1]
@@ -40,7 +38,7 @@ class ScriptGroup:
         genesis = base58(bytes([chain] * 32))
         state = NetworkState(
             name="lab", host=host, listen=host, rpc_port=1, peer_port=1, min_jurors=min_jurors, genesis=genesis,
-            invite_path="lab.invite", token="0123456789abcdef", begins_open=is_open,
+            invite_path="lab.invite", token="0123456789abcdef", predates_list=False,
         )  # fmt: skip
         self.registry = MemberRegistry(network_folder, state)
         self.signer = self.registry.roster.signer
@@ -63,7 +61,7 @@ class ScriptGroup:
         return buyer, voucher
 
     def remove(self, name: str) -> None:
-        self.registry.apply(ListChange(remove=self.entry(name).key, new_invite=False))
+        self.registry.apply(ListChange(remove=self.entry(name).key))
         self.share_list()
 
     def share_list(self) -> None:

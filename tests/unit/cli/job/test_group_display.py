@@ -31,10 +31,10 @@ MONEY = re.compile("CYX|price|cost|escrow|deposit|paid|bid")
 COMMANDS = [("job", "list"), ("job", "status", base58(JOB)), ("job", "explain", base58(JOB))]
 
 
-def join_and_buy(home, state, *, is_closed=True, faucet=True):
+def join_and_buy(home, state, *, is_open=False, faucet=True):
     with closing(open_buyer_journal(home / "requester" / "journal")) as journal:
         write(journal, STATES[state])
-    write_invite(home / JOINED_INVITE_FILE, SAMPLE, rpc=RPC, faucet=faucet, token="0123456789abcdef" * is_closed)
+    write_invite(home / JOINED_INVITE_FILE, SAMPLE, rpc=RPC, faucet=faucet, open=is_open)
 
 
 @pytest.mark.parametrize("state", ["running", "settled"])
@@ -49,7 +49,7 @@ def test_a_group_sees_prices_only_on_request_and_in_json(command, home, words, s
         assert "cost_micro_cyx" in json.loads(command(*words, "--json").out)
 
 
-@pytest.mark.parametrize("network", [{"is_closed": False}, {"faucet": False}])
+@pytest.mark.parametrize("network", [{"is_open": True}, {"faucet": False}])
 def test_a_market_sees_prices(command, home, network):
     join_and_buy(home, "settled", **network)
     assert "cost (CYX)" in command("job", "list").out

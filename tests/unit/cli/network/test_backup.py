@@ -78,7 +78,7 @@ def test_an_existing_network_is_only_moved_aside_and_its_removals_stay(tmp_path)
     home = tmp_path / "home"
     file = tmp_path / "friends.zip"
     folder = NetworkFolder.of(home)
-    create_and_back_up(home, file).apply(ListChange(remove=b"e" * 32, new_invite=True))
+    create_and_back_up(home, file).apply(ListChange(remove=b"e" * 32))
     with open_chain(home) as chain:
         chain.slot = 5_000
         chain.advance(1_000)

@@ -29,14 +29,14 @@ NODE = key(1).node_id
 
 @pytest.fixture
 async def network(request, tmp_path, monkeypatch):
-    """An upgraded, open network, and a home that joined before the upgrade. The parameter is a cluster's URL."""
+    """A network from before member lists, and a home that joined it then. The parameter is a cluster's URL."""
     monkeypatch.setattr(routes, "_moved", {})
     cluster_rpc = getattr(request, "param", "")
     folder = NetworkFolder.of(tmp_path / "founder")
     save_key(folder.path / "bootstrap" / "key.json", key(0))
     state = NetworkState(
         name="lab", host="", listen="127.0.0.1", rpc_port=1, peer_port=2, min_jurors=3, invite_path="lab.invite",
-        token=routes.token_of(SAMPLE.rpc), genesis=SAMPLE.genesis, begins_open=True, cluster_rpc=cluster_rpc,
+        token=routes.token_of(SAMPLE.rpc), genesis=SAMPLE.genesis, predates_list=True, cluster_rpc=cluster_rpc,
     )  # fmt: skip
     registry = MemberRegistry(folder, state)
     async with memory_world() as world:
@@ -53,14 +53,14 @@ def open_transport(network, **options):
 
 async def be_removed(network, **options):
     async with open_transport(network, **options):
-        network.registry.apply(ListChange(remove=home_key(network.home).node_id, new_invite=True))
+        network.registry.apply(ListChange(remove=home_key(network.home).node_id))
         await trio.sleep(3 * ROUND_S)
 
 
 async def test_an_upgraded_home_enrols_by_itself_and_its_other_processes_follow(network, nursery, autojump_clock):
     guest_roster = gate_of(network.home, NODE, PROGRAM).roster
     nursery.start_soon(follow_stored_list, network.home, guest_roster)
-    assert not guest_roster.has_list
+    assert not guest_roster.admits(NODE)
     async with open_transport(network):
         assert network.registry.members.homes[-1].keys == (NODE,)
         await trio.sleep(2)
@@ -74,7 +74,7 @@ async def test_the_members_port_has_the_voucher_of_its_process_before_any_greeti
 
 
 async def test_a_latecomer_with_a_revoked_invite_is_told_at_startup(network, autojump_clock):
-    network.registry.apply(ListChange(new_invite=True))
+    network.registry.apply(ListChange())
     with pytest.RaisesGroup(pytest.RaisesExc(NotAMember, match="not a member.*network join"), flatten_subgroups=True):
         async with open_transport(network):
             pytest.fail("the transport has started")

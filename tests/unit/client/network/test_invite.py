@@ -42,8 +42,8 @@ def test_an_invite_survives_editors_and_mail(raw):
         ("min_jurors = 3", "min_jurors = -1", "is damaged.*min_jurors"),
         ("min_jurors = 3", "min_jurors = 3\nsandbox = 'none'", "unknown field `sandbox`"),
         ("min_jurors = 3", "min_jurors = 3\nmin_jurors = 9", "incomplete or damaged"),
-        ("version = 1", "version = 5\nfuture = 1", "format version 5.*upgrade cyxnode"),
-        ("version = 1", "version = true", "its version is True"),
+        ("version = 4", "version = 5\nfuture = 1", "format version 5.*upgrade cyxnode"),
+        ("version = 4", "version = true", "its version is True"),
         ("cyxnode invite", "cyxnode receipt", "is not a cyxnode invite"),
         ("Zoë", "\\u001b[2J", "not a valid network name"),
         ("http://", "file://", "is damaged: rpc"),
@@ -55,9 +55,9 @@ def test_a_changed_invite_is_refused(old, new, message):
 
 
 @pytest.mark.parametrize("changes", [{"sequence": 7}, {"min_jurors": 0}])
-def test_what_release_3_cannot_read_is_version_2(changes):
+def test_the_newest_version_is_written(changes):
     raw = sign_invite(invite := replace(SAMPLE, **changes), AUTHORITY)
-    assert b"version = 2" in raw and parse_invite(raw, "file") == invite
+    assert b"version = 4" in raw and parse_invite(raw, "file") == invite
     with pytest.raises(LocalError, match="was changed after it was signed"):
         parse_invite(raw.replace(b"sequence = 7", b"").replace(b"jurors = 0", b"jurors = 1"), "file")
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from msgspec import structs
+from msgspec import msgpack, structs
 
 from cyxnode.client.requester.packed import read_packed, write_packed
 from cyxnode.protocol.envelope.cid import cid_of
@@ -35,21 +35,32 @@ def test_a_packed_job_round_trips_and_outlives_its_file(job: JobRequest, tmp_pat
 
 
 @pytest.mark.parametrize(
-    ("job", "version"),
+    "job",
     [
-        (JOB.with_terms(max_cost=9), 1),
-        (replace(JOB, order=structs.replace(ORDER, mixed_precision="bf16", gpus=2, accumulation=2)), 1),
-        (replace(JOB, order=structs.replace(ORDER, eval_steps=3)), 2),
-        (JOB.with_terms(instalment_s=60), 2),
-        (JOB.with_size(checkpoint_bytes=1), 2),
-        (JOB.with_size(unverified_offloaded_mb=2, unverified_memory_mb=4), 5),
-        (JOB.with_size(offloaded_mb=3).with_terms(min_memory_mb=4), 5),
-        (replace(JOB, stops_on_dead_step=True), 6),
+        JOB.with_terms(max_cost=9),
+        replace(JOB, order=structs.replace(ORDER, mixed_precision="bf16", gpus=2, accumulation=2)),
+        replace(JOB, order=structs.replace(ORDER, eval_steps=3)),
+        JOB.with_terms(instalment_s=60),
+        JOB.with_size(checkpoint_bytes=1),
+        JOB.with_size(unverified_memory_mb=4),
+        JOB.with_size(unverified_offloaded_mb=2, unverified_memory_mb=4),
+        JOB.with_size(offloaded_mb=3).with_terms(min_memory_mb=4),
+        replace(JOB, stops_on_dead_step=True),
     ],
 )
-def test_its_version_is_the_lowest_that_has_its_fields(job: JobRequest, version: int, tmp_path: Path) -> None:
+def test_every_field_is_kept_in_the_newest_version(job: JobRequest, tmp_path: Path) -> None:
     write_packed(job, path := tmp_path / "order")
-    assert path.read_bytes().startswith(b"cyx/order/%d\n" % version) and read_packed(path) == job
+    assert path.read_bytes().startswith(b"cyx/order/7\n") and read_packed(path) == job
+
+
+def test_the_unused_key_of_versions_5_and_6_is_accepted(tmp_path: Path) -> None:
+    write_packed(job := JOB.with_size(offloaded_mb=3), path := tmp_path / "order")
+    content = path.read_bytes().removeprefix(b"cyx/order/7\n")
+    end = 4 + int.from_bytes(content[:4], "little")
+    fields = msgpack.decode(content[4:end])
+    header = msgpack.encode(fields | {"requirements": {"needs_0_6": False, **fields["requirements"]}})
+    path.write_bytes(b"cyx/order/5\n" + len(header).to_bytes(4, "little") + header + content[end:])
+    assert read_packed(path) == job
 
 
 def test_a_truncated_or_damaged_file_is_refused(tmp_path: Path) -> None:

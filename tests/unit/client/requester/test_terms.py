@@ -91,7 +91,6 @@ def test_a_packed_order_keeps_the_choice_of_workers(tmp_path):
     request = prepare_request(sample_request(), node=nodes, no_jury=True, replace_after=45)
     write_packed(request, tmp_path / "order")
     assert read_packed(tmp_path / "order").terms == request.terms
-    assert (tmp_path / "order").read_bytes().startswith(b"cyx/order/3\n")
 
 
 @pytest.mark.parametrize("terms", [{"no_jury": "false"}, {"no_jury": True, "min_jurors": 1}])

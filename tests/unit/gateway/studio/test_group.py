@@ -63,7 +63,7 @@ def network(home, monkeypatch):
         invite_path="my lab.invite",
         token="",
         genesis=SAMPLE.genesis,
-        begins_open=False,
+        predates_list=False,
     )
     folder.save(state)
     registry = MemberRegistry(folder, state)

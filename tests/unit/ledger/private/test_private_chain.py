@@ -27,7 +27,7 @@ from cyxnode.ledger.deployment.grant import grant_instructions
 from cyxnode.ledger.deployment.mint import mint_key
 from cyxnode.ledger.deployment.network import DeploymentPlan, NetworkTerms
 from cyxnode.ledger.private import endpoint
-from cyxnode.ledger.private.access import INVITEE, UNENROLLED, ChainAccess
+from cyxnode.ledger.private.access import ANYBODY, INVITEE, ChainAccess
 from cyxnode.ledger.private.chain import open_private_chain
 from cyxnode.ledger.private.quotas import MemberLimits
 from cyxnode.ledger.runtime.addresses import LOADER_PROGRAM, local_keypair, program_data_address
@@ -40,7 +40,7 @@ from support.harness.patience import HANG_S
 from support.network.invite_world import served
 
 TOKEN = "0123456789abcdef"
-CALLERS = {TOKEN: UNENROLLED, "ann": "ann", "ben": "ben", "invite": INVITEE}
+CALLERS = {TOKEN: ANYBODY, "ann": "ann", "ben": "ben", "invite": INVITEE}
 POOL = pool_id("float32")
 
 

@@ -211,7 +211,7 @@ async def test_a_closed_network_corrects_for_the_clock_and_a_providers_is_named(
     async with open_world(PLAN) as world:
         await add_nodes(world, 1)
         await trio.sleep(70)
-        checks = replace(peer_checks(world, *world.bootstrap, skew_ms=10_800_000), is_closed=lambda: True)
+        checks = replace(peer_checks(world, *world.bootstrap, skew_ms=10_800_000), has_list=lambda: True)
         _, ours = await replace(checks, chain=chain_checks(world, skew_ms=10_800_000)).peers()
         _, theirs = await replace(checks, chain=chain_checks(world)).peers()
     assert (ours.level, ours.text) == (WARNING, "this clock is 3.0 h ahead of the peers'; cyxnode corrects for it")

@@ -27,7 +27,7 @@ from support.network.invite_world import served
 
 STATE = NetworkState(
     name="lab", host="127.0.0.1", listen="127.0.0.1", rpc_port=0, peer_port=0, min_jurors=3, invite_path="a.invite",
-    token="shared", operator_token="operator", begins_open=False, upnp=False, allow_sleep=True,
+    token="shared", operator_token="operator", predates_list=False, upnp=False, allow_sleep=True,
 )  # fmt: skip
 
 

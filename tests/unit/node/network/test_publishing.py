@@ -174,7 +174,7 @@ async def test_old_forged_and_oversized_records_change_nothing(founder):
 def test_the_holder_of_a_plain_invite_is_moved_to_tls(founder, tmp_path):
     certificate = founder.state.certificate
     home = tmp_path / "a"
-    assert founder.start(certificate="").invite.version == 1
+    assert founder.start(certificate="").invite.rpc.startswith("http://")
     follower = AddressFollower.of(home, rpc := founder.invite(home), PROGRAM)
     follower.exchange.keep((publisher := founder.start(certificate=certificate)).exchange.record)
     follower.refresh()

@@ -13,7 +13,7 @@ from cyxnode.client.network.membership import current_rpc
 from cyxnode.client.profile import save_key
 from cyxnode.ledger.client import routes
 from cyxnode.ledger.client.routes import token_of
-from cyxnode.ledger.private.access import INVITEE, UNENROLLED
+from cyxnode.ledger.private.access import INVITEE
 from cyxnode.node.network.home_names import find_home, unique_name
 from cyxnode.node.network.homes import current_providers, membership_status
 from cyxnode.node.network.registry import LIST_FILE, MemberRegistry
@@ -28,10 +28,9 @@ from support.network.invite_world import SAMPLE, write_invite
 from support.network.transport_world import key, memory_world
 
 CLUSTER = "https://cluster.example.org"
-CLOSE = ListChange(new_invite=False)
 STATE = NetworkState(
     name="lab", host="", listen="127.0.0.1", rpc_port=1, peer_port=2, min_jurors=3, invite_path="a.invite",
-    token=token_of(SAMPLE.rpc), operator_token="operator", genesis=SAMPLE.genesis, begins_open=False,
+    token=token_of(SAMPLE.rpc), operator_token="operator", genesis=SAMPLE.genesis, predates_list=False,
 )  # fmt: skip
 
 
@@ -63,7 +62,7 @@ class Network:
         return token_of(current_rpc(self.root / name, invite.rpc))
 
     def remove(self, name):
-        self.registry.apply(ListChange(remove=find_home(self.registry.members, name).key, new_invite=True))
+        self.registry.apply(ListChange(remove=find_home(self.registry.members, name).key))
 
 
 @pytest.fixture
@@ -76,8 +75,6 @@ async def network(tmp_path, monkeypatch, autojump_clock):
 async def test_a_removal_revokes_one_token_and_the_invite_also_after_a_restart(network):
     network.start()
     old_invite = network.invite
-    assert network.registry.members.closed
-    assert old_invite.version == 3
     assert network.registry.chain_callers()[old_invite.token] == INVITEE
     ann, ben = [await network.join(name) for name in ("ann", "ben")]
     network.remove("ben")
@@ -91,14 +88,12 @@ async def test_a_removal_revokes_one_token_and_the_invite_also_after_a_restart(n
 
 @pytest.mark.parametrize("chain", [{}, {"cluster_rpc": CLUSTER}])
 async def test_an_upgraded_network_enrols_with_its_old_invite_until_a_removal(network, chain):
-    network.start(begins_open=True, **chain)
-    assert network.invite == network.terms
-    assert network.registry.chain_callers()[STATE.token] == UNENROLLED
-    await network.join("ann")
-    with pytest.raises(InviteRevoked):
-        await network.join("stranger", key=key(9), rpc=CLUSTER)
-    network.registry.apply(CLOSE)
+    network.start(predates_list=True, **chain)
     assert STATE.token not in network.registry.chain_callers()
+    await network.join("ann", network.terms)
+    with pytest.raises(InviteRevoked):
+        await network.join("stranger", network.terms, key=key(9), rpc=CLUSTER)
+    network.start(**chain)
     await network.join("late", network.terms)
     network.remove("ann")
     with pytest.raises(InviteRevoked):
@@ -124,12 +119,11 @@ async def test_a_restored_founder_learns_tokens_and_removals_from_a_member(netwo
     assert network.registry.chain_callers() == callers
 
 
-async def test_a_damaged_list_neither_opens_the_network_nor_revives_an_invite(network):
-    network.start(begins_open=True)
+async def test_a_damaged_list_does_not_revive_an_invite(network):
+    network.start(predates_list=True)
     (network.folder.path / LIST_FILE).write_bytes(b"damaged")
     network.start()
     assert (network.folder.path / f"{LIST_FILE}.damaged").read_bytes() == b"damaged"
-    assert network.registry.members.closed
     with pytest.raises(InviteRevoked):
         await network.join("ann", network.terms)
 
@@ -142,7 +136,7 @@ async def test_only_a_home_gets_its_token_and_only_the_founder_changes_the_list(
     with pytest.raises(Refusal, match="not signed by its home"):
         await network.registry.answer_enrolment(key(2).node_id, codec.encode(request))
     with pytest.raises(Refusal, match="only the founder"):
-        await network.registry.answer_change(ann.node_id, codec.encode(CLOSE))
+        await network.registry.answer_change(ann.node_id, codec.encode(ListChange()))
 
 
 async def test_a_full_network_says_so(network, monkeypatch):
@@ -160,7 +154,7 @@ async def test_a_homes_token_keeps_the_path_of_a_proxy(network, tmp_path):
 
 
 async def test_status_names_unenrolled_providers_and_hides_removed_ones(network, tmp_path):
-    network.start(begins_open=True)
+    network.start(predates_list=True)
     await network.join("ann")
     voucher = vouch(home_key(tmp_path / "ann"), key(2).node_id, key(0).node_id)
     network.registry.roster.accept_voucher(key(2).node_id, voucher)
@@ -170,7 +164,6 @@ async def test_status_names_unenrolled_providers_and_hides_removed_ones(network,
     assert lines[3].split()[1] == "ann"
     assert lines[3].endswith("id2")
     assert "Not enrolled: id3 pc" in lines
-    assert "anybody can connect" in lines[-1]
     network.remove(providers[0].node[:8])
     await network.join("ben")
     assert current_providers(membership_status(tmp_path / "ben", providers), providers) == (providers[1],)

@@ -181,7 +181,7 @@ def test_a_member_without_a_display_name_is_shown_under_the_name_of_its_home():
     members = [KnownMember(node=bytes([key]) * 32, last_seen_ms=0, name=name) for key, name in ((1, ""), (2, "Ada"))]
     rows = member_rows(members, (), (), is_connected=True)
     home = HomeRow(name="lab", key="", enrolled_at_s=0, nodes=tuple(row.node for row in rows))
-    membership = MembershipStatus(closed=True, homes=(home,), removed=(), not_enrolled=())
+    membership = MembershipStatus(homes=(home,), removed=(), not_enrolled=())
     network = with_home_names(NetworkStatus(members=rows), membership)
     assert sorted(row.name for row in network.members) == ["Ada", "lab"]
 

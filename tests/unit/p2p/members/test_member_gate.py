@@ -7,7 +7,6 @@ from types import SimpleNamespace
 
 import pytest
 import trio
-from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from cyxnode.bootstrap.server import open_bootstrap
@@ -90,23 +89,13 @@ async def test_a_member_cannot_forward_or_republish_the_gossip_of_a_removed_key(
     assert [message.data for message in messages] == [own_bundle]
 
 
-async def test_an_open_network_serves_nodes_of_older_releases_until_it_closes(network, autojump_clock):
+async def test_a_stored_list_that_was_never_closed_admits_only_its_homes(network, autojump_clock):
     network = MemberNetwork(network.world, closed=False)
     await network.founder()
-    member = await network.member(1, "ada")
-    old_node = await network.start(2)
-    assert await ask(member, old_node) == await ask(old_node, member) == b"hello"
-    network.roster.publish(replace(network.roster.signed.content, closed=True))
-    await trio.sleep(1)
-    assert not old_node.connected()
-
-
-async def test_a_network_without_a_list_is_public(network, autojump_clock):
-    member = await network.start(1, gate=MemberGate(Roster(GENESIS, FOUNDER.node_id), VirtualClock()))
-    non_member = await network.start(2)
-    assert await ask(non_member, member) == b"hello"
-    await trio.sleep(3 * ROUND_S)
-    assert member.connected() == {non_member.node_id}
+    ada = await network.member(1, "ada")
+    assert await ask(await network.member(2, "bob"), ada) == b"hello"
+    with pytest.raises(PeerUnreachable):
+        await ask(await network.start(3), ada)
 
 
 async def test_a_restored_founder_adopts_a_removal_although_the_removed_home_adds_keys_first(network, autojump_clock):

@@ -116,7 +116,7 @@ def test_a_restored_founder_keeps_its_own_removal_when_it_adopts_a_newer_list():
     assert restored.signed.version > original.signed.version
 
 
-def test_a_closed_network_stays_closed_when_the_list_is_lost():
-    roster = Roster(GENESIS, FOUNDER.node_id, starts_closed=True)
+def test_only_the_founders_node_is_admitted_when_the_list_is_lost():
+    roster = Roster(GENESIS, FOUNDER.node_id)
     assert roster.admits(FOUNDER.node_id)
     assert not roster.admits(NODE)

@@ -35,9 +35,9 @@ def slow_juror():
     return SimulatedCompute(judge_s=40)
 
 
-async def start_private(world, order=None, **terms):
+async def start_private(world, order=None, has_faucet=False, **terms):
     """Start a contract on a network with a member list, whose buyer is away."""
-    make_private(world)
+    make_private(world, has_faucet=has_faucet)
     return await world.start(order, follow=False, **terms)
 
 

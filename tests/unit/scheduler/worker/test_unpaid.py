@@ -60,8 +60,8 @@ async def start_without_jurors(world, *, after_seat=False, wait_s=120):
     return deal
 
 
-async def start_refused(world):
-    make_private(world)
+async def start_refused(world, **network):
+    make_private(world, **network)
     set_verdicts(world, ClaimStatus.INVALID)
     deal = await world.start(instalments=3, follow=False)
     await trio.sleep(60)
@@ -245,7 +245,7 @@ async def test_an_accepted_refusal_is_paid_and_the_job_continues_when_its_slot_i
 
 async def test_the_cooldown_covers_the_buyers_home_for_a_day_unless_the_owner_allows_it(autojump_clock):
     async with open_deals() as world:
-        await start_refused(world)
+        await start_refused(world, has_faucet=False)
         await restart_worker(world)
         node = world["worker"].node
         buyer = world["buyer"].me

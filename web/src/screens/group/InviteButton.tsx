@@ -15,7 +15,7 @@ import {
   Stack,
   toast,
 } from "../../ui";
-import type { Controls, Group, Invite } from "./group";
+import type { Controls, Invite } from "./group";
 
 const INVITE_PATH = "/v1/group/invite";
 const POLL_MS = 2000;
@@ -90,10 +90,7 @@ export function InviteButton({ controls: { group, reload } }: { controls: Contro
           setReplacing(false);
         }}
       >
-        <Stack gap={3}>
-          <p>Nobody can join with the old file afterwards. All enrolled members stay.</p>
-          <ClosingWarning group={group} />
-        </Stack>
+        <p>Nobody can join with the old file afterwards. All enrolled members stay.</p>
       </ConfirmDialog>
     </>
   );
@@ -142,15 +139,5 @@ function Steps({ invite }: { invite: Invite }) {
         <CodeBlock text={invite.fingerprint} label="Fingerprint" />
       </li>
     </ol>
-  );
-}
-
-/** Warns that replacing the invite also closes a network that is still open to everybody. */
-export function ClosingWarning({ group }: { group: Group }) {
-  if (group.membership?.closed) return null;
-  return (
-    <Notice tone="warn">
-      This also closes the network. Machines that have not enrolled, such as those on release 0.4.0, lose access.
-    </Notice>
   );
 }

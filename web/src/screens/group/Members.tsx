@@ -16,7 +16,6 @@ import {
 } from "../../ui";
 import { joinFacts } from "./format";
 import type { Controls, Group, Home } from "./group";
-import { ClosingWarning } from "./InviteButton";
 import { ProviderRow } from "./ProviderRow";
 import type { NetworkStatus, Provider } from "./status";
 import { Unavailable } from "./Unavailable";
@@ -109,7 +108,6 @@ export function Members({ network, controls }: { network: NetworkStatus; control
               has downloaded.
             </p>
             <p>The invite is replaced too. The other members stay, and whoever has yet to join needs the new file.</p>
-            <ClosingWarning group={group} />
           </Stack>
         </ConfirmDialog>
       )}

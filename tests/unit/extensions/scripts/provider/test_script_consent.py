@@ -64,13 +64,12 @@ def test_a_running_node_follows_consent_and_withdrawal_for_that_home_alone(group
     assert [path.stat().st_mode & 0o777 for path in consent_files(group)] == [0o600]
 
 
-@pytest.mark.parametrize(("network", "reason"), [({"is_open": True}, "network close"), ({"min_jurors": 1}, "jury")])
-def test_consent_needs_a_closed_list_and_work_without_a_jury(tmp_path, network, reason):
-    group = ScriptGroup(tmp_path, **network)
+def test_consent_needs_a_network_that_allows_work_without_a_jury(tmp_path):
+    group = ScriptGroup(tmp_path, min_jurors=1)
     laptop = group.enrol("laptop")
     group.grants().allow(group.entry("laptop"))
     assert not accepts(group.running_consent(), *laptop)
-    assert reason in group.running_consent().why_refused(laptop[0])
+    assert "jury" in group.running_consent().why_refused(laptop[0])
 
 
 def test_a_public_network_runs_no_scripts(group):
