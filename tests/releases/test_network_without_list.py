@@ -49,7 +49,7 @@ def names(founder):
 def test_a_friend_enrols_at_its_next_command_and_keeps_its_money(founder, tmp_path):
     friend = tmp_path / "friend"
     assert Display.of_home(friend).policy.is_group
-    with founder.running():
+    with founder.folder.locked(), founder.running():
         assert names(founder) == ["home"]
         balance = output(friend, "wallet", "balance")
     assert names(founder) == ["home", "friend"]
@@ -58,7 +58,7 @@ def test_a_friend_enrols_at_its_next_command_and_keeps_its_money(founder, tmp_pa
 
 def test_the_old_invite_admits_newcomers_until_it_is_replaced(founder, tmp_path):
     join = ("network", "join", str(tmp_path / "old.invite"))
-    with founder.running():
+    with founder.folder.locked(), founder.running():
         assert output(tmp_path / "ann", *join)["home_name"] == "ann"
         assert output(founder.home, "network", "replace-invite")["homes"] == ["home", "ann"]
         assert "no longer accepts this invite" in in_process(tmp_path / "eve", *join).stderr
