@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from ..protocol.contract.accounts import Contract
 from ..protocol.errors import CauseCode
-from ..protocol.messages.trade import Reason
+from ..protocol.messages.trade import PRICE_REASONS
 from ..scheduler.buyer.log.blocker import BlockerCause
 from ..scheduler.buyer.log.phases import JobPhase
 from .world.market_job import MarketJob
@@ -40,4 +40,5 @@ def _has_asked_its_user(record: MarketJob) -> bool:
 def is_out_of_money(record: MarketJob) -> bool:
     """Return whether the job stopped at its spending limit, or found no node to finish it within that limit."""
     codes = () if record.result is None else record.result.cause_codes
-    return "paused" in record.stages or CauseCode.SPENDING_LIMIT in codes or Reason.PRICE.name in codes
+    limit_codes = {CauseCode.SPENDING_LIMIT, *(reason.name for reason in PRICE_REASONS)}
+    return "paused" in record.stages or not limit_codes.isdisjoint(codes)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ..protocol.errors import CauseCode
-from ..protocol.messages.trade import Reason
+from ..protocol.messages.trade import BUSY_REASONS, MEMORY_REASONS, PRICE_REASONS, Reason
 from ..scheduler.buyer.log.blocker import BlockerCause
 from ..scheduler.buyer.log.phases import JobPhase
 from .invariants import Auditor
@@ -35,12 +35,12 @@ UNEXPLAINED = "unexplained"
 CAUSES = {
     CauseCode.EVICTED: "it was evicted, and no other worker took it",
     CauseCode.NO_PROVIDER: "no provider was reachable",
-    Reason.BUSY.name: "the providers were busy",
+    **{reason.name: "the providers were busy" for reason in BUSY_REASONS},
     Reason.ROLL.name: "too few jurors were online",
-    Reason.PRICE.name: "the remaining providers cost more than its limit",
+    **{reason.name: "the remaining providers cost more than its limit" for reason in PRICE_REASONS},
     CauseCode.SPENDING_LIMIT: "the remaining providers cost more than its limit",
     Reason.DISK.name: "the providers' disks were full",
-    Reason.MEMORY.name: "other programs held the providers' memory",
+    **{reason.name: "other programs held the providers' memory" for reason in MEMORY_REASONS},
     CauseCode.NO_CHAIN: "the founder was off",
     CauseCode.WORKER_LEFT: "its worker left, and no other took the job",
     Reason.DRAINING.name: "the providers were paused or out of order",

@@ -119,7 +119,7 @@ def _timed_out_at_worker(job_log: JobLog) -> bool:
 
 
 def _causes(job_log: JobLog) -> tuple[Cause, ...]:
-    declines = [(decline, decline_text(decline.reason_name, decline.hint)) for decline in job_log.declines.values()]
+    declines = [(decline, decline_text(decline.reason_name)) for decline in job_log.declines.values()]
     counts = Counter((decline.reason, text) for decline, text in declines).most_common()
     hints = {(decline.reason, text): decline.hint for decline, text in declines}
     return tuple(Cause(count, reason, hints[reason, text], text.buyer, text.label) for (reason, text), count in counts)

@@ -8,6 +8,7 @@ from typing import Protocol
 
 from ...protocol.messages.members import Voucher
 from ...protocol.messages.scripts import ListedFile
+from ...protocol.messages.trade import Decline
 from ...protocol.order import ScriptOrder
 from ...protocol.ports.machine import Blobs
 from ...protocol.scripts import FileEntry, Manifest, ScriptExit, ScriptResult
@@ -22,10 +23,10 @@ class ScriptConsent(Protocol):
     def time_limit_s(self) -> int:
         """The owner's cap on a script's running time."""
 
-    def why_refused(self, buyer: NodeId) -> str:
-        """Return why this node runs no script of `buyer`, by the member list, or an empty string.
+    def why_refused(self, buyer: NodeId) -> Decline | None:
+        """Return why this node runs no script of `buyer`, by the member list, or None.
 
-        The buyer reads the text, so it says what the owner can do.
+        The buyer reads the hint, so it says what the owner can do.
         """
 
     def is_vouched(self, buyer: NodeId, voucher: Voucher | None) -> bool:

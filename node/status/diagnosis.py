@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
 from ...protocol.contract.draw import JURORS_MIN, majority
-from ...protocol.messages.trade import Reason
+from ...protocol.messages.trade import BUSY_REASONS, Reason
 from ...protocol.units import format_cyx, format_sol
 from ...scheduler.contract.decline_text import MORE_STAKE, decline_text
 from ...scheduler.worker.bidding.bid_log import BidOutcome
@@ -220,11 +220,11 @@ def _market_findings(facts: NodeFacts) -> Iterator[Diagnosis]:
     since_last_win = recent[max((index + 1 for index, bid in enumerate(recent) if bid.outcome == "won"), default=0) :]
     if outbid := [bid for bid in since_last_win if bid.outcome == "outbid"]:
         yield _outbid(outbid, facts)
-    declined = [bid for bid in since_last_win if bid.reason not in (None, Reason.BUSY, Reason.DRAINING)]
+    declined = [bid for bid in since_last_win if bid.reason not in (None, *BUSY_REASONS, Reason.DRAINING)]
     for reason, count in Counter(bid.reason for bid in declined).most_common(3):
         assert reason is not None
         hint = next(bid.hint for bid in reversed(declined) if bid.reason is reason)
-        fix = decline_text(reason.name, hint).owner.format(name=facts.name)
+        fix = decline_text(reason.name).owner.format(name=facts.name)
         fix += _min_jurors_advice(facts.min_jurors) if reason is Reason.ROLL else ""
         yield Diagnosis(
             f"declined_{reason.name.lower()}",

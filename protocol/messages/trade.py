@@ -9,11 +9,13 @@ become busy declines the award.
 
 from __future__ import annotations
 
-from enum import Enum, IntEnum, auto, unique
+from dataclasses import dataclass
+from enum import IntEnum, unique
 from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, UnsetType
 
+from ..causes import shortened
 from ..limits.compute import GPUS_MAX
 from ..limits.shared import SLOT_MS, SLOT_MS_MIN
 from ..limits.trade import (
@@ -26,7 +28,7 @@ from ..limits.trade import (
     UNITS_MAX,
 )
 from ..units import Bytes32, JobKind
-from .fields import Addresses, Amount, Count, JobMessage, Message, Sig, UInt53, Word
+from .fields import COUNT_MAX, Addresses, Amount, Count, JobMessage, Message, Sig, UInt53, Word
 
 Number = Annotated[int, Meta(ge=1, le=2**53)]
 Units = Annotated[int, Meta(ge=1, le=UNITS_MAX)]
@@ -89,55 +91,71 @@ class Announce(Message, frozen=True):
 
 @unique
 class Reason(IntEnum):
-    """Why a node declines to bid, or declines an award."""
+    """Why a node declines to bid, or declines an award. Job logs store these names, so a name never changes."""
 
     BUSY = 1
     PRICE = 2
     MEMORY = 3
     REGION = 4
     STAKE = 5
-    DRAINING = 6
-    MODEL = 7
+    DRAINING = 6  # it is paused, shutting down or out of order
+    MODEL = 7  # it cannot download the weights from their hub
     DISK = 8
     PURSE = 9  # the buyer's escrow balance does not cover the price
     FEE = 10  # the jurors' fee, memory or judging time would put the worker's deposit at risk
     ROLL = 11  # too few live jurors could verify the job
-    SLOW = 12  # the node, its uplink or the buyer's data is too slow
+    SLOW = 12  # the trial was too slow
     ORDER = 13  # the order differs from its announcement, or cannot be computed or verified
     CHAIN = 14
     DEVICE = 15
     GPUS = 16  # it cannot lease as many equal slots as the job has ranks
     GATED = 17  # it cannot download the order's gated weights, and could take the job if they were uploaded
-    CONSENT = 18  # its owner does not allow this script job, or the machine lacks the sandbox for it
+    CONSENT = 18  # it cannot run this script, for example without a sandbox
+    STAKE_IN_USE = 19  # a slot is free, but the deposits of other jobs hold the stake
+    JUROR_FEES = 20  # the price is within the limit, but not together with the jurors' fees
+    BID_EXPIRED = 21  # its price has risen since the bid
+    RULE_DECLINED = 22  # its price rule has given no price
+    RULE_FAILED = 23
+    GPU_MEMORY = 24
+    NO_DATA = 25  # it could not download the buyer's data
+    SLOW_UPLINK = 26
+    JOB_TOO_LONG = 27
+    JOB_KIND = 28
+    DOWNLOAD_LIMIT = 29  # it has reached its daily limit for unpaid downloads
+    IGNORED_BUYER = 30  # the buyer's earlier awards never started
+    REFUSED_CLAIM = 31  # jurors have recently refused its claim for this buyer
+    SCRIPTS_NOT_ALLOWED = 32
+    SCRIPT_TIME_LIMIT = 33
+    UNFETCHED_RESULTS = 34  # results that their buyers have not fetched fill its disk
 
 
-class DeclineCause(Enum):
-    """Tells apart the declines that share a `Reason`. Protocol 3 has no field for it; see `phrases.hints`."""
-
-    NO_DATA = auto()
-    SLOW_UPLINK = auto()
-    JOB_TOO_LONG = auto()
-    JUROR_FEES = auto()
-    BID_EXPIRED = auto()
-    RULE_DECLINED = auto()
-    RULE_FAILED = auto()
-    GPU_MEMORY = auto()
-    JOB_KIND = auto()
-    IGNORED_BUYER = auto()
-    REFUSED_CLAIM = auto()
-    DOWNLOAD_LIMIT = auto()
-    STAKE_LIMIT = auto()
-    OLD_RELEASE = auto()
-    SCRIPTS_NOT_ALLOWED = auto()
-    SCRIPT_TIME_LIMIT = auto()
-    UNFETCHED_RESULTS = auto()
+BUSY_REASONS = frozenset({Reason.BUSY, Reason.STAKE_IN_USE})
+"""Other jobs are in the way, so the node bids again when they end."""
+PRICE_REASONS = frozenset(
+    {Reason.PRICE, Reason.JUROR_FEES, Reason.BID_EXPIRED, Reason.RULE_DECLINED, Reason.RULE_FAILED}
+)
+"""The node could do the job, but not at this price."""
+MEMORY_REASONS = frozenset({Reason.MEMORY, Reason.GPU_MEMORY})
 
 
-class NoBid(JobMessage, frozen=True):
-    """Tells the buyer why a node does not bid. A node gossips it once per job."""
+class NoBid(JobMessage, frozen=True, omit_defaults=True):
+    """Tells the buyer why a node does not bid, or does not take its award."""
 
     reason: Reason
-    hint: Annotated[str, Meta(max_length=HINT_MAX_CHARS)]
+    hint: Annotated[str, Meta(max_length=HINT_MAX_CHARS)]  # The details for a person. Code never reads them.
+    wait_s: Count = 0  # when the node expects to be free; 0 if that is soon or unknown
+
+
+@dataclass(frozen=True, slots=True)
+class Decline:
+    """The content of a `NoBid`, for code that does not know the job."""
+
+    reason: Reason
+    hint: str
+    wait_s: int = 0
+
+    def for_job(self, job: bytes) -> NoBid:
+        return NoBid(job, self.reason, shortened(self.hint, HINT_MAX_CHARS), min(COUNT_MAX, self.wait_s))
 
 
 class Bid(JobMessage, frozen=True):

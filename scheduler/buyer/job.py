@@ -34,10 +34,10 @@ def timeout_error(message: str, fix: str = "") -> LocalError:
 
 def lasting_decline_fix(job_log: JobLog) -> str:
     """Return the advice for the last decline of a job without a worker, or "" if a node was only unable for now."""
-    declines = [(event.reason_name, event.hint) for event in job_log.declines.values()]
-    if job_log.bound is not None or not declines or any(code in _PASSING_DECLINES for code, _ in declines):
+    codes = [event.reason_name for event in job_log.declines.values()]
+    if job_log.bound is not None or not codes or not _PASSING_DECLINES.isdisjoint(codes):
         return ""
-    return f"{decline_text(*declines[-1]).buyer}; or give a longer wait"
+    return f"{decline_text(codes[-1]).buyer}; or give a longer wait"
 
 
 @dataclass(slots=True)

@@ -19,7 +19,7 @@ from ...protocol.limits import job as limits
 from ...protocol.limits.deal import LATENESS_FACTOR
 from ...protocol.limits.trade import CHAIN_REREAD_S
 from ...protocol.messages.queue import QueueEntry
-from ...protocol.messages.trade import Reason
+from ...protocol.messages.trade import BUSY_REASONS, Reason
 from ...protocol.order import encode_order
 from ...protocol.problems import Problem
 from ...protocol.units import NodeId, format_cyx
@@ -465,4 +465,4 @@ class JobSeller:
 
 def _who_frees(reasons: Collection[Reason]) -> Actor | None:
     """Return "owner" if every busy node is paused, since time alone may not end that."""
-    return None if Reason.BUSY in reasons else "owner"
+    return "owner" if BUSY_REASONS.isdisjoint(reasons) else None

@@ -200,6 +200,6 @@ def _decline_code(leaving: Leaving) -> str:
 def _decline_problem(leaving: Leaving) -> Problem:
     """Return why a job ends that its only possible worker has closed in its queue."""
     decline_code = _decline_code(leaving)
-    fix = decline_text(decline_code, clipped(leaving.cause)).buyer if decline_code else "submit it again later"
+    fix = decline_text(decline_code).buyer if decline_code else "submit it again later"
     code = CauseCode.EVICTED if leaving.ending == "evicted" else decline_code or CauseCode.WORKER_LEFT
     return Problem.with_fix(f"its worker closed the job free of charge: {leaving.cause}", fix, code)

@@ -34,7 +34,7 @@ from ...protocol.limits.trade import (
     REFERENCE_MICRO_PER_S,
 )
 from ...protocol.messages.presence import Capability
-from ...protocol.messages.trade import Reason
+from ...protocol.messages.trade import PRICE_REASONS
 from ...protocol.order import SlotOrder
 from ...protocol.units import JobId, MicroCyx, NodeId, Precision, parse_id
 from ..peers.service import PresenceService
@@ -156,7 +156,7 @@ class Pricing:
         cheap_nodes = [
             node for node, offer in self.offers(request).items() if request.price_at(offer) <= quote.price_limit
         ]
-        if not quote.default_budget or len(cheap_nodes) > 1 or Reason.PRICE not in unsold.reasons.values():
+        if not quote.default_budget or len(cheap_nodes) > 1 or PRICE_REASONS.isdisjoint(unsold.reasons.values()):
             return None
         new_quote = self.quoted(Quote(request, MicroCyx(0), jury=quote.jury), but=cheap_nodes)
         if isinstance(request.order, SlotOrder):

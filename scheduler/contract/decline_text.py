@@ -6,14 +6,18 @@ The names of `Reason` are meant for programs. They appear in journals and JSON, 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
-from ...protocol.messages.trade import DeclineCause, Reason
-from ...protocol.phrases.hints import decline_cause
+from ...common.text import duration_text
+from ...protocol.messages.trade import NoBid, Reason
 
 PASSED_OVER = "PASSED OVER"  # The reason logged for an auction winner that did not start.
 NO_OWNER_ADVICE = "Only the buyer can change this."
 MORE_STAKE = "Run `cyxnode wallet stake AMOUNT --name {name}`, or raise --stake."
+_WHEN_FREE = "submit again when `cyxnode network status` shows a free node"
+_LOWER_RATE = "The buyer's budget is below this node's price. Lower --rate to bid for such jobs."
+_LESS_MEMORY = "lower the batch size, the model's size or --memory-mb"
+_NO_SCRIPT = "ask the node's owner, or use a job that is captured and verified"
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,17 +35,17 @@ class DeclineText:
 DECLINES: Mapping[Reason, DeclineText] = {
     Reason.BUSY: DeclineText(
         "busy",
-        "submit again when `cyxnode network status` shows a free node",
+        _WHEN_FREE,
         "More slots (--slots) let the node run more jobs at once.",
     ),
     Reason.PRICE: DeclineText(
         "too expensive",
         "raise --budget or --max-cost",
-        "The buyer's budget is below this node's price. Lower --rate to bid for such jobs.",
+        _LOWER_RATE,
     ),
     Reason.MEMORY: DeclineText(
         "short of memory",
-        "lower the batch size, the model's size or --memory-mb",
+        _LESS_MEMORY,
         "Close other programs, or raise --memory.",
     ),
     Reason.REGION: DeclineText(
@@ -105,81 +109,82 @@ DECLINES: Mapping[Reason, DeclineText] = {
     ),
     Reason.CONSENT: DeclineText(
         "not running this script",
-        "ask the node's owner, or use a job that is captured and verified",
+        _NO_SCRIPT,
         "If this node should run such scripts, remove that cause. `cyxnode doctor` checks its sandbox.",
     ),
+    Reason.STAKE_IN_USE: DeclineText("busy", _WHEN_FREE, MORE_STAKE),
+    Reason.JUROR_FEES: DeclineText("too expensive", "raise --max-cost or --budget", _LOWER_RATE),
+    Reason.BID_EXPIRED: DeclineText("too expensive", "submit again", "Its price rose after the bid."),
+    Reason.RULE_DECLINED: DeclineText(
+        "declining by their price rule",
+        "submit again later, or ask the node's owner",
+        "The function in --price-rule returned None.",
+    ),
+    Reason.RULE_FAILED: DeclineText(
+        "with a broken price rule",
+        "ask the node's owner to correct the price rule",
+        "The node's log names the error in the file of --price-rule.",
+    ),
+    Reason.GPU_MEMORY: DeclineText("short of memory", _LESS_MEMORY, "Close other programs that use the GPU."),
+    Reason.NO_DATA: DeclineText(
+        "unable to download the data",
+        "keep this machine online, check it with `cyxnode doctor`, or send less data",
+        "The buyer's connection failed or is too slow. If all buyers fail, run `cyxnode doctor`.",
+    ),
+    Reason.SLOW_UPLINK: DeclineText(
+        "too slow",
+        "train fewer weights (as with LoRA), or save fewer checkpoints",
+        "If the uplink is faster than the node assumes, set --uplink.",
+    ),
+    Reason.JOB_TOO_LONG: DeclineText(
+        "too slow", "make the job smaller, or wait for a faster node", "The job needs faster hardware."
+    ),
+    Reason.JOB_KIND: DeclineText(
+        "without the model",
+        "choose a model that `cyxnode market models` lists",
+        "Add the model with `cyxnode models add`.",
+    ),
+    Reason.DOWNLOAD_LIMIT: DeclineText(
+        "at the daily download limit",
+        "submit again in a few hours, or choose a model that the node already has",
+        "Downloads that led to no contract have used up the allowance. It refills over a day.",
+    ),
+    Reason.IGNORED_BUYER: DeclineText("ignoring this buyer for a while", "submit again after that time"),
+    Reason.REFUSED_CLAIM: DeclineText(
+        "declining this buyer after a refused claim",
+        "submit again after that time or with --no-jury, or ask the node's owner for --allow-buyer",
+        "If you trust this buyer, restart the node with --allow-buyer and the buyer's id.",
+    ),
+    Reason.SCRIPTS_NOT_ALLOWED: DeclineText(
+        "not allowing your scripts",
+        _NO_SCRIPT,
+        "If you trust this member with your machine, run `cyxnode up --scripts-from HOME`.",
+    ),
+    Reason.SCRIPT_TIME_LIMIT: DeclineText(
+        "with a shorter time limit",
+        "lower --timeout, or ask the node's owner",
+        "To run longer scripts, raise --script-time-limit.",
+    ),
+    Reason.UNFETCHED_RESULTS: DeclineText(
+        "without room for another script",
+        "fetch or discard that result, or ask its buyer to, and submit again",
+        "Ask that buyer, or raise --max-disk. `cyxnode evict JOB` deletes a result for good.",
+    ),
 }
-CAUSE_TEXTS: Mapping[DeclineCause, Mapping[str, str]] = {
-    DeclineCause.NO_DATA: {
-        "label": "unable to download the data",
-        "buyer": "keep this machine online, check it with `cyxnode doctor`, or send less data",
-        "owner": "The buyer's connection failed or is too slow. If all buyers fail, run `cyxnode doctor`.",
-    },
-    DeclineCause.SLOW_UPLINK: {
-        "buyer": "train fewer weights (as with LoRA), or save fewer checkpoints",
-        "owner": "If the uplink is faster than the node assumes, set --uplink.",
-    },
-    DeclineCause.JOB_TOO_LONG: {
-        "buyer": "make the job smaller, or wait for a faster node",
-        "owner": "The job needs faster hardware.",
-    },
-    DeclineCause.JUROR_FEES: {"buyer": "raise --max-cost or --budget"},
-    DeclineCause.BID_EXPIRED: {"buyer": "submit again", "owner": "Its price rose after the bid."},
-    DeclineCause.RULE_DECLINED: {
-        "label": "declining by their price rule",
-        "buyer": "submit again later, or ask the node's owner",
-        "owner": "The function in --price-rule returned None.",
-    },
-    DeclineCause.RULE_FAILED: {
-        "label": "with a broken price rule",
-        "buyer": "ask the node's owner to correct the price rule",
-        "owner": "The node's log names the error in the file of --price-rule.",
-    },
-    DeclineCause.GPU_MEMORY: {"owner": "Close other programs that use the GPU."},
-    DeclineCause.JOB_KIND: {
-        "buyer": "choose a model that `cyxnode market models` lists",
-        "owner": "Add the model with `cyxnode models add`.",
-    },
-    DeclineCause.IGNORED_BUYER: {"label": "ignoring this buyer for a while", "buyer": "submit again after that time"},
-    DeclineCause.REFUSED_CLAIM: {
-        "label": "declining this buyer after a refused claim",
-        "buyer": "submit again after that time or with --no-jury, or ask the node's owner for --allow-buyer",
-        "owner": "If you trust this buyer, restart the node with --allow-buyer and the buyer's id.",
-    },
-    DeclineCause.DOWNLOAD_LIMIT: {
-        "label": "at the daily download limit",
-        "buyer": "submit again in a few hours, or choose a model that the node already has",
-        "owner": "Downloads that led to no contract have used up the allowance. It refills over a day.",
-    },
-    DeclineCause.STAKE_LIMIT: {"owner": MORE_STAKE},
-    DeclineCause.OLD_RELEASE: {"label": "on an old release", "buyer": "ask the node's owner to update cyxnode"},
-    DeclineCause.SCRIPTS_NOT_ALLOWED: {
-        "label": "not allowing your scripts",
-        "owner": "If you trust this member with your machine, run `cyxnode up --scripts-from HOME`.",
-    },
-    DeclineCause.SCRIPT_TIME_LIMIT: {
-        "label": "with a shorter time limit",
-        "buyer": "lower --timeout, or ask the node's owner",
-        "owner": "To run longer scripts, raise --script-time-limit.",
-    },
-    DeclineCause.UNFETCHED_RESULTS: {
-        "label": "without room for another script",
-        "buyer": "fetch or discard that result, or ask its buyer to, and submit again",
-        "owner": "Ask that buyer, or raise --max-disk. `cyxnode evict JOB` deletes a result for good.",
-    },
-}
-"""The texts that a cause replaces in those of its reason."""
 SILENT_WINNER = DeclineText("silent after the award", "check your connection with `cyxnode doctor`, and submit again")
 UNKNOWN = DeclineText("declining", "ask the node's owner what `cyxnode status` says")
 
 
-def decline_text(code: str, hint: str = "") -> DeclineText:
-    """Return the explanation for the name of a Reason. Unknown names from other releases get a generic one."""
+def decline_text(code: str) -> DeclineText:
+    """Return the explanation for the name of a Reason. A stored job log may have other names."""
     if code not in Reason.__members__:
         return SILENT_WINNER if code == PASSED_OVER else UNKNOWN
-    reason = Reason[code]
-    cause = decline_cause(reason, hint)
-    return DECLINES[reason] if cause is None else replace(DECLINES[reason], **CAUSE_TEXTS[cause])
+    return DECLINES[Reason[code]]
+
+
+def decline_detail(decline: NoBid) -> str:
+    """Return a node's own words for a decline, with the wait that it expects."""
+    return decline.hint + (f", for about {duration_text(decline.wait_s)}" if decline.wait_s else "")
 
 
 def counted(count: int, label: str) -> str:

@@ -10,7 +10,7 @@ from typing import Protocol
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.evidence.ranking import AwardAudit
-from ...protocol.messages.trade import Announce
+from ...protocol.messages.trade import Announce, Decline
 from ...protocol.order import AnyOrder
 from ...protocol.ports.compute import Models, Order, WorkSession
 from ...protocol.slots import DeviceSlot
@@ -60,8 +60,8 @@ class Admission(Protocol):
 class KindService(Protocol):
     """Runs the jobs of one kind in place of the `Compute` port. The worker queues and claims them like any other."""
 
-    def why_declined(self, buyer: NodeId, announce: Announce) -> str:
-        """Return why the node does not bid for a job, or an empty string."""
+    def why_declined(self, buyer: NodeId, announce: Announce) -> Decline | None:
+        """Return why the node does not bid for a job, or None."""
 
     def admission(self, award: AwardAudit) -> Admission: ...
 

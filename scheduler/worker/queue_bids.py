@@ -21,7 +21,7 @@ from ...protocol.job_kinds import traits
 from ...protocol.limits import trade as limits
 from ...protocol.messages.fields import COUNT_MAX
 from ...protocol.messages.queue import QueueBid
-from ...protocol.messages.trade import Announce, Bid, NoBid, Reason
+from ...protocol.messages.trade import PRICE_REASONS, Announce, Bid, NoBid, Reason
 from ...protocol.slots import DeviceSlot
 from ...protocol.units import JobId, NodeId
 from ..wire.protocols import QUEUE_BID
@@ -114,7 +114,7 @@ class QueueBidder:
         if not responses:
             raise Unfit(Reason.PURSE, "the escrow account no longer exists on the chain")
         # The bid has fixed the price, even if this node has measured a lower speed since.
-        if isinstance(responses[0], NoBid) and responses[0].reason != Reason.PRICE:
+        if isinstance(responses[0], NoBid) and responses[0].reason not in PRICE_REASONS:
             raise Unfit(responses[0].reason, responses[0].hint)
         if hint := self._why_full(buyer, award.announce):
             raise Unfit(Reason.BUSY, hint)

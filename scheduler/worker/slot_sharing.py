@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from ...protocol.contract.pools import precision_of
 from ...protocol.job_kinds import traits
 from ...protocol.limits.conversation import STATED_WAIT_MIN_MS
+from ...protocol.messages.trade import Decline, Reason
 from ...protocol.order import AnswerOrder
-from ...protocol.phrases.hints import with_wait
 from ...protocol.pool_ids import model_pool
 from ...protocol.slots import DeviceSlot, JobDemand, main_slot
 from .queue.queue import JobQueue
@@ -48,8 +48,8 @@ class SlotSharing:
                 memory_mb += max(lease.memory_mb, run.contract.terms.memory_mb)
         return JobDemand(memory_mb, is_starting, self.queue.is_waiting_for_memory)
 
-    def obstacle(self, pool: bytes) -> str:
-        """Return why jobs or jurors keep a model from responding now, or an empty string if they do not."""
+    def obstacle(self, pool: bytes) -> Decline | None:
+        """Return why jobs or jurors keep a model from responding now, or None if they do not."""
         leases = self.queue.leases
         slot = main_slot(self.queue.slots())
         device = "GPU" if slot.kind == "cuda" else "CPU"
@@ -57,9 +57,10 @@ class SlotSharing:
         runs = [self.listing.runs[job] for job in jobs if job in self.listing.runs]
         # A trial runs alone, because it measures the job's speed and memory.
         if len(runs) < len(jobs) or (not jobs and slot.name in leases.reserved):
-            return f"another job is starting on the {device}"
+            return Decline(Reason.BUSY, f"another job is starting on the {device}")
         if not runs:
-            return "" if self.model_fits(pool, None) else f"the {device} is in use for a verification"
+            is_verifying = not self.model_fits(pool, None)
+            return Decline(Reason.BUSY, f"the {device} is in use for a verification") if is_verifying else None
         # Another model could evict that of a batch of completions between two of its sessions.
         orders = [run.progress.order for run in runs]
         has_other_model = any(isinstance(order, AnswerOrder) and model_pool(order.model) != pool for order in orders)
@@ -70,12 +71,11 @@ class SlotSharing:
             work = "a training" if traits(orders[0].kind).has_weights else "another job"
             cause = f"{work} is using the {device}, and the model does not fit beside it"
         else:
-            return ""
-        wait_ms = self._wait_ms(pool, slot)
-        return cause if wait_ms is None else with_wait(cause, wait_ms)
+            return None
+        return Decline(Reason.BUSY, cause, self._wait_s(pool, slot))
 
-    def _wait_ms(self, pool: bytes, slot: DeviceSlot) -> int | None:
-        """Return the time until the slot is free or runs a job that leaves room, or None if it is short or unknown."""
+    def _wait_s(self, pool: bytes, slot: DeviceSlot) -> int:
+        """Return the time until the slot is free or runs a job that leaves room, or 0 if it is short or unknown."""
         end = self.listing.free_time(slot)
         for job, turn in sorted(self.listing.expected_turns().items(), key=lambda item: item[1].start):
             if slot.name not in turn.slots:
@@ -85,4 +85,4 @@ class SlotSharing:
                 break
             end = turn.end
         wait_ms = end.at_ms - self.listing.wire.clock.unix_ms()
-        return wait_ms if end.is_known and wait_ms >= STATED_WAIT_MIN_MS else None
+        return -(-wait_ms // 1_000) if end.is_known and wait_ms >= STATED_WAIT_MIN_MS else 0

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from ....protocol.members.greeting import is_valid_voucher
 from ....protocol.messages.members import Voucher
+from ....protocol.messages.trade import Decline, Reason
 from ....protocol.units import NodeId
 from .grants import ScriptGrants
 
@@ -28,24 +29,26 @@ class OwnerConsent:
     def time_limit_s(self) -> int:
         return self.read_time_limit_s()
 
-    def why_refused(self, buyer: NodeId) -> str:
+    def why_refused(self, buyer: NodeId) -> Decline | None:
         grants = self.grants
         if grants is None:
-            return NO_MEMBER_LIST
+            return Decline(Reason.CONSENT, NO_MEMBER_LIST)
         if obstacle := self.obstacle or grants.network_obstacle:
-            return obstacle
+            return Decline(Reason.CONSENT, obstacle)
         name = grants.roster.home_of(buyer)
         home = next((home for home in grants.homes if home.name == name), None)
         if home is None:
-            return "it runs scripts only for homes on the member list, and does not know the buyer's"
+            hint = "it runs scripts only for homes on the member list, and does not know the buyer's"
+            return Decline(Reason.CONSENT, hint)
         if grants.is_allowed(home):
-            return ""
+            return None
         refusal = "its owner has not allowed your scripts, and can do so with `cyxnode up {}`"
         option = f"--scripts-from {shlex.quote(home.name)}"
         if grants.folder.name != _DEFAULT_IDENTITY:
             option = f"--name NAME {option}"  # Peers never see the name of an identity.
         text = refusal.format(option)
-        return text if len(text) <= REFUSAL_MAX_CHARS else refusal.format("--scripts-from HOME")
+        hint = text if len(text) <= REFUSAL_MAX_CHARS else refusal.format("--scripts-from HOME")
+        return Decline(Reason.SCRIPTS_NOT_ALLOWED, hint)
 
     def is_vouched(self, buyer: NodeId, voucher: Voucher | None) -> bool:
         """Check the voucher itself, since the founder signs the list and could add any key to an allowed home."""

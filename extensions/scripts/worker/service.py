@@ -17,7 +17,7 @@ from ....protocol.evidence.ranking import AwardAudit
 from ....protocol.limits import scripts as limits
 from ....protocol.limits.deal import SHORTAGE_BACKOFF_S
 from ....protocol.limits.shared import MICRO
-from ....protocol.messages.trade import Announce
+from ....protocol.messages.trade import Announce, Decline, Reason
 from ....protocol.order import ScriptOrder, decode_order
 from ....protocol.ports.compute import BatchDone, Order, WorkSession
 from ....protocol.scripts import ScriptExit
@@ -74,22 +74,26 @@ class ScriptService:
             if job not in self._open_jobs:
                 self.party.nursery.start_soon(supervised, job, self._clear_away, job)
 
-    def why_declined(self, buyer: NodeId, announce: Announce) -> str:
-        """Return why this node does not bid for a script, or an empty string.
+    def why_declined(self, buyer: NodeId, announce: Announce) -> Decline | None:
+        """Return why this node does not bid for a script, or None.
 
         A job with the default time limit accepts a lower one, since its buyer has not said how long it needs.
         """
         consent = self.consent
         if not self.party.policy.runs_scripts:
-            return "scripts run only on a network with a closed member list"
+            return Decline(Reason.CONSENT, "scripts run only on a network with a closed member list")
         if announce.min_jury:
-            return "no juror can verify a script"
-        if refusal := consent.why_refused(buyer) or self.sandbox.obstacle:
+            return Decline(Reason.CONSENT, "no juror can verify a script")
+        if refusal := consent.why_refused(buyer):
             return refusal
+        if obstacle := self.sandbox.obstacle:
+            return Decline(Reason.CONSENT, obstacle)
         if consent.time_limit_s < announce.units != limits.TIME_LIMIT_DEFAULT_S:
-            return f"its owner limits a script to {duration_text(consent.time_limit_s)}"
+            limit = duration_text(consent.time_limit_s)
+            return Decline(Reason.SCRIPT_TIME_LIMIT, f"its owner limits a script to {limit}")
         needed_mb = disk_mb(announce.kind, announce.data_mb, 0, announce.units)
-        return self.delivery.why_no_room(MICRO * needed_mb, MICRO * announce.data_mb)
+        shortage = self.delivery.why_no_room(MICRO * needed_mb, MICRO * announce.data_mb)
+        return Decline(Reason.UNFETCHED_RESULTS, shortage) if shortage else None
 
     def admission(self, award: AwardAudit) -> ScriptAdmission:
         return ScriptAdmission(award, self.consent, self.sandbox, self.context, self.watch)

@@ -145,8 +145,10 @@ class ScriptSession:
         stored = self._stored
         consent = self.consent
         buyer = NodeId(self.records.of(self.job).requester)
-        if refusal := consent.why_refused(buyer) or ("" if consent.is_vouched(buyer, stored.voucher) else NO_VOUCHER):
-            raise RemoteError(refusal)
+        if refusal := consent.why_refused(buyer):
+            raise RemoteError(refusal.hint)
+        if not consent.is_vouched(buyer, stored.voucher):
+            raise RemoteError(NO_VOUCHER)
         time_limit_s = min(self.order.time_limit_s, consent.time_limit_s)
         if time_limit_s < self.order.time_limit_s and not stored.starts:
             self.sandbox.note(self.job, f"this node's owner limits a script to {duration_text(time_limit_s)}")

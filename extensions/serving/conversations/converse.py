@@ -36,8 +36,8 @@ async def converse(
         quote = await buyer.priced(request)
         outcome = await run.sell(replace(quote, model_nodes=frozenset(buyer.offers(request)), is_standby=is_standby))
         if isinstance(outcome, Unsold):
-            if outcome.busy_hints:
-                raise busy_error(request.model, outcome.busy_hints, buyer.party.wire.clock.unix_ms())
+            if outcome.long_waits:
+                raise busy_error(request.model, outcome.long_waits, buyer.party.wire.clock.unix_ms())
             raise LocalError(f"no worker accepted the job: {outcome.cause}", field="model", fix=outcome.fix)
         run.recorder.emit(Kept("order", encode_order(order)))  # for the receipts of its answers
         conversation = open_conversation(chain, outcome, order)

@@ -56,9 +56,9 @@ from ....protocol.evidence.ranking import asked, slow_download_ms, slow_upload_m
 from ....protocol.limits import trade as limits
 from ....protocol.limits.job import BUSY_AUCTION_S, QUEUE_BIDS_WINDOW_S
 from ....protocol.messages.queue import QueueBid
-from ....protocol.messages.trade import Bid, NoBid, Reason
+from ....protocol.messages.trade import BUSY_REASONS, Bid, NoBid, Reason
 from ....protocol.units import JobId, NodeId
-from ...contract.decline_text import PASSED_OVER, decline_text
+from ...contract.decline_text import PASSED_OVER, decline_detail, decline_text
 from ...contract.events import Declined, Reached, clipped
 from .awards import build_award, longest_upload_ms, start_within_ms
 from .bids import READ_TIMEOUT_MS, RECHECK_INTERVAL_MS, BidBook, BidEntry
@@ -248,7 +248,7 @@ class Auction:
             entry is not None
             and entry.is_passed_over
             and not entry.timed_out
-            and self.reasons.get(node) == Reason.BUSY.name
+            and self.reasons.get(node) in {reason.name for reason in BUSY_REASONS}
         )
         return declined_as_busy and self.announced > self._declined_at.get(node, self.announced)
 
@@ -263,10 +263,10 @@ class Auction:
         if bidder is None or not bidder.due_ms:
             self.bidders.remove(node)
             if self._record_reason(node, reason):
-                self._effects.append(Declined(node, reason, clipped(decline.hint)))
+                self._effects.append(Declined(node, reason, clipped(decline_detail(decline))))
         elif not bidder.is_passed_over:
             self._declined_at[node] = self.announced
-            self._pass_over(bidder, f"it declined: {decline.hint or decline_text(reason).label}", reason)
+            self._pass_over(bidder, f"it declined: {decline_detail(decline) or decline_text(reason).label}", reason)
 
     def on_other_award(self, worker: NodeId, now_ms: int) -> None:
         """Record that a node has won another job. Its own award waits briefly, since it will probably withdraw.
@@ -430,7 +430,7 @@ class Auction:
         The full timeout applies if a bid may become viable later, because its node is only ignored for now or its stake
         is in use.
         """
-        if self._busy_hints() and self.model_nodes <= self.declines.keys():
+        if self._long_waits() and self.model_nodes <= self.declines.keys():
             return self.opened_ms
         if self.is_patient and any(decline.reason in QUEUEING_REASONS for decline in self.declines.values()):
             return self.opened_ms + int(1_000 * BUSY_AUCTION_S)
@@ -443,11 +443,11 @@ class Auction:
         declines = self.declines | dict.fromkeys(excluded & bids.keys(), NoBid(self.bidders.job, Reason.ORDER, ""))
         return self.opened_ms + int(1_000 * bid_timeout_s(declines, self.invited))
 
-    def _busy_hints(self) -> tuple[str, ...]:
+    def _long_waits(self) -> tuple[NoBid, ...]:
         """Return why the model's nodes are busy for long, or nothing if one of them may bid soon."""
         declines = [decline for node, decline in self.declines.items() if node in self.model_nodes]
         waits = [decline for decline in declines if decline.reason in QUEUEING_REASONS | TEMPORARY_REASONS]
-        return tuple(decline.hint for decline in waits) if all(map(is_long_wait, waits)) else ()
+        return tuple(waits) if all(map(is_long_wait, waits)) else ()
 
     def _close_bidding_if_due(self, now_ms: int) -> None:
         awaited = self.invited - self.judge_only_nodes
@@ -522,7 +522,7 @@ class Auction:
         has_bid = not sellers.only.isdisjoint(bids) if sellers.only else bool(bids)
         if not is_cancelled and (self.awarded or not (self.reasons or has_bid)):
             codes.append(CauseCode.NO_RESPONSE)
-        return Unsold(cause, declined, fix, self._is_overtaken, self._busy_hints(), tuple(codes))
+        return Unsold(cause, declined, fix, self._is_overtaken, self._long_waits(), tuple(codes))
 
 
 def initial_invitees(job: JobId, registry: JurorRegistry, slot: int) -> frozenset[NodeId]:

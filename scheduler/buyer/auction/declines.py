@@ -9,11 +9,11 @@ from ....protocol.causes import shortened
 from ....protocol.errors import with_fix
 from ....protocol.limits.shared import TEXT_MAX_CHARS
 from ....protocol.limits.trade import DECLINED_AFTER_S, DECLINED_FOR_NOW_AFTER_S, UNSOLD_AFTER_S
-from ....protocol.messages.trade import NoBid, Reason
+from ....protocol.messages.trade import BUSY_REASONS, NoBid, Reason
 from ....protocol.units import NodeId
-from ...contract.decline_text import PASSED_OVER, DeclineText, counted, decline_text
+from ...contract.decline_text import PASSED_OVER, DeclineText, counted, decline_detail, decline_text
 
-QUEUEING_REASONS = frozenset({Reason.BUSY, Reason.DRAINING})
+QUEUEING_REASONS = BUSY_REASONS | {Reason.DRAINING}
 TEMPORARY_REASONS = frozenset({Reason.STAKE, Reason.PURSE, Reason.ROLL, Reason.CHAIN})
 HINTS_SHOWN_MAX = 2
 HINT_MIN_CHARS = 40
@@ -48,8 +48,8 @@ def why_unsold(
     for node, reason in reasons.items():
         label = reason
         if reason in Reason.__members__ or reason == PASSED_OVER:
-            hint = declines[node].hint if node in declines else ""
-            text = decline_text(reason, hint)
+            hint = decline_detail(declines[node]) if node in declines else ""
+            text = decline_text(reason)
             label = text.label
             if hint or label not in examples:
                 examples[label] = text, hint

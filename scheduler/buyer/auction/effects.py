@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from ....protocol.contract.accounts import Contract, Terms
 from ....protocol.envelope.envelope import Signed
 from ....protocol.messages.queue import QueueBid
-from ....protocol.messages.trade import Bid, Reason
+from ....protocol.messages.trade import Bid, NoBid, Reason
 from ....protocol.problems import Problem
 from ....protocol.units import NodeId
 from ...contract.events import Declined, Reached
@@ -72,7 +72,7 @@ class Unsold:
     reasons: Mapping[NodeId, Reason] = field(default_factory=dict, compare=False)  # Each declining node's reason.
     fix: str = ""
     is_overtaken: bool = False  # So many later jobs have started that the chain no longer takes its number.
-    busy_hints: tuple[str, ...] = ()  # For a conversation, the hints of the nodes that are training or paused.
+    long_waits: tuple[NoBid, ...] = ()  # For a conversation, the declines of the nodes that are training or paused.
     cause_codes: tuple[str, ...] = field(default=(), compare=False)
 
     @property

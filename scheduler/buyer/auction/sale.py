@@ -381,7 +381,7 @@ class Sale:
             self.on_event(Reached("announced", "to all nodes in the job's pool"))
         elif not repetition & (repetition + 1):  # Report only repetitions 1, 3, 7, 15 and so on.
             declines = self._auction.declines.values()
-            labels = Counter(decline_text(Reason(decline.reason).name, decline.hint).label for decline in declines)
+            labels = Counter(decline_text(decline.reason.name).label for decline in declines)
             declined = "".join(f"; {counted(count, label)}" for label, count in labels.most_common(3))
             self.on_event(Reached("announced", f"{repetition + 1} times, to a growing set of nodes{declined}"))
 

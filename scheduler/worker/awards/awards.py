@@ -37,7 +37,7 @@ from ....protocol.evidence.ranking import AwardAudit, audit
 from ....protocol.job_kinds import pool_traits, traits
 from ....protocol.limits.trade import BID_MAX_BYTES, CHAIN_REREAD_S, JOBS_HEARD_MAX, START_RESEND_S, VOID_SLOTS
 from ....protocol.messages.deal import Started
-from ....protocol.messages.trade import Announce, Award, Bid, Reason
+from ....protocol.messages.trade import BUSY_REASONS, Announce, Award, Bid, Reason
 from ....protocol.ports.compute import ComputeMode, Order
 from ....protocol.units import JobId, base58
 from ...contract.market import MarketTopics
@@ -199,7 +199,7 @@ class AwardHandler:
         decline = bidder.decline_award(award.job, unfit.reason, unfit.hint)
         bidder.bid_log.answered(award.job, buyer, decline, bidder.party.wire.clock.unix_ms())
         await bidder.party.wire.publish(trade_topic(award.announce.pool), decline)
-        if unfit.reason == Reason.BUSY:
+        if unfit.reason in BUSY_REASONS:
             self._handled_awards.pop((award.job, None), None)
 
 

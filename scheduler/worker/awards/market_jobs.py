@@ -19,7 +19,7 @@ from ....protocol.evidence.ranking import AwardAudit, fetch_ms, slow_download_ms
 from ....protocol.job_kinds import traits
 from ....protocol.limits.data import DOWNLOAD_POLL_S
 from ....protocol.limits.trade import SLOW_UPLOADS_MAX
-from ....protocol.messages.trade import Announce, Bid, NoBid, Reason
+from ....protocol.messages.trade import BUSY_REASONS, MEMORY_REASONS, Announce, Bid, NoBid, Reason
 from ....protocol.ports.compute import ComputeMode, Order
 from ....protocol.units import JobId, JobKind, NodeId
 from ...contract.ignore_list import IgnoreList
@@ -33,7 +33,7 @@ from .awarded_job import AwardedJob
 from .order_fetch import NO_DATA, fetch_order
 from .unpaid_downloads import UnpaidDownloads
 
-LOCAL_REASONS = (Reason.BUSY, Reason.MEMORY, Reason.STAKE, Reason.DRAINING, Reason.DISK)
+LOCAL_REASONS = BUSY_REASONS | MEMORY_REASONS | {Reason.STAKE, Reason.DRAINING, Reason.DISK}
 """The reasons for declining an award that are not the buyer's fault."""
 
 
@@ -163,7 +163,7 @@ class MarketJobs:
         other_uploads = self.jobs.keys() - self.downloads.awards.keys() - {award.job}
         if sum(job not in self.leaser.active_leases for job in other_uploads) >= SLOW_UPLOADS_MAX:
             cause = f"your upload takes over {lease_s:.0f} s, and it already waits for {SLOW_UPLOADS_MAX} slow uploads"
-            raise Unfit(Reason.SLOW, f"{NO_DATA}: {cause}")
+            raise Unfit(Reason.NO_DATA, f"{NO_DATA}: {cause}")
         self.leaser.leave(award.job)
 
     async def _revalidate_bid(self, award: AwardAudit) -> None:
@@ -175,9 +175,9 @@ class MarketJobs:
         if response is None:
             raise Unfit(Reason.PURSE, "the escrow account no longer exists on the chain")
         if isinstance(response, NoBid):
-            raise Unfit(Reason(response.reason), response.hint)
+            raise Unfit(response.reason, response.hint)
         if response.price > award.bid.price:
-            raise Unfit(Reason.PRICE, "the bid has expired")
+            raise Unfit(Reason.BID_EXPIRED, "the bid has expired")
 
     def _now_ms(self) -> int:
         return self.party.wire.clock.monotonic_ms()

@@ -76,13 +76,13 @@ async def fetch_order(party: Party, data: DataService, job: AwardedJob, check_or
             )
         except (Refusal, TransientError) as error:
             # A cancellation, a crash or a broken connection is not cheating.
-            raise Unfit(Reason.SLOW, f"{NO_DATA}: {_describe_download_error(error)}") from None
+            raise Unfit(Reason.NO_DATA, f"{NO_DATA}: {_describe_download_error(error)}") from None
         except RemoteError as error:
             raise Unfit(Reason.ORDER, str(error), blamed=True) from None
         finally:
             buyer_source.reset(context_token)
     raise Unfit(
-        Reason.SLOW, f"{NO_DATA}: your upload of {announce.data_mb - announce.hub_mb} MB took over {timeout_s:.0f} s"
+        Reason.NO_DATA, f"{NO_DATA}: your upload of {announce.data_mb - announce.hub_mb} MB took over {timeout_s:.0f} s"
     )
 
 

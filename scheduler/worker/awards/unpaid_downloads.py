@@ -46,7 +46,7 @@ class UnpaidDownloads:
             raise Unfit(Reason.BUSY, f"this node already downloads weights for {len(self.awards)} jobs")
         if missing_bytes and self._allowance.is_exhausted:
             limit = f"{UNPAID_BYTES_PER_DAY // MB} MB a day"
-            raise Unfit(Reason.MODEL, f"this node has reached its limit for unpaid downloads, {limit}")
+            raise Unfit(Reason.DOWNLOAD_LIMIT, f"this node has reached its limit for unpaid downloads, {limit}")
         self.awards[award.job] = award
         token = on_received.set(partial(self._charge, award.job))
         try:

@@ -25,10 +25,9 @@ from ....protocol.envelope.gossip import trade_topic
 from ....protocol.evidence.ranking import asked
 from ....protocol.job_kinds import pool_traits, traits
 from ....protocol.limits import trade as limits
-from ....protocol.messages.trade import Announce, Bid, DeclineCause, NoBid, Reason
-from ....protocol.phrases.hints import decline_cause
+from ....protocol.messages.trade import BUSY_REASONS, Announce, Bid, NoBid, Reason
 from ....protocol.units import JobId, NodeId, base58
-from ...contract.decline_text import decline_text
+from ...contract.decline_text import decline_detail, decline_text
 from ...wire.party import Party
 from ...wire.supervision import supervised
 from .bid_log import BidLog
@@ -82,7 +81,7 @@ class Bidder:
         state = self.announces.setdefault(job, AnnounceState(self.now_ms()))
         if state.refused or state.busy_awards:  # gossip would drop an answer that equals an earlier one
             hint = shortened(f"{hint} (at award {state.busy_awards + 1})", limits.HINT_MAX_CHARS)
-        if reason == Reason.BUSY:
+        if reason in BUSY_REASONS:
             state.next_repetition = 1
             state.busy_awards += 1
         return NoBid(job=job, reason=reason, hint=hint)
@@ -177,15 +176,9 @@ class Bidder:
             return False
         else:
             state.refused = True
-            cause = response.hint
-            fix = decline_text(Reason(response.reason).name, cause).owner.format(name="NAME")
-            write_log = (
-                log.warning
-                if response.reason in OPERATOR_REASONS
-                or decline_cause(response.reason, cause) is DeclineCause.STAKE_LIMIT
-                else log.info
-            )
-            write_log("no bid", job=base58(job), peer=base58(buyer), cause=cause, fix=fix)
+            fix = decline_text(response.reason.name).owner.format(name="NAME")
+            write_log = log.warning if response.reason in (*OPERATOR_REASONS, Reason.STAKE_IN_USE) else log.info
+            write_log("no bid", job=base58(job), peer=base58(buyer), cause=decline_detail(response), fix=fix)
         return True
 
     def has_offered_queue(self, job: JobId) -> bool:

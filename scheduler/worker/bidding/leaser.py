@@ -12,7 +12,7 @@ from ....protocol.contract.pools import PROGRAM_POOLS, pools_for, precision_of, 
 from ....protocol.evidence.ranking import AwardAudit
 from ....protocol.job_kinds import kind_of_pool, traits
 from ....protocol.limits import trade as limits
-from ....protocol.messages.trade import Announce
+from ....protocol.messages.trade import Announce, Decline, Reason
 from ....protocol.ports.compute import Compute
 from ....protocol.precision import PRECISIONS
 from ....protocol.slots import DeviceSlot, SlotKind, main_slot
@@ -36,7 +36,7 @@ class SlotLeaser:
     throughput: Throughput
     config: Config
     hosted_kinds: tuple[JobKind, ...] = ()  # The kinds that extensions run, each in a pool of its own.
-    sharing_obstacle: Callable[[bytes], str] = lambda pool: ""  # see `SlotSharing.obstacle`
+    sharing_obstacle: Callable[[bytes], Decline | None] = lambda pool: None  # see `SlotSharing.obstacle`
     leases: Leases = field(default_factory=Leases)
     _throughputs: dict[tuple[SlotKind, bytes], Throughput] = field(default_factory=dict)
     _measurements: dict[tuple[bytes, Precision], int] = field(default_factory=dict)
@@ -179,10 +179,10 @@ class SlotLeaser:
             not self.conversation_obstacle(pool, group) if traits(kind).is_interactive else self.leases.is_free(group)
         )
 
-    def conversation_obstacle(self, pool: bytes, group: Group) -> str:
+    def conversation_obstacle(self, pool: bytes, group: Group) -> Decline | None:
         model = self.offer(pool, group).model
         if not self.leases.has_room_for_conversation(pool, 1 if model is None else model.at_once):
-            return "the model is busy with other conversations"
+            return Decline(Reason.BUSY, "the model is busy with other conversations")
         return self.sharing_obstacle(pool)
 
     def leave(self, job: JobId) -> None:

@@ -16,7 +16,7 @@ from ....protocol.job_kinds import kind_of_pool, traits
 from ....protocol.limits import trade as limits
 from ....protocol.limits.deal import LEAVING_S
 from ....protocol.limits.shared import AMOUNT_MAX, SLOT_MS
-from ....protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
+from ....protocol.messages.trade import BUSY_REASONS, MEMORY_REASONS, Announce, Award, Bid, Decline, NoBid, Reason
 from ....protocol.units import JobId, JobKind, MicroCyx, NodeId, format_cyx
 from ...contract.ignore_list import IgnoreList
 from ...contract.stake import FreeStake, fixed_stake
@@ -30,7 +30,6 @@ from .quoting import Offer, Situation, draft_bid, fits, quote
 from .rule_pricing import RulePricer
 
 OPERATOR_REASONS = (Reason.DISK, Reason.STAKE)  # Only the node's operator can fix these.
-STAKE_LIMIT_HINT = "a slot is free, but stake is the limit"
 OfferLookup = Callable[[bytes, Group], Offer]  # Returns what a group of slots sells in a pool.
 
 
@@ -38,7 +37,7 @@ def _response_rank(response: Bid | NoBid) -> int:
     """Rank a bid first and BUSY second, because a buyer waits for a busy slot but gives up on an unsuitable one."""
     if isinstance(response, Bid):
         return 0
-    return 1 if response.reason == Reason.BUSY else 2
+    return 1 if response.reason in BUSY_REASONS else 2
 
 
 @dataclass(slots=True)
@@ -64,7 +63,7 @@ class Quoter:
     """
     cooldown_s: Callable[[NodeId], int] = lambda buyer: 0  # see `Situation`
     seconds_left: Callable[[], float] = lambda: math.inf  # Returns the time until the node's working hours end.
-    kind_obstacles: Mapping[JobKind, Callable[[NodeId, Announce], str]] = field(default_factory=dict)
+    kind_obstacles: Mapping[JobKind, Callable[[NodeId, Announce], Decline | None]] = field(default_factory=dict)
     """The `KindService.why_declined` of each job kind that an extension runs."""
     rule_pricer: RulePricer | None = None
     _leases: Leases = field(init=False)
@@ -120,7 +119,7 @@ class Quoter:
         if self.rule_pricer is None or offer.model is not None:
             return offer
         if not is_free:  # The rule is asked when the job could start.
-            return replace(offer, rule_price=0, rule_decline=(Reason.BUSY, "another job is running"))
+            return replace(offer, rule_price=0, rule_decline=Decline(Reason.BUSY, "another job is running"))
         _, registry = await self.chain.registry(announce.pool)
         is_awarded = job in self._leases.by_job
         return await self.rule_pricer.priced(
@@ -243,14 +242,15 @@ class Quoter:
             and isinstance(response, NoBid)
             and response.reason == Reason.BUSY
         ):
-            return NoBid(job=job, reason=Reason.BUSY, hint=self.leaser.conversation_obstacle(announce.pool, group))
+            obstacle = self.leaser.conversation_obstacle(announce.pool, group)
+            return response if obstacle is None else obstacle.for_job(job)
         if (
             isinstance(response, Bid)
             and (response.starts_in_ms + response.work_ms) / 1_000 + LEAVING_S > self.seconds_left()
         ):
             hint = f"its working hours end in {self.seconds_left() / 60:.0f} min, before the job could be verified"
             return NoBid(job=job, reason=Reason.DRAINING, hint=hint)
-        if isinstance(response, NoBid) and response.reason == Reason.MEMORY:
+        if isinstance(response, NoBid) and response.reason in MEMORY_REASONS:
             # an earlier job keeps its memory until its claim is verified, which takes seconds as a rule
             reserved_mb = min(slot.reserved_vram_mb if slot.kind == "cuda" else slot.reserved_ram_mb for slot in group)
             if isinstance(
@@ -271,15 +271,18 @@ class Quoter:
         ):
             return response
         hint = response.hint
+        busy_reason = Reason.BUSY
         if response.reason == Reason.STAKE:
-            hint = f"{STAKE_LIMIT_HINT}: {format_cyx(own_purse.free_stake)} CYX of it are free (--stake)"
+            free_stake = format_cyx(own_purse.free_stake)
+            hint = f"a slot is free, but stake is the limit: {free_stake} CYX of it are free (--stake)"
+            busy_reason = Reason.STAKE_IN_USE
         idle = replace(
             situation, own=replace(own_purse, free_stake=MicroCyx(situation.own.free_stake + situation.own.at_risk))
         )
         fits_later = bool(earlier_leases or situation.own.at_risk) and isinstance(
             quote(job, announce, offer, idle), Bid
         )
-        return NoBid(job=job, reason=Reason.BUSY if fits_later else Reason(response.reason), hint=hint)
+        return NoBid(job=job, reason=busy_reason if fits_later else response.reason, hint=hint)
 
     def _no_slots(self, job: JobId, announce: Announce) -> NoBid:
         if (count := slots_needed(announce)) > 1:

@@ -33,7 +33,7 @@ from ....protocol.limits.trade import (
 )
 from ....protocol.limits.verification import SLICED_FROM_BYTES
 from ....protocol.messages.presence import ModelOffer
-from ....protocol.messages.trade import Announce, Bid, NoBid, Reason
+from ....protocol.messages.trade import Announce, Bid, Decline, NoBid, Reason
 from ....protocol.ports.compute import TrialResult
 from ....protocol.units import JobId, base58, format_cyx
 from .jurors import JurorCount
@@ -61,7 +61,7 @@ class Offer:
     has_hub_token: bool = False  # Whether it can download gated models.
     host_memory_mb: int = 0  # A GPU host's free RAM, which checkpoints pass through.
     rule_price: int | None = None  # One job's price by the owner's rule, or None for the default rule.
-    rule_decline: tuple[Reason, str] | None = None  # Set if that rule gave no price.
+    rule_decline: Decline | None = None  # Set if that rule gave no price.
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +82,7 @@ class Situation:
     starts_small: bool = False  # the first claims may be shorter, until their pay covers a whole instalment's deposit
     cooldown_s: int = 0  # How much longer this buyer's verified jobs are declined: see `cooldown.py`.
     is_queued: bool = False  # The job would wait for its turn, when the deposits of earlier claims are back.
-    kind_obstacle: str = ""  # Why the service of the job's kind does not run it.
+    kind_obstacle: Decline | None = None  # Why the service of the job's kind does not run it.
 
 
 class Unfit(CyxError):
@@ -145,8 +145,7 @@ def quote(job: JobId, announce: Announce, offer: Offer, situation: Situation) ->
     bid = draft_bid(job, announce, offer, situation.own)
     decline = _decline_reason(announce, offer, situation, bid)
     if decline is not None or situation.own is None:
-        reason, hint = decline or (Reason.STAKE, "no escrow account")
-        return NoBid(job=job, reason=reason, hint=shortened(hint, HINT_MAX_CHARS))
+        return (decline or Decline(Reason.STAKE, "no escrow account")).for_job(job)
     return bid
 
 
@@ -158,8 +157,10 @@ def _upload_ms(announce: Announce, offer: Offer, *, split: bool) -> int:
     return 1_000 * footprint.upload_s(kind, announce.state_mb, uplink, split=split, saved_mb=saved_mb, judged=has_jury)
 
 
-def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid: Bid) -> tuple[Reason, str] | None:
-    """Return the first reason not to bid with a hint for the buyer, or None if there is none."""
+def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid: Bid) -> Decline | None:
+    """Return the first reason not to bid, or None if there is none."""
+    if situation.kind_obstacle is not None:
+        return situation.kind_obstacle
     terms = terms_of(announce, bid, 0)
     price = bid.price
     work_ms = bid.work_ms
@@ -180,18 +181,17 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
     if situation.is_queued and situation.own is not None:
         stake += situation.own.at_risk
     available = "are free when the node is idle" if situation.is_queued else "are free"
-    for_minutes = f", for about {-(-situation.free_in_s // 60)} minutes" if situation.free_in_s else ""
+    rule_decline = offer.rule_decline or Decline(Reason.PRICE, "")
     checks = (
-        (bool(situation.kind_obstacle), Reason.CONSENT, situation.kind_obstacle),
         (bool(offer.away), Reason.DRAINING, offer.away),
         (
             situation.ignored_s > 0,
-            Reason.ORDER,
+            Reason.IGNORED_BUYER,
             f"this buyer's earlier orders never started on this node; retry in {situation.ignored_s} s",
         ),
         (
             bool(terms.min_jury) and situation.cooldown_s > 0,
-            Reason.ORDER,
+            Reason.REFUSED_CLAIM,
             f"a claim for this buyer was refused, so this node takes none of its verified jobs for another "
             f"{-(-situation.cooldown_s // 3_600)} h, unless it runs with --allow-buyer {base58(situation.buyer.owner)}",
         ),
@@ -201,7 +201,7 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
             "mismatch of releases: the buyer's 0.4.0 signs a quorum, and a majority must decide now; "
             "update cyxnode, or submit again when more jurors are online",
         ),
-        (announce.kind not in offer.kinds, Reason.MODEL, f"this node does not accept {announce.kind} jobs"),
+        (announce.kind not in offer.kinds, Reason.JOB_KIND, f"this node does not accept {announce.kind} jobs"),
         (
             announce.kind == "infer" and offer.model is not None and not offer.model.judged,
             Reason.ORDER,
@@ -216,11 +216,11 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
         (announce.device not in ("", offer.device), Reason.DEVICE, f"this node computes on {offer.device}"),
         (announce.hub_mb > 0 and not offer.uses_hub, Reason.MODEL, "this node does not download weights from a hub"),
         # A busy node that is also too expensive reports the price, so that the buyer does not wait for it.
-        (situation.busy and price <= announce.price_limit, Reason.BUSY, f"another job is running{for_minutes}"),
+        (situation.busy and price <= announce.price_limit, Reason.BUSY, "another job is running"),
         (situation.busy, Reason.PRICE, f"this node charges at least {format_cyx(price)} CYX"),
         (
             announce.memory_mb > offer.memory_mb,
-            Reason.MEMORY,
+            Reason.GPU_MEMORY if offer.device == "cuda" else Reason.MEMORY,
             f"{announce.memory_mb} MB of {memory} are needed, {offer.memory_mb} MB {available}",
         ),
         (
@@ -231,19 +231,19 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
         (disk_mb > offer.disk_mb, Reason.DISK, f"{disk_mb} MB of disk are needed, {offer.disk_mb} MB are free"),
         (
             upload_s > max_upload_s,
-            Reason.SLOW,
+            Reason.SLOW_UPLINK,
             f"{uplink} needs {upload_s} s to upload the checkpoints, and the limit is {max_upload_s} s",
         ),
         (
             work_ms > longest_ms(announce) or not within_limits(announce, bid),
-            Reason.SLOW,
+            Reason.JOB_TOO_LONG,
             f"the job would take {work_ms // 1000} s on this node, longer than a bid allows",
         ),
-        (offer.rule_decline is not None, *(offer.rule_decline or (Reason.PRICE, ""))),
+        (offer.rule_decline is not None, rule_decline.reason, rule_decline.hint),
         (price > announce.price_limit, Reason.PRICE, f"this node charges at least {format_cyx(price)} CYX"),
         (
             terms.price > announce.cost_limit,
-            Reason.PRICE,
+            Reason.JUROR_FEES,
             f"this node charges at least {format_cyx(terms.price)} CYX with the jurors' fees",
         ),
         (
@@ -269,7 +269,10 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
         # This check comes last, because it makes the buyer upload the weights.
         (bool(announce.access) and not offer.has_hub_token, Reason.GATED, "this node does not download gated models"),
     )
-    return next(((reason, hint) for applies, reason, hint in checks if applies), None)
+    for applies, reason, hint in checks:
+        if applies:
+            return Decline(reason, hint, situation.free_in_s if reason is Reason.BUSY else 0)
+    return None
 
 
 def objection(announce: Announce, trial: TrialResult) -> str:

@@ -20,7 +20,7 @@ from ....protocol.errors import RemoteError
 from ....protocol.limits import trade as limits
 from ....protocol.limits.job import QUEUE_BIDS_WINDOW_S
 from ....protocol.limits.shared import AMOUNT_MAX, MICRO
-from ....protocol.messages.trade import Announce, Award, Bid, Reason
+from ....protocol.messages.trade import Announce, Award, Bid, Decline, Reason
 from ....protocol.ports.price_rule import PricedJob, PriceRule, PriceRuleFailed, PricingNode, SeenMarket, SeenSale
 from ....protocol.units import JobId, NodeId, base58
 from ...wire.wire import Wire
@@ -53,7 +53,7 @@ class _HeardAward:
 class _RuleAnswer:
     expires_at_ms: float
     price: int = 0
-    decline: tuple[Reason, str] | None = None
+    decline: Decline | None = None
 
 
 @dataclass(slots=True)
@@ -141,9 +141,9 @@ class RulePricer:
         except PriceRuleFailed as error:
             fix = "correct the file; the node loads it again when it changes"
             log.warning("the price rule failed, so the job is declined", job=base58(job), cause=str(error), fix=fix)
-            return _RuleAnswer(expires_at_ms, decline=(Reason.PRICE, "its price rule has failed"))
+            return _RuleAnswer(expires_at_ms, decline=Decline(Reason.RULE_FAILED, "its price rule has failed"))
         if price is None:
-            return _RuleAnswer(expires_at_ms, decline=(Reason.PRICE, "its price rule declines this job"))
+            return _RuleAnswer(expires_at_ms, decline=Decline(Reason.RULE_DECLINED, "its price rule declines this job"))
         return _RuleAnswer(expires_at_ms, max(1, round(min(price * MICRO, AMOUNT_MAX))))
 
     def _node(self, offer: Offer) -> PricingNode:

@@ -15,6 +15,7 @@ from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import DiskFull
 from cyxnode.protocol.members.greeting import is_valid_voucher
+from cyxnode.protocol.messages.trade import Decline, Reason
 from cyxnode.protocol.order import ScriptOrder
 from cyxnode.protocol.scripts import FileEntry, Manifest, ScriptExit, UploadDetails
 from cyxnode.scheduler.buyer.terms import JobTerms
@@ -57,7 +58,8 @@ class ListedConsent:
     time_limit_s: int = 12 * 3_600
 
     def why_refused(self, buyer):
-        return "" if self.roster.home_of(buyer) in self.homes else "its owner has not allowed your scripts"
+        refusal = Decline(Reason.SCRIPTS_NOT_ALLOWED, "its owner has not allowed your scripts")
+        return None if self.roster.home_of(buyer) in self.homes else refusal
 
     def is_vouched(self, buyer, voucher):
         return voucher is not None and is_valid_voucher(voucher, buyer, self.roster.signer)

@@ -6,11 +6,7 @@ import click
 
 from cyxnode.cli.help import option_groups
 from cyxnode.cli.main import cli
-from cyxnode.protocol.messages.trade import Reason
-from cyxnode.protocol.phrases.hints import PHRASES
-from cyxnode.scheduler.contract.decline_text import decline_text
-
-CASES = [*((reason, "its own words") for reason in Reason), *PHRASES.values()]
+from cyxnode.scheduler.contract.decline_text import DECLINES
 
 
 def _visible_commands(command=cli, path="cyxnode"):
@@ -28,7 +24,7 @@ def test_every_flag_and_command_in_a_fix_is_shown_by_the_help():
         group for command in commands.values() for group in option_groups(command, click.Context(command)).values()
     ]
     flags = {max(option.opts, key=len) for group in groups for option in group}
-    steps = " ".join(f"{(text := decline_text(reason.name, hint)).buyer} {text.owner}" for reason, hint in CASES)
+    steps = " ".join(f"{text.buyer} {text.owner}" for text in DECLINES.values())
     for flag in re.findall(r"--[a-z-]+", steps):
         assert flag in flags
     for command in re.findall(r"`(cyxnode(?: [a-z]+)+)", steps):

@@ -22,9 +22,8 @@ from .....protocol.errors import CyxError, LocalError, RemoteError, TransientErr
 from .....protocol.limits.hosting import HOSTING_POLL_S
 from .....protocol.messages.hosting import PREPARING_STATES, HostRequest, HostStatus, HubModel, adapter_job
 from .....protocol.messages.presence import ModelOffer
-from .....protocol.phrases.hints import split_wait
 from .....protocol.units import NodeId, base58
-from .....scheduler.buyer.auction.busy import NodesBusy, busy_error
+from .....scheduler.buyer.auction.busy import NodesBusy
 from .....scheduler.buyer.auction.sellers import Sellers
 from .....scheduler.buyer.named_nodes import absence_error, find_named_nodes
 from .....scheduler.buyer.service import BuyerService
@@ -284,7 +283,7 @@ class Hosts:
     async def _ask(
         self, node: NodeId, model: HostedModel, source: HubModel, *, start: bool, within_s: float
     ) -> HostStatus:
-        """Return a node's status for a model. Raises if the node refuses it, has failed or is busy for long."""
+        """Return a node's status for a model. Raises if the node refuses it or has failed."""
         preparation = self._preparation_of(model)
         request = HostRequest(model=source, start=start, access=preparation.access)
         journal = self.service.party.journal
@@ -297,8 +296,6 @@ class Hosts:
             journal.put(gated_key, b"1")
             preparation.access = await trio.to_thread.run_sync(access_proof, source, self.service.party.me)
             status = await self._send(node, structs.replace(request, access=preparation.access), within_s)
-        if split_wait(status.reason)[1] is not None:
-            raise busy_error(model.name, [status.reason], self.service.party.wire.clock.unix_ms())
         problem = plain(f"{self._name_of(node)} cannot serve {model.name}: {status.reason}")
         if status.state in ("refused", "gated"):
             raise LocalError(problem, field="model", fix=plain(status.fix))

@@ -13,6 +13,7 @@ from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.ledger.wallet.receipts import chain_findings
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
 from cyxnode.protocol.evidence.receipt import verify_receipt
+from cyxnode.protocol.messages.trade import Decline, Reason
 from support.gateway.gateway_world import opened
 from support.market.conversation_world import MODEL, serving
 
@@ -154,7 +155,8 @@ async def test_a_job_that_nobody_takes_fails_after_a_minute_unless_it_may_wait(t
     async with opened(tmp_path, SERVER_MODEL, nodes=1) as gateway, gateway.client() as client:
         (node,) = gateway.world.nodes.values()
         free_at = trio.current_time() + 200
-        node.leaser.sharing_obstacle = lambda pool: "a job is starting" if trio.current_time() < free_at else ""
+        starting = Decline(Reason.BUSY, "a job is starting")
+        node.leaser.sharing_obstacle = lambda pool: starting if trio.current_time() < free_at else None
         status = await final_status(client, await submit(client))
         assert (status["phase"], status["cost_micro_cyx"], status["locked_micro_cyx"]) == ("unsold", 0, 0)
         assert "(1 node busy)" in status["reason"] and 60_000 <= status["completed_in_ms"] < 65_000

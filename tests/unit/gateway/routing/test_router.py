@@ -20,6 +20,7 @@ from cyxnode.gateway.routing.response_stream import CompletedResponse, Inference
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.inference import InferTask, Turn
 from cyxnode.protocol.language_model import model_id
+from cyxnode.protocol.messages.trade import Decline, Reason
 from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.scheduler.buyer.auction.busy import NodesBusy
 from cyxnode.simulation.world.world import BALANCE
@@ -102,21 +103,18 @@ async def test_insufficient_funds_give_status_402_immediately(autojump_clock: Mo
         assert refused.value.status == 402 and trio.current_time() < start_time + 5
 
 
-@pytest.mark.parametrize(
-    "hint",
-    ["another job is running; it can run in about {} minutes", "another job is running, for about {} minutes"],
-    ids=["in a group", "on a market"],
-)
-async def test_nobody_waits_for_nodes_that_are_busy_for_long(autojump_clock: MockClock, hint: str) -> None:
+async def test_nobody_waits_for_nodes_that_are_busy_for_long(autojump_clock: MockClock) -> None:
     async with open_router() as (here, world):
         for minutes, node in enumerate(world.nodes.values(), 29):
-            node.leaser.sharing_obstacle = lambda pool, minutes=minutes: hint.format(minutes)
+            decline = Decline(Reason.BUSY, "another job is running", 60 * minutes)
+            node.leaser.sharing_obstacle = lambda pool, decline=decline: decline
         start_time = trio.current_time()
         with pytest.raises(NodesBusy, match=r"serve sim is busy until about \d\d:\d\d.*: another job is") as busy:
             await say(here, "a")
         assert trio.current_time() < start_time + 5 and busy.value.wait_s == 29 * 60
         free_at = trio.current_time() + 20
-        node.leaser.sharing_obstacle = lambda pool: "a job is starting" if trio.current_time() < free_at else ""
+        starting = Decline(Reason.BUSY, "a job is starting")
+        node.leaser.sharing_obstacle = lambda pool: starting if trio.current_time() < free_at else None
         assert (await say(here, "a")).worker == node.party.me, "a node that is busy only briefly is waited for"
 
 

@@ -17,7 +17,7 @@ from cyxnode.gateway.runs.results import new_checkpoint
 from cyxnode.gateway.runs.stored import KeyRuns, StoredRun
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.messages.hosting import HostStatus
-from cyxnode.protocol.phrases.hints import with_wait
+from cyxnode.protocol.messages.trade import Decline, Reason
 from cyxnode.protocol.units import base58
 from support.gateway.gateway_world import opened
 from support.hubs.hub_server import serving, use_hub
@@ -128,7 +128,8 @@ async def test_an_adapter_moves_to_another_node_when_its_own_is_gone(autojump_cl
 
 async def test_a_busy_node_gives_503_with_retry_after(autojump_clock, tmp_path):
     async with finetuned(tmp_path) as (http, setup):
-        setup.hosts[0].probe = HostStatus(state="failed", reason=with_wait("a training is using the GPU", 1_500_000))
+        training = Decline(Reason.BUSY, "a training is using the GPU", 1_500)
+        setup.hosts[0].node.leaser.sharing_obstacle = lambda pool: training
         for path, body in BODIES.items():
             response = await http.post(path, json={"model": NAME, "stream": True, **body})
             assert (response.status_code, response.headers["retry-after"]) == (503, "1500")
@@ -153,7 +154,8 @@ async def test_the_studio_offers_the_run_and_shows_how_its_node_loads_or_is_busy
         setup.hosts[0].steps = iter([HostStatus(state="downloading", done_bytes=1_000, total_bytes=4_000)])
         loading = await events(NAME)
         assert "downloads me/Tiny" in loading and '"fraction":0.25' in loading
-        setup.hosts[0].steps = iter([HostStatus(state="failed", reason=with_wait("another job is running", 600_000))])
+        await trio.sleep(3_600)  # The open conversation ends.
+        setup.hosts[0].node.leaser.sharing_obstacle = lambda pool: Decline(Reason.BUSY, "another job is running", 600)
         refusal = await events(f"{NAME}:base")
         assert '"state":"busy"' in refusal and "busy until about" in refusal
 

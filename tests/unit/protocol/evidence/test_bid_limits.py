@@ -66,4 +66,4 @@ def test_a_small_state_allows_only_a_short_upload_and_the_worker_says_so():
     job = announce(state_mb=2, work_mflop=10**7, price_limit=10**12, cost_limit=10**12)
     assert [is_admitted(job, Bid(JOB, 1, 0, 10**7, 0, 0, ms)) for ms in (1_220_000, 1_220_001)] == [True, False]
     decline = quote(JOB, job, replace(GPU, uplink_bytes_per_s=50_000), situation(RICH, RICH))
-    assert decline.reason == Reason.SLOW and "the limit is 1220 s" in decline.hint
+    assert decline.reason == Reason.SLOW_UPLINK and "the limit is 1220 s" in decline.hint

@@ -14,22 +14,21 @@ from cyxnode.protocol.errors import with_fix
 from cyxnode.protocol.limits.shared import TEXT_MAX_CHARS
 from cyxnode.protocol.limits.trade import HINT_MAX_CHARS
 from cyxnode.protocol.messages.trade import NoBid, Reason
-from cyxnode.protocol.phrases.hints import PHRASES
 from cyxnode.scheduler.buyer.auction.declines import why_unsold
-from cyxnode.scheduler.contract.decline_text import DECLINES, PASSED_OVER, decline_text
+from cyxnode.scheduler.contract.decline_text import DECLINES, PASSED_OVER
 from cyxnode.scheduler.contract.events import Declined, Reached
 from cyxnode.scheduler.worker.bidding.bid_log import BidOutcome
 from cyxnode.scheduler.worker.bidding.quoting import Unfit
 from support.market.chronicles import AT_MS, NAMED, PLACED, job_log_of
 
 CODE = re.compile(rf"\b({'|'.join([*Reason.__members__, PASSED_OVER, 'UNSOLD'])})\b")
-CASES = [*((reason, "its own words") for reason in Reason), *PHRASES.values()]
 NODE = bytes(32)
 
 
-@pytest.mark.parametrize(("reason", "hint"), CASES)
-def test_every_view_shows_the_cause_and_a_fix_but_no_reason_code(reason, hint):
-    text = decline_text(reason.name, hint)
+@pytest.mark.parametrize("reason", Reason)
+def test_every_view_shows_the_cause_and_a_fix_but_no_reason_code(reason):
+    hint = "its own words"
+    text = DECLINES[reason]
     unsold = with_fix(
         *why_unsold("no node bid", {NODE: reason.name}, {NODE: NoBid(NODE, reason, hint)}, cancelled=False)
     )
@@ -49,16 +48,30 @@ def test_every_view_shows_the_cause_and_a_fix_but_no_reason_code(reason, hint):
     assert not CODE.search("\n".join(messages))
 
 
-def test_every_reason_has_a_text_and_a_cause_selects_its_own_fix():
-    assert DECLINES.keys() == set(Reason)
-    assert "--uplink" not in decline_text("SLOW", "the first steps take more than 60 s on this node").owner
-    text = decline_text("MODEL", "this node has reached its limit for unpaid downloads, 5 MB a day")
-    assert "download limit" in text.label and "--hub" not in text.buyer + text.owner
+def test_a_stated_wait_is_shown_after_the_hint():
+    decline = NoBid(NODE, Reason.BUSY, "another job is running", wait_s=420)
+    cause, _ = why_unsold("no node bid", {NODE: "BUSY"}, {NODE: decline}, cancelled=False)
+    assert cause == "no node bid (1 node busy): another job is running, for about 7 min"
+
+
+@pytest.mark.parametrize(
+    ("code", "hint", "label"),
+    [
+        ("SLOW", "the worker could not download your data: connection reset", "too slow"),
+        ("BUSY", "another job is using the GPU; it can run in about 5 minutes", "busy"),
+        ("ORDER", "the provider runs 0.5.0, and needs an update to 0.6.0", "rejecting the job"),
+        ("NO_SUCH_REASON", "its own words", "declining"),
+    ],
+)
+def test_a_decline_in_the_job_log_of_an_earlier_release_is_explained(code, hint, label):
+    log = job_log_of((PLACED, NAMED, Reached("announced"), Declined(NODE, code, hint)))
+    (cause,) = explain(log, AT_MS, running=True).causes
+    assert (str(cause), bool(cause.advice)) == (f"1 node {label}: {hint}", True)
 
 
 def test_an_owner_who_declined_a_long_script_is_told_to_raise_the_limit_and_not_to_give_consent():
     hint = "its owner limits a script to 5 min"
-    outcome = BidOutcome(AT_MS, NODE, "declined", reason=Reason.CONSENT, hint=hint)
+    outcome = BidOutcome(AT_MS, NODE, "declined", reason=Reason.SCRIPT_TIME_LIMIT, hint=hint)
     (finding,) = diagnose(NodeFacts(name="node", now_ms=AT_MS, started_at_ms=0, outcomes=[outcome]))
     assert finding.fix == "To run longer scripts, raise --script-time-limit."
 

@@ -58,7 +58,7 @@ def test_a_bid_needs_disk_space_for_the_minimum_number_of_checkpoints():
 
 
 def test_a_gpu_bids_by_its_own_memory_and_needs_ram_for_one_state():
-    assert answer(GPU, memory_mb=40_001) == (Reason.MEMORY, "40001 MB of GPU memory are needed, 40000 MB are free")
+    assert answer(GPU, memory_mb=40_001) == (Reason.GPU_MEMORY, "40001 MB of GPU memory are needed, 40000 MB are free")
     assert answer(GPU, memory_mb=40_000).starts_in_ms == 15_000
     assert answer(replace(GPU, host_memory_mb=100), **RESNET18)[0] is Reason.MEMORY
 
@@ -72,7 +72,7 @@ def test_a_bid_includes_the_upload_in_its_time_and_not_in_its_price(mbit, upload
 def test_a_node_whose_uplink_cannot_carry_the_states_declines():
     response = answer(replace(CPU, uplink_bytes_per_s=2 * MBIT), **RESNET18)
     assert response == (
-        Reason.SLOW,
+        Reason.SLOW_UPLINK,
         "this node's uplink of 2 Mbit/s needs 6968 s to upload the checkpoints, and the limit is 5400 s",
     )
 

@@ -58,9 +58,9 @@ def test_a_cooldown_does_not_apply_to_jobs_without_a_jury() -> None:
 
 
 def test_a_busy_decline_states_a_long_remaining_time() -> None:
-    for free_in_s, hint_suffix in ((0, "running"), (61, "running, for about 2 minutes")):
+    for free_in_s in (0, 61):
         decline = quote(JOB, announce(), OFFER, replace(NOW, busy=True, free_in_s=free_in_s))
-        assert isinstance(decline, NoBid) and decline.hint.endswith(hint_suffix)
+        assert isinstance(decline, NoBid) and (decline.reason, decline.wait_s) == (Reason.BUSY, free_in_s)
 
 
 def test_inference_is_priced_at_the_models_token_price() -> None:
@@ -78,20 +78,20 @@ def test_inference_is_priced_at_the_models_token_price() -> None:
     ("reason", "job_fields", "offer", "now"),
     [
         (Reason.DRAINING, {}, {"away": "this node is shutting down"}, {}),
-        (Reason.ORDER, {}, {}, {"ignored_s": 9}),
-        (Reason.ORDER, {}, {}, {"cooldown_s": 9}),
+        (Reason.IGNORED_BUYER, {}, {}, {"ignored_s": 9}),
+        (Reason.REFUSED_CLAIM, {}, {}, {"cooldown_s": 9}),
         (Reason.ORDER, {"quorum": 2}, {}, {}),
         (Reason.BUSY, {}, {}, {"busy": True}),
-        (Reason.MODEL, {"kind": "infer"}, {}, {}),
+        (Reason.JOB_KIND, {"kind": "infer"}, {}, {}),
         (Reason.REGION, {"region": "us"}, {}, {}),
         (Reason.DEVICE, {"device": "cuda"}, {}, {}),
         (Reason.MEMORY, {"memory_mb": 8_001}, {}, {}),
         (Reason.DISK, {"state_mb": 25_000}, {}, {}),
         (Reason.DISK, {"kind": "infer", "data_mb": 0, "state_mb": 0}, {"kinds": {"infer"}, "disk_mb": 0}, {}),
         (Reason.FEE, {"judging_slots": CONFIG.waits.judging - 1}, {}, {}),
-        (Reason.SLOW, {}, {"mflop_per_s": 499}, {}),
+        (Reason.JOB_TOO_LONG, {}, {"mflop_per_s": 499}, {}),
         (Reason.PRICE, {"price_limit": CYX - 1}, {}, {}),
-        (Reason.PRICE, {"cost_limit": TERMS.price - 1}, {}, {}),
+        (Reason.JUROR_FEES, {"cost_limit": TERMS.price - 1}, {}, {}),
         (Reason.PURSE, {}, {}, {"buyer": purse(b"b", TERMS.price - 1)}),
         (Reason.STAKE, {}, {}, {"own": purse(b"w", DEPOSIT - 1)}),
         (Reason.STAKE, {}, {}, {"own": None}),

@@ -40,12 +40,12 @@ def test_scripts_are_off_by_default_and_the_refusal_names_the_command(group):
     consent = group.running_consent()
     assert not accepts(consent, *laptop)
     assert not accepts(consent, *group.enrol("desktop")), "not even the node's own home, in a group of two"
-    assert "`cyxnode up --scripts-from laptop`" in consent.why_refused(laptop[0])
+    assert "`cyxnode up --scripts-from laptop`" in consent.why_refused(laptop[0]).hint
 
 
 @pytest.mark.parametrize(("name", "argument"), [("Zoë's $(pc)", "Zoë's $(pc)"), ("'" * 64, "HOME")])
 def test_the_refusal_quotes_the_name_and_fits_a_decline(group, name, argument):
-    refusal = group.running_consent().why_refused(group.enrol(name)[0])
+    refusal = group.running_consent().why_refused(group.enrol(name)[0]).hint
     assert len(refusal) <= REFUSAL_MAX_CHARS
     assert shlex.split(refusal.split("`")[1])[-1] == argument
 
@@ -69,7 +69,7 @@ def test_consent_needs_a_network_that_allows_work_without_a_jury(tmp_path):
     laptop = group.enrol("laptop")
     group.grants().allow(group.entry("laptop"))
     assert not accepts(group.running_consent(), *laptop)
-    assert "jury" in group.running_consent().why_refused(laptop[0])
+    assert "jury" in group.running_consent().why_refused(laptop[0]).hint
 
 
 def test_a_public_network_runs_no_scripts(group):

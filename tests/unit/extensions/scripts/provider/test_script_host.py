@@ -38,7 +38,7 @@ async def test_a_node_on_ray_says_why_it_declines(tmp_path):
     group = ScriptGroup(tmp_path)
     buyer, voucher = group.enrol("desktop")
     async with open_host(group, ScriptConfig(), is_on_ray=True) as host:
-        assert "Ray" in host.consent.why_refused(buyer) and not host.consent.is_vouched(buyer, voucher)
+        assert "Ray" in host.consent.why_refused(buyer).hint and not host.consent.is_vouched(buyer, voucher)
 
 
 async def test_the_start_deletes_the_cache_of_a_home_that_was_removed_meanwhile(tmp_path):

@@ -21,7 +21,6 @@ from cyxnode.node.desktop import Devices
 from cyxnode.protocol.errors import CyxError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S, RESPONSE_GRACE_S
-from cyxnode.protocol.phrases.hints import split_wait
 from cyxnode.protocol.pool_ids import model_pool
 from cyxnode.scheduler.buyer.terms import terms_of
 from cyxnode.scheduler.node import open_node
@@ -130,7 +129,7 @@ async def test_a_chat_runs_beside_a_training_or_learns_when_it_can(tmp_path, aut
         async with chat(bob, card, "small") as conversation:
             assert (await conversation.ask(QUESTION)).text
             assert machine.turns == [first_job] and card.on_gpu == {"small": 2.0}
-        _, wait_s = split_wait(machine.node.sharing.obstacle(model_pool(card.ids["large"])))
+        wait_s = machine.node.sharing.obstacle(model_pool(card.ids["large"])).wait_s
         asked_s = trio.current_time()
         with pytest.raises(CyxError, match="a training is using the GPU, and the model does not fit beside it"):
             async with chat(bob, card, "large"):
