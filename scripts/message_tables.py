@@ -57,6 +57,7 @@ ROUTES: dict[str, str] = {
     "FilePieceRequest": f"`{protocols.SCRIPT_FILE}`, buyer's home to worker",
     "FilePiece": "answer to FilePieceRequest",
     "Cancel": f"`{protocols.CANCEL}`, buyer to worker",
+    "Stopping": "answer to Cancel",
     "Update": f"`{protocols.UPDATE}`, worker to buyer",
     "ClaimRequest": f"`{protocols.CLAIM_FILE}`, buyer to worker or juror",
     "Claimed": "answer to ClaimRequest",

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
     """Cancel JOB_ID. The work done so far is kept and paid. For a detached job, the command saves the
     partial result, or says what that waits for."""
-    from ...client.requester.cancelling import store_cancellation_of, undelivered_text
+    from ...client.requester.cancelling import cancellation_text, store_cancellation_of, undelivered_text
     from ...client.requester.job_index import open_job_index
 
     with open_job_index(profile.home, profile.name) as job_index:
@@ -53,15 +53,14 @@ def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
         )
     if is_conversation:
         _interrupt_conversation(job_log)
-    else:
-        job_log, running = store_cancellation_of(job_index.folder, job_log.name)
-        if not running and job_log.job is not None:
-            return _cancel_detached(account_for(profile, bootstrap, job_log), job_log)
-        if job_log.job is not None and not _deliver(account_for(profile, bootstrap, job_log), job_log):
-            message, fix = undelivered_text(job_log.name)
-            raise TransientError(message, fix=fix)
-    click.echo(f"{job_log.name} is being cancelled: see cyxnode job explain {job_log.name}")
-    return None
+        return click.echo(f"{job_log.name} is being cancelled: its conversation ends")
+    job_log, running = store_cancellation_of(job_index.folder, job_log.name)
+    if not running and job_log.job is not None:
+        return _cancel_detached(account_for(profile, bootstrap, job_log), job_log)
+    if job_log.job is not None and not _deliver(account_for(profile, bootstrap, job_log), job_log):
+        message, fix = undelivered_text(job_log.name)
+        raise TransientError(message, fix=fix)
+    return click.echo(f"{job_log.name} is being cancelled: {cancellation_text(job_index.folder, job_log.number)}")
 
 
 def _interrupt_conversation(job_log: JobLog) -> None:

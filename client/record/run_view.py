@@ -79,6 +79,8 @@ def job_activity(job_log: JobLog, now_ms: int, *, running: bool, report: JobActi
         activity = _followed_activity(job_log, now_ms)
     else:
         activity = _detached_activity(job_log, now_ms, report)
+    if job_log.stopping is not None and activity.state == JobState.RUNNING and not activity.reason:
+        activity = with_detail(replace(activity, reason=job_log.stopping.reason), now_ms)
     if traits(job_log.kind).counts_seconds and activity.state == JobState.RUNNING:
         activity = replace(activity, next_command="cyxnode job logs {job} --follow")
     return with_next_command(activity, job_log.name)
@@ -168,6 +170,8 @@ def _end_ms(job_log: JobLog) -> int | None:
         return None
     step = metrics.curve[-1][0]
     total = round(step * MICRO / report.progress_ppm)
+    if job_log.stopping is not None and job_log.stopping.last_unit is not None:
+        total = max(step, job_log.stopping.last_unit)
     rest_s = remaining_s(step, total, metrics.step_time_us / MICRO, INSTALMENT_S if job_log.min_jury else None)
     return local_forecast(at_ms + round(1_000 * rest_s), at_ms, at_ms)
 

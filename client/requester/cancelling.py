@@ -25,6 +25,7 @@ from ...scheduler.buyer.log.costs import last_endpoint
 from ...scheduler.buyer.log.job_log import JobLog, read_job_log
 from ...scheduler.buyer.log.stops import store_stop, undelivered_stops
 from ...scheduler.buyer.purchase.link import ask_to_stop
+from ...scheduler.buyer.purchase.stopping import UNCONFIRMED
 from ...scheduler.buyer.stop_delivery import StopDelivery, is_delivered
 from ..account import Account
 from ..limits import CANCEL_AT_EXIT_S
@@ -61,6 +62,16 @@ def store_cancellation_of(identity: Path, name: str) -> tuple[JobLog, bool]:
 def is_cancellation_delivered(identity: Path, job_log: JobLog) -> bool:
     with closing(open_buyer_journal(identity / "journal")) as journal:
         return is_delivered(journal, job_log.number)
+
+
+def cancellation_text(identity: Path, number: int) -> str:
+    """Say what the worker of a cancelled job still computes and is paid for, as far as that is known."""
+    with closing(open_buyer_journal(identity / "journal")) as journal:
+        job_log = read_job_log(journal, number)
+    if job_log is not None and job_log.stopping is not None and not job_log.ended:
+        return job_log.stopping.reason
+    is_at_worker = job_log is not None and job_log.bound is not None and job_log.delay is None and not job_log.ended
+    return UNCONFIRMED if is_at_worker else "nothing more is computed"
 
 
 def undelivered_text(name: str) -> tuple[str, str]:

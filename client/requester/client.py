@@ -32,7 +32,7 @@ from ..loop import OpenContext, call, call_async, share
 from ..record.describing import prepared_settings
 from ..record.reader import RecordedRun
 from ..record.store import RunRecord
-from .cancelling import deliver_without_session, store_cancellation_of, warn_of_undelivered
+from .cancelling import cancellation_text, deliver_without_session, store_cancellation_of, warn_of_undelivered
 from .estimate import Estimate
 from .extension import ExtensionJob, LogReading
 from .finishing import warn_if_worse, warn_of_errors
@@ -140,10 +140,15 @@ class BaseClient:
             self._session = await share(self.account.folder.absolute(), lambda: open_session(self.account))
         return self._session.value
 
-    async def _cancel(self, name: str) -> None:
-        """Cancel a job, also if this client cannot connect, as when the chain is off or a process is suspended."""
+    async def _cancel(self, name: str) -> str:
+        return cancellation_text(self.account.folder, await self._deliver_cancellation(name))
+
+    async def _deliver_cancellation(self, name: str) -> int:
+        """Cancel a job and return its number, also if the chain is off or a suspended process holds the connection."""
         if self._session is not None and not self._session.ended.is_set():
-            return await self._session.value.cancel_and_confirm(name)
+            number = self._session.value.job_index.find_to_cancel(name).number
+            await self._session.value.cancel_and_confirm(name)
+            return number
         job_log, is_followed = store_cancellation_of(self.account.folder, name)
         is_settled = False
         try:
@@ -158,6 +163,7 @@ class BaseClient:
         finally:
             if not (is_settled or job_log.ended):
                 warn_of_undelivered(job_log.name)
+        return job_log.number
 
     async def _leave(self) -> None:
         session = self._session
@@ -264,12 +270,12 @@ class Client(BaseClient):
             if text := self._call_session(JobSession.read_log, reader):
                 yield text
 
-    def cancel(self, job: str) -> None:
-        """Cancel a job. Completed work is paid, and `result` returns the partial result.
+    def cancel(self, job: str) -> str:
+        """Cancel a job, and return what its worker still computes. That is paid, and `result` returns it.
 
         The call returns once the job stops without this process, or with a warning after a minute.
         """
-        call(self._cancel, job)
+        return call(self._cancel, job)
 
     def accept(self, job: str) -> AcceptedWork:
         """Pay for the instalments that wait for missing jurors or were refused, and take them unverified.
@@ -410,12 +416,12 @@ class AsyncClient(BaseClient):
             if text := await self._call_session(JobSession.read_log, reader):
                 yield text
 
-    async def cancel(self, job: str) -> None:
-        """Cancel a job. Completed work is paid, and `result` returns the partial result.
+    async def cancel(self, job: str) -> str:
+        """Cancel a job, and return what its worker still computes. That is paid, and `result` returns it.
 
         The call returns once the job stops without this process, or with a warning after a minute.
         """
-        await call_async(self._cancel, job)
+        return await call_async(self._cancel, job)
 
     async def accept(self, job: str) -> AcceptedWork:
         """Pay for the waiting or refused instalments and take them unverified, like `Client.accept`."""

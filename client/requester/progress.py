@@ -139,6 +139,7 @@ class JobProgress:
     _download: str = ""
     _task: str = ""  # what the worker does between two steps, in its own words
     _report: Measured | None = None
+    _last_step: int | None = None  # where the worker of a cancelled job stops
     _stage_s: float = 0.0  # when the stage began
     _report_s: float = 0.0  # when the worker last reported anything
     _step_s: float = 0.0  # when it last reported a new step
@@ -303,6 +304,8 @@ class JobProgress:
         blocker = blocker_after(self._blocker, stage.name, stage.detail, stage.facts)
         if blocker != self._blocker or stage.delay is not None:
             self._on_blocker(stage, blocker, now_s)
+        if stage.facts is not None and stage.facts.last_unit is not None:
+            self._last_step = stage.facts.last_unit
         if stage.name == "named":
             self.job = stage.detail[:ID_SHOWN]
             self._task = ""
@@ -366,8 +369,9 @@ class JobProgress:
         count = f"{report.step:,}/{'' if is_exact else '~'}{total:,}"
         metrics = list(report.batch.items())
         parts = [f"step {count}" if metrics else f"{count} {self.units}", metrics_text(dict(metrics[:1]))]
-        if report.step < total and report.step_s:
-            parts.append(f"{duration_text(self._remaining_s(report, total))} left")
+        last_step = total if self._last_step is None else self._last_step
+        if report.step < last_step and report.step_s:
+            parts.append(f"{duration_text(self._remaining_s(report, last_step))} left")
         return "  ".join(filter(None, [*parts, remark, metrics_text(dict(metrics[1:]))]))
 
     def _total_of(self, report: Measured) -> tuple[int, bool]:

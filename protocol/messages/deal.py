@@ -73,6 +73,16 @@ class Cancel(JobMessage, frozen=True):
     """The buyer's request to stop. The worker claims the completed work and closes the contract."""
 
 
+class Stopping(JobMessage, frozen=True):
+    """The answer to a Cancel. Both counts are 0 if the job has not begun, and are of this contract's units.
+
+    `last_units` exceeds `computed_units` if the worker goes on until its claim pays for the jurors.
+    """
+
+    computed_units: Leaf = 0
+    last_units: Leaf = 0
+
+
 class ByStep(Message, frozen=True):
     """The checkpoints and evaluations of one instalment: those of `save_steps`, `eval_steps`, step 0 and the end."""
 

@@ -152,6 +152,15 @@ class ContractRun:
         return max(self.progress.reached(), self._stored_units * self.backlog.order.units // self.contract.terms.units)
 
     @property
+    def last_units(self) -> int:
+        """The units after which the work ends: all that are ordered, or after a stop those of the last claim."""
+        if not self.backlog.stop_reason:
+            return self.backlog.order.units
+        if self.runner.stopped or (instalment := self.backlog.next_to_compute()) is None:
+            return self.computed_units
+        return max(self.computed_units, instalment.done + min(instalment.units, self.backlog.min_units))
+
+    @property
     def status(self) -> ContractStatus:
         fault = self.faults.reason if self.faults.error is not None else ""
         if self._step is not None and not self.turn.is_waiting:

@@ -234,7 +234,7 @@ class QueueListing:
         units = run.progress.order.units
         bid_ms = 1_000 * run.contract.terms.work_slots * self.queue.records.chain.slot_s
         unit_ms = run.progress.step_time_us / 1_000 or bid_ms / units
-        return max(SHORTEST_REST_MS, round(unit_ms * (units - run.computed_units)))
+        return max(SHORTEST_REST_MS, round(unit_ms * (run.last_units - run.computed_units)))
 
     def _now(self) -> ExpectedTime:
         return ExpectedTime(self.wire.clock.unix_ms())

@@ -14,7 +14,7 @@ from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import CyxError, DamagedRecord, DiskFull, LocalError, NotReady, Refusal
 from ...protocol.job_kinds import traits
 from ...protocol.limits.deal import LEAVING_S, RELEASE_POLL_S
-from ...protocol.messages.deal import AcceptRequest, Cancel, Unpaid, UnpaidRequest
+from ...protocol.messages.deal import AcceptRequest, Cancel, Stopping, Unpaid, UnpaidRequest
 from ...protocol.order import decode_order
 from ...protocol.ports.compute import Compute, Order, WorkSession
 from ...protocol.units import JobId, JobKind, NodeId, base58
@@ -309,7 +309,7 @@ class Worker:
             return None
         return partial(run.claims.evidence.show_to, requester)
 
-    async def _handle_cancel(self, signed: Signed[Cancel]) -> None:
+    async def _handle_cancel(self, signed: Signed[Cancel]) -> Stopping:
         """Stop a job. The cancellation is stored, since no notice on the chain may follow it."""
         job = JobId(signed.message.job)
         entry = self.queued.jobs.get(job)
@@ -319,11 +319,13 @@ class Worker:
             raise Refusal("this node is not the worker of this buyer's contract", peer=signed.sender)
         self.queue.record_ending(job, buyer, "cancelled", CANCELLED)
         self.queued.close(job, "cancelled", CANCELLED)
-        if (run := self.runs.get(job)) is not None:
-            if not run.backlog.stop_reason:
-                log.info("buyer cancels", job=base58(job))
-                run.stop(CANCELLED)
-            run.followed.hint()
+        if (run := self.runs.get(job)) is None:
+            return Stopping(job)
+        if not run.backlog.stop_reason:
+            log.info("buyer cancels", job=base58(job))
+            run.stop(CANCELLED)
+        run.followed.hint()
+        return Stopping(job, run.computed_units, run.last_units)
 
     async def _handle_unpaid(self, signed: Signed[UnpaidRequest]) -> Unpaid:
         """List a contract's unpaid instalments. A refusal that ended the contract can still be read afterwards."""

@@ -54,7 +54,7 @@ from .checks import forget_checks
 from .commands import forget_command
 from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
 from .delays import TASK_PREFIX, Delay, delay_blocker, read_delay, write_delay
-from .phases import EARLY_STOP, FINAL, PHASE_OUTCOMES, JobPhase, Outcome, phase_after
+from .phases import CANCELLING, EARLY_STOP, FINAL, PHASE_OUTCOMES, JobPhase, Outcome, phase_after
 from .stops import CANCELLED, Stop, forget_stop, read_stop
 from .verification import failed_claims, payments
 
@@ -146,6 +146,11 @@ class JobLog:
     def is_cancelling(self) -> bool:
         """Whether its buyer has cancelled it, but it has not ended."""
         return self.stop is not None and self.stop.outcome is not Outcome.STOPPED_EARLY and not self.ended
+
+    @property
+    def stopping(self) -> StageFacts | None:
+        """What the worker still computes after a cancellation, once the process that follows the job has asked it."""
+        return self.facts.get(CANCELLING)
 
     @property
     def is_deleted(self) -> bool:

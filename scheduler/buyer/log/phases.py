@@ -40,6 +40,7 @@ class Outcome(StrEnum):
 
 
 EARLY_STOP = "stopped early"  # The stage at which `patience` runs out. The worker is then stopped as by a cancellation.
+CANCELLING = "cancelling"  # The stage at which a cancellation is delivered. It says what is still computed.
 PHASE_OUTCOMES = {
     JobPhase.SETTLED: Outcome.COMPLETED,
     JobPhase.UNSOLD: Outcome.UNSOLD,

@@ -10,7 +10,7 @@ import trio
 from ....protocol.contract.accounts import NO_DIGEST
 from ....protocol.errors import CyxError, Refusal
 from ....protocol.limits import deal as limits
-from ....protocol.messages.deal import Cancel, ClaimRequest
+from ....protocol.messages.deal import Cancel, ClaimRequest, Stopping
 from ....protocol.units import JobId, NodeId
 from ...contract.watcher import ContractWatcher
 from ...wire.protocols import CANCEL, CLAIM_FILE
@@ -20,12 +20,16 @@ from .awake import AwakeClock
 CONNECTIVITY_PEERS = 4  # How many other peers are tried to check whether the buyer itself is offline.
 
 
+async def request_stop(wire: Wire, worker: NodeId, job: JobId) -> Stopping | None:
+    """Send a worker the cancellation of its contract, and return its answer if it gives one."""
+    with suppress(CyxError):
+        return (await wire.ask(worker, CANCEL, Cancel(job), Stopping, within_s=limits.REPORT_S)).message
+    return None
+
+
 async def ask_to_stop(wire: Wire, worker: NodeId, job: JobId) -> bool:
     """Send a worker the cancellation of its contract, and return whether it has confirmed that."""
-    with suppress(CyxError):
-        await wire.deliver(worker, CANCEL, wire.seal(Cancel(job=job)), within_s=limits.REPORT_S)
-        return True
-    return False
+    return await request_stop(wire, worker, job) is not None
 
 
 @dataclass(slots=True)
@@ -37,10 +41,13 @@ class WorkerLink:
     job: JobId
     worker: NodeId
     awake: AwakeClock
+    stopping: Stopping | None = None  # The worker's latest answer to a cancellation.
 
     async def ask_to_stop(self) -> bool:
         """Ask the worker directly to stop, and return whether it has confirmed that."""
-        return await ask_to_stop(self.wire, self.worker, self.job)
+        answer = await request_stop(self.wire, self.worker, self.job)
+        self.stopping = answer or self.stopping
+        return answer is not None
 
     async def redial(self) -> bool:
         """Reconnect to the worker, and return whether it responded.

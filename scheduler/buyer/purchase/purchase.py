@@ -25,6 +25,7 @@ from ....protocol.limits.job import CLOSING_TIMEOUT_S, QUEUE_POLL_S, SILENCE_SHO
 from ....protocol.order import decode_order
 from ....protocol.units import JobId, base58
 from ...contract.events import Reached, ending
+from ...contract.instalments import claimed_order
 from ...contract.records import ContractStore
 from ...contract.stage_facts import StageFacts
 from ...contract.watcher import FollowedContract, backoff
@@ -37,6 +38,7 @@ from .claim_checks import name_jury, record_draw, record_payments
 from .link import WorkerLink
 from .saved_states import KeepCheckpoint, prefetch_saved
 from .status import WorkerStatus
+from .stopping import stopping_event
 
 log = structlog.get_logger()
 
@@ -61,7 +63,7 @@ class Purchase:
         self._records = records
         self._save = save
         self._options = options
-        self._may_end_early = traits(decode_order(records.of(contract.job).order).kind).may_end_early
+        self._order = claimed_order(decode_order(records.of(contract.job).order))
         self.followed = FollowedContract(self.chain, contract, self._on_change, freezes_if_undone=True)
         wire = self.chain.party.wire
         self.link = WorkerLink(self.chain, wire, contract.job, contract.worker, AwakeClock(wire.clock))
@@ -108,6 +110,8 @@ class Purchase:
             self.followed.hint()
         else:
             await self.give_notice("cancelled")
+        if not (self.status.awaits_first_turn or self.contract.closed):
+            self.chain.emit(self.job, stopping_event(self.link.stopping, self._order, self.contract.terms))
 
     async def repeat_cancel(self) -> Blocker | None:
         """Remind the worker of a cancellation. Return what keeps it from claiming its computed work, if anything."""
@@ -193,7 +197,7 @@ class Purchase:
         return StageFacts(
             done_units=done_units,
             total_units=contract.terms.units,
-            is_total_a_limit=self._may_end_early,
+            is_total_a_limit=traits(self._order.kind).may_end_early,
             approvals=approvals,
         )
 

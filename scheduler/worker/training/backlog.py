@@ -54,7 +54,8 @@ class Backlog:
         self._followed = followed
         self._job = followed.contract.job
         self.order = instalments.claimed_order(decode_order(records.of(self._job).order))
-        self.min_units = break_even_units(followed.contract.terms)  # A shorter claim would not pay its jurors.
+        # A shorter claim would not pay its jurors. In a group, the chain takes the rest from the worker's free stake.
+        self.min_units = break_even_units(followed.contract.terms) if records.chain.party.policy.guards_worker else 1
         self.first_units = 0  # If not 0, instalments begin with this length and grow with the stake.
         self.stop_reason = ""  # Why no further instalment begins.
         self.has_unfinished = True  # Whether an instalment has begun, as it may have before a restart.

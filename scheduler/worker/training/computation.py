@@ -58,7 +58,7 @@ class Computation:
         self._meter = WorkMeter(self.runner.slots)
 
     def stop(self, reason: str, *, immediately: bool = False) -> None:
-        """Begin no further instalment, and end this one: `immediately`, or once its price covers the jurors' fees."""
+        """Begin no further instalment, and end this one: `immediately`, or once it has the `Backlog.min_units`."""
         self.backlog.stop_reason = self.backlog.stop_reason or reason
         if immediately or self.completed_units >= self.backlog.min_units:
             self.runner.stop()

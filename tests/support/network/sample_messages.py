@@ -119,6 +119,7 @@ MESSAGES: tuple[Message, ...] = (
     hosting.HostStatus(state="ready", offer=OFFERED),
     hosting.DownloadHint(repository="a/b", revision="main"),
     deal.Cancel(job=JOB),
+    deal.Stopping(job=JOB, computed_units=17, last_units=26),
     deal.ClaimRequest(job=JOB, digest=run(19)),
     conversation.Prompt(job=JOB, number=3, task=InferTask(prompts=("Why?",)), reply=b""),
     conversation.PromptPart(job=JOB, number=3, size=131_075, offset=131_072, data=b"end"),

@@ -1,0 +1,31 @@
+"""Tells a buyer what the worker of a cancelled job will still compute, and what that costs."""
+
+from __future__ import annotations
+
+from ....protocol.contract.accounts import Terms
+from ....protocol.contract.money import earned
+from ....protocol.job_kinds import unit_word
+from ....protocol.messages.deal import Stopping
+from ....protocol.order import ClaimedOrder, ProgramOrder
+from ....protocol.units import format_cyx
+from ...contract.events import Reached
+from ...contract.stage_facts import StageFacts
+from ..log.phases import CANCELLING
+
+UNCONFIRMED = "the worker may finish its current instalment, which is then paid"
+
+
+def stopping_event(answer: Stopping | None, order: ClaimedOrder, terms: Terms) -> Reached:
+    """Return the stage that says where the work ends. `answer` is None if only the chain has the cancellation."""
+    if answer is None:
+        return Reached.of(CANCELLING, StageFacts(reason=f"the worker does not answer; {UNCONFIRMED}"))
+    if not isinstance(order, ProgramOrder):
+        return Reached.of(CANCELLING, StageFacts(reason="the worker stops, and claims the work so far"))
+    units = min(answer.last_units, order.units)
+    last_unit = order.before + units
+    unit = unit_word(order.kind, plural=False)
+    reason = f"the worker stops after its current {unit}"
+    if units > answer.computed_units + 1:
+        price = format_cyx(earned(terms, units))
+        reason = f"the worker computes until {unit} {last_unit:,} to cover the jurors' fees, for {price} CYX in all"
+    return Reached.of(CANCELLING, StageFacts(reason=reason, last_unit=last_unit))
