@@ -31,6 +31,11 @@ def with_fix(message: str, fix: str) -> str:
     return f"{message} (fix: {fix})" if fix else message
 
 
+def fix_of(line: str) -> str:
+    """Return the fix of a line that `with_fix` has joined, or an empty string."""
+    return line.partition(" (fix: ")[2][:-1] if line.endswith(")") else ""
+
+
 class CyxError(Exception):
     """Root of every error that cyxnode raises on purpose. `str(error)` is one line for a person.
 
@@ -85,17 +90,25 @@ class LocatedError(LocalError):
 class PromptError(LocalError):
     """A prompt cannot be answered, for example because it is too long."""
 
-    def __init__(self, message: str, *, field: str = "", fix: str = "", is_too_long: bool = False) -> None:
+    def __init__(
+        self,
+        message: str,
+        *,
+        field: str = "",
+        fix: str = "",
+        is_too_long: bool = False,
+        token_counts: tuple[int, int] | None = None,
+        index: int | None = None,
+    ) -> None:
         super().__init__(message, field=field, fix=fix)
         self.is_too_long = is_too_long
-        self.index: int | None = None  # among the task's prompts, if a worker has named one
-        self.problem = message  # without that index
-        self.token_counts: tuple[int, int] | None = None  # of the prompt and of the model's context
+        self.token_counts = token_counts  # of the prompt and of the model's context
+        self.index = index  # among the task's prompts, if a worker has named one
 
     def for_field(self, field: str) -> PromptError:
-        error = PromptError(self.problem, field=field, fix=self.fix, is_too_long=self.is_too_long)
-        error.token_counts = self.token_counts
-        return error
+        return PromptError(
+            self.message, field=field, fix=self.fix, is_too_long=self.is_too_long, token_counts=self.token_counts
+        )
 
 
 class ContractUndone(CyxError):
@@ -152,15 +165,16 @@ class Refusal(RemoteError):
 class NotReady(Refusal):
     """A refusal of a request that came too early. The same request may succeed shortly."""
 
-    WIRE_CODE = "not yet: "
-    """The prefix that marks this refusal on the wire. It is part of the protocol and must never be reworded."""
 
-    def __init__(self, message: str, *, peer: bytes = b"", fix: str = "") -> None:
-        super().__init__(self.WIRE_CODE + message, peer=peer, fix=fix)
+class RevokedInvite(Refusal):
+    """The founder refuses to enrol a home, because its invite has been revoked."""
 
 
 class VersionMismatch(Refusal):
-    """A peer speaks another protocol version. It has done nothing wrong and is not penalised."""
+    """A peer speaks another protocol version. It has done nothing wrong and is not penalised.
+
+    Every release sends this sentence as a plain refusal and reads the version from it, so it is never reworded.
+    """
 
     def __init__(self, peer_version: int, own_version: int, *, peer: bytes = b"") -> None:
         self.theirs = peer_version

@@ -68,9 +68,9 @@ def join(
     for setting in overriding_settings(home, current_view(home, result.invite)):
         click.echo(f"warning: {setting} overrides the invite (fix: remove it)", err=True)
     if result.home_name is None and invite_token(result.invite):
-        from ...node.network.founder_release import unenrolled_warning
-
-        click.echo(f"warning: {trio.run(unenrolled_warning, current_view(home, result.invite))}", err=True)
+        click.echo(
+            "warning: the bootstrap node does not answer, so this home will enrol when it next connects", err=True
+        )
     if result.is_new:
         warn_of_running_nodes(home)
         if result.home_name or result.invite.open:

@@ -12,12 +12,11 @@ from ...ledger.client.routes import redirect, token_of
 from ...p2p.members.gate import GatedTransport
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import LocalError, Refusal
+from ...protocol.errors import LocalError, RevokedInvite
 from ...protocol.limits.members import HOME_NAME_MAX_CHARS, UNLISTED_TIMEOUT_S
 from ...protocol.members.enrolment import EnrolRequest, decode_response
 from ...protocol.members.greeting import ENROL_PROTOCOL, vouch
 from ...protocol.members.member_list import SignedList, open_list
-from ...protocol.phrases.refusals import is_invite_revoked
 from ...protocol.units import parse_id
 from ..profile import load_key, make_key
 from .address_record import signer_of
@@ -114,10 +113,8 @@ async def request_enrolment(
     transport.learn(signer, current_view(home, invite).bootstrap)
     try:
         raw = await transport.request(signer, ENROL_PROTOCOL, codec.encode(request), timeout_s=ENROL_TIMEOUT_S)
-    except Refusal as refusal:
-        if is_invite_revoked(refusal):
-            raise InviteRevoked(invite) from None
-        raise
+    except RevokedInvite:
+        raise InviteRevoked(invite) from None
     response = decode_response(raw)
     return Enrolment(response.token, open_list(response.member_list, parse_id(invite.genesis, field="genesis"), signer))
 

@@ -16,11 +16,21 @@ from typing import Annotated, Any
 import msgspec
 
 from ...protocol.causes import cause_of
-from ...protocol.errors import CyxError, DeviceBusy, DeviceFailed, DiskFull, ExecutionFailed, LocalError, RemoteError
+from ...protocol.errors import (
+    CyxError,
+    DeviceBusy,
+    DeviceFailed,
+    DiskFull,
+    ExecutionFailed,
+    LocalError,
+    PromptError,
+    RemoteError,
+)
 from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from ...protocol.language_model import ModelManifest
 from ...protocol.limits.compute import ANSWERS_MAX_BYTES
 from ...protocol.limits.verification import PERTURBED_RUNS_MAX, PIECE_BYTES
+from ...protocol.messages.fields import Count
 from ...protocol.ports.compute import BatchDone, ComputeMode, Finding, TrialResult, WorkDone
 from ...protocol.tree import ShownState
 from ...protocol.units import Buffer
@@ -221,6 +231,8 @@ class WorkerFailure:
     field: str = ""
     fix: str = ""
     is_out_of_memory: bool = False
+    is_too_long: bool = False
+    token_counts: tuple[Count, Count] | None = None
 
 
 COMMANDS = {
@@ -247,6 +259,7 @@ _LARGE = {
 """The size limits of the messages that may exceed WORKER_REPORT_MAX_BYTES."""
 _FAILURE_TYPES: dict[str, type[CyxError]] = {
     "disk": DiskFull,
+    "prompt": PromptError,
     "local": LocalError,
     "busy": DeviceBusy,
     "device": DeviceFailed,
@@ -288,6 +301,10 @@ def decode_frame(payload: bytes | bytearray, kinds: dict[str, Any], *, from_work
 def to_failure(error: CyxError) -> WorkerFailure:
     """Convert an exception to the message that carries it to the node."""
     kind = next((kind for kind, error_type in _FAILURE_TYPES.items() if isinstance(error, error_type)), "execution")
+    if isinstance(error, PromptError):
+        return WorkerFailure(
+            kind, error.message, error.field, error.fix, is_too_long=error.is_too_long, token_counts=error.token_counts
+        )
     if isinstance(error, LocalError):
         return WorkerFailure(kind, error.message, error.field, error.fix)
     is_out_of_memory = isinstance(error, ExecutionFailed) and error.is_out_of_memory
@@ -297,6 +314,14 @@ def to_failure(error: CyxError) -> WorkerFailure:
 def from_failure(failure: WorkerFailure) -> CyxError:
     """Convert a failure message back to an exception."""
     error_type = _FAILURE_TYPES.get(failure.kind, ExecutionFailed)
+    if error_type is PromptError:
+        return PromptError(
+            failure.message,
+            field=failure.field,
+            fix=failure.fix,
+            is_too_long=failure.is_too_long,
+            token_counts=failure.token_counts,
+        )
     if issubclass(error_type, LocalError):
         return error_type(failure.message, field=failure.field, fix=failure.fix)
     if issubclass(error_type, ExecutionFailed):

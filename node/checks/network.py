@@ -273,7 +273,7 @@ class PeerChecks:
         except (CyxError, trio.TooSlowError) as error:
             if node is not None and await is_members_only(transport, node):
                 return failure(f"{name} {MEMBERS_ONLY}", join_fix())
-            if node is not None and (peer_version := await version_behind(error, transport, key, genesis, node)):
+            if node is not None and (peer_version := version_behind(error)):
                 text = f"{name} speaks protocol version {peer_version}, and this cyxnode version {PROTOCOL_VERSION}"
                 return failure(text, upgrade_advice(peer_version))
             fix = "check that it is still running; if not, remove it from the list"

@@ -24,9 +24,9 @@ from ...ledger.client.routes import with_token
 from ...ledger.private.access import INVITEE, OPERATOR
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import LocalError, Refusal, RemoteError
+from ...protocol.errors import LocalError, Refusal, RemoteError, RevokedInvite
 from ...protocol.limits.members import HOMES_MAX
-from ...protocol.members.enrolment import INVITE_REVOKED, EnrolResponse, ListChange, decode_change, decode_request
+from ...protocol.members.enrolment import EnrolResponse, ListChange, decode_change, decode_request
 from ...protocol.members.greeting import is_valid_voucher
 from ...protocol.members.member_list import Home, MemberList, SignedList, open_list, sign_list
 from ...protocol.members.roster import Roster
@@ -134,7 +134,7 @@ class MemberRegistry:
             with suppress(RemoteError):
                 self.roster.keep(open_list(request.member_list, self.roster.genesis, self.roster.signer))
         if self._home(request.voucher.home) is None and not self._is_invited(request.credential):
-            raise Refusal(INVITE_REVOKED)
+            raise RevokedInvite("this invite was revoked")
         try:
             enrolment = self.enrol(request.voucher.home, request.name)
         except LocalError as error:

@@ -7,12 +7,13 @@ import msgspec
 from ...protocol.errors import (
     CyxError,
     LocalError,
+    NotReady,
     PeerUnreachable,
     Refusal,
     RemoteError,
+    RevokedInvite,
     TransientError,
 )
-from ...protocol.phrases.refusals import decode_refusal
 from ...protocol.units import NodeId
 
 VERSION = 1
@@ -97,7 +98,15 @@ class ForwardedGossip(_Message, frozen=True):
 
 # in both directions
 
-_ERRORS: tuple[type[CyxError], ...] = (Refusal, RemoteError, PeerUnreachable, TransientError, LocalError)
+_ERRORS: tuple[type[CyxError], ...] = (
+    NotReady,
+    RevokedInvite,
+    Refusal,
+    RemoteError,
+    PeerUnreachable,
+    TransientError,
+    LocalError,
+)
 
 
 class HostFailure(msgspec.Struct, frozen=True):
@@ -116,8 +125,6 @@ class HostFailure(msgspec.Struct, frozen=True):
 
     def error(self) -> CyxError:
         kind = _ERRORS[self.kind]
-        if kind is Refusal:
-            return decode_refusal(self.text, peer=self.peer)
         return kind(self.text, peer=self.peer) if issubclass(kind, RemoteError) else kind(self.text)
 
 

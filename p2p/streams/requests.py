@@ -1,7 +1,7 @@
 """Request and response over framed streams, with one stream per request.
 
-A response begins with a status byte: OK followed by the payload, REFUSED followed by the reason, or INTERNAL. Both
-sides enforce REQUEST_MAX_BYTES and RESPONSE_MAX_BYTES.
+A response begins with a status byte: OK followed by the payload, a refusal's code followed by its text, or INTERNAL.
+Both sides enforce REQUEST_MAX_BYTES and RESPONSE_MAX_BYTES.
 """
 
 from __future__ import annotations
@@ -13,21 +13,25 @@ import structlog
 import trio
 
 from ...protocol.causes import shortened
-from ...protocol.errors import CyxError, LocalError, PeerUnreachable, Refusal
+from ...protocol.errors import CyxError, LocalError, NotReady, PeerUnreachable, Refusal, RevokedInvite
 from ...protocol.limits.shared import FRAME_MAX_BYTES, REQUEST_TIMEOUT_S, RESPONSE_MAX_BYTES
-from ...protocol.phrases.refusals import decode_refusal
 from ...protocol.ports.transport import RequestHandler, Stream
 from ...protocol.units import NodeId, base58
 from ..limits.transport import REQUEST_HANDLER_TIMEOUT_S, REQUEST_MAX_BYTES, REQUEST_WATCH_S
 
 _log = structlog.get_logger()
-_INTERNAL_TEXT = "internal error"
 
 
 class _Status(IntEnum):
     OK = 0
     REFUSED = 1
     INTERNAL = 2
+    NOT_READY = 3
+    REVOKED_INVITE = 4
+
+
+_REFUSALS = {_Status.NOT_READY: NotReady, _Status.REVOKED_INVITE: RevokedInvite, _Status.REFUSED: Refusal}
+"""The error that each code stands for, subclasses first."""
 
 
 async def ask(
@@ -56,8 +60,9 @@ async def ask(
                 await stream.reset()
         if status == _Status.OK:
             return response
-        text = shortened(response.decode(errors="replace")) if status == _Status.REFUSED else _INTERNAL_TEXT
-        raise decode_refusal(text, peer=node)
+        if status not in _REFUSALS:
+            raise Refusal("internal error", peer=node)
+        raise _REFUSALS[_Status(status)](shortened(response.decode(errors="replace")), peer=node)
     raise PeerUnreachable(f"{base58(node)} did not answer {protocol} within {timeout_s:g} s")
 
 
@@ -95,7 +100,8 @@ async def _handle(peer: NodeId, protocol: str, request: bytes, handler: RequestH
     try:
         reply = await handler(peer, request)
     except Refusal as refusal:
-        return _Status.REFUSED, shortened(str(refusal)).encode()
+        status = next(status for status, kind in _REFUSALS.items() if isinstance(refusal, kind))
+        return status, shortened(str(refusal)).encode()
     except CyxError as error:
         _log.warning("request_failed", peer=base58(peer), protocol=protocol, cause=str(error))
         return _Status.INTERNAL, b""

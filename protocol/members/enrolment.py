@@ -13,7 +13,6 @@ from ..messages.members import Voucher
 from ..units import Bytes32
 
 MANAGE_PROTOCOL = "/cyx/1/manage"
-INVITE_REVOKED = "this invite was revoked"
 """The refusal of an enrolment without the current invite. It is part of the protocol and must never be reworded."""
 CREDENTIAL_MAX_BYTES = 16 * 1024
 _MESSAGE_MAX_BYTES = MEMBER_LIST_MAX_BYTES + CREDENTIAL_MAX_BYTES + 1024

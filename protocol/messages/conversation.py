@@ -22,7 +22,7 @@ from ..limits.conversation import (
     REQUEST_MAX_BYTES,
 )
 from ..units import Bytes32
-from .fields import Count, JobMessage, Text, UInt53
+from .fields import Count, JobMessage, Message, Text, UInt53
 
 Number = Annotated[int, Meta(ge=1, le=2**31 - 1)]
 Outcome = Literal["end", "length", "context", "stopped", "judged", "refused", "failed"]
@@ -99,6 +99,15 @@ class Piece(JobMessage, frozen=True):
     cpu_notice: Text | UnsetType = UNSET  # why the model runs on the CPU, although the node has a GPU
 
 
+class PromptRefusal(Message, frozen=True):
+    """The details of a refused prompt, as a `PromptError` has them."""
+
+    fix: Text
+    index: Count | None  # among the task's prompts
+    is_too_long: bool
+    token_counts: tuple[Count, Count] | None  # of the prompt and of the model's context
+
+
 class Answered(JobMessage, frozen=True):
     """Ends a response, and states the conversation's total usage."""
 
@@ -110,3 +119,4 @@ class Answered(JobMessage, frozen=True):
     digest: Bytes32  # SHA-256 of the whole output, so this message identifies what was sold
     excess_ppm: UInt53  # the deviation of a verified response; above 10^6 the response is invalid
     reason: Text
+    refusal: PromptRefusal | UnsetType = UNSET  # absent unless the outcome is "refused"

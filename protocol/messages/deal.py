@@ -227,11 +227,12 @@ class Opinion(JobMessage, frozen=True):
     """A juror's verdict on a claim.
 
     Only "valid" comes with a signature and counts on the chain. "unavailable" means that data did not arrive or the
-    juror's machine failed, so the juror may be asked again.
+    juror's machine failed, so the juror may be asked again. "postponed" means that it will verify the claim once its
+    device is free.
     """
 
     number: Count  # the claim's number
-    status: Literal["valid", "invalid", "inconclusive", "unavailable"]
+    status: Literal["valid", "invalid", "inconclusive", "unavailable", "postponed"]
     reason: Text = ""
     signature: Annotated[bytes, Meta(max_length=64)] = b""  # over `statements.approval_message`
     probe: Annotated[bytes, Meta(max_length=PROBE_BYTES)] = b""  # see `probe.py`

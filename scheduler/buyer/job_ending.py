@@ -9,13 +9,12 @@ from typing import Any
 import trio
 
 from ...protocol.contract.accounts import Contract
-from ...protocol.errors import CauseCode, ContractUndone, CyxError, TransientError
+from ...protocol.errors import CauseCode, ContractUndone, CyxError, TransientError, fix_of
 from ...protocol.job_kinds import traits
 from ...protocol.limits.job import CLOSING_TIMEOUT_S
 from ...protocol.limits.shared import STATE_MAX_BYTES
 from ...protocol.messages.trade import Reason
 from ...protocol.order import AnyOrder, TrainOrder, decode_order
-from ...protocol.phrases.refusals import sent_fix
 from ...protocol.problems import Problem
 from ...protocol.units import Buffer, parse_id
 from ..contract.events import Kept, Reached
@@ -115,7 +114,7 @@ class JobEnding:
             outcome = Outcome.STOPPED_EARLY
         else:
             outcome = Outcome.CANCELLED if self.job.stop is not None else Outcome.FAILED
-        fix = "" if self._early_stop_reason else sent_fix(work.claim.ended)
+        fix = "" if self._early_stop_reason else fix_of(work.claim.ended)
         facts = problem_facts(Problem(shortcoming, fix)) if shortcoming else StageFacts(is_accepted=True)
         done_units = order.before + work.units
         recorder.emit(Reached.of(stage, facts, complete=not shortcoming, outcome=outcome, done_units=done_units))

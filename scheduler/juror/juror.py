@@ -16,7 +16,7 @@ from ...protocol.bounded_dict import BoundedDict
 from ...protocol.causes import shortened
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.pricing import min_fee
-from ...protocol.errors import NotReady, Refusal, RemoteError
+from ...protocol.errors import Refusal, RemoteError
 from ...protocol.limits import deal as limits
 from ...protocol.limits.shared import REQUEST_TIMEOUT_S
 from ...protocol.limits.trade import REFERENCE_MICRO_PER_S
@@ -99,8 +99,7 @@ class Juror:
                     await verification.done.wait()
             opinion = verification.opinion
             if opinion is None and reason:  # The worker asks other jurors now, and us again later.
-                reason = shortened(NotReady.WIRE_CODE + reason)
-                opinion = Opinion(job=contract.job, number=summons.number, status="unavailable", reason=reason)
+                opinion = Opinion(job=contract.job, number=summons.number, status="postponed", reason=shortened(reason))
         if opinion is not None:
             await stream.send(wire.seal(opinion))
         await stream.close()

@@ -25,7 +25,7 @@ from ...protocol.contract.draw import drawn_units
 from ...protocol.contract.pools import precision_of
 from ...protocol.contract.pricing import max_judging_s
 from ...protocol.contract.statements import approval_message
-from ...protocol.errors import CyxError, NotReady, RemoteError
+from ...protocol.errors import CyxError, RemoteError
 from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
 from ...protocol.limits.deal import HISTORY_MAX_BYTES, VERIFICATION_MAX_S
 from ...protocol.limits.shared import MICRO
@@ -211,10 +211,7 @@ class Verification:
         blob: Buffer = b""
         if history is not UNSET:
             blob = await self.records.view_output(contract, history, sources[:1], HISTORY_MAX_BYTES)
-        try:
-            decoded_order = decode_order(encoded)
-        except RemoteError as error:  # It may be of a later release, so this juror counts as absent.
-            raise NotReady(f"mismatch of releases: {error}", fix="update cyxnode on the juror") from None
+        decoded_order = decode_order(encoded)
         try:
             claim = instalments.read_claim(self.summons.file)
             paid_claims = instalments.read_history(blob, contract.result)

@@ -99,7 +99,7 @@ class PeerExchange:
         except CyxError as error:
             self.candidates.pop(peer, None)
             log.info("peer exchange failed", peer=base58(peer), cause=str(error))
-            if peer_version := await version_behind(error, wire.transport, wire.key, wire.genesis, peer):
+            if peer_version := version_behind(error):
                 self._report_version(peer, peer_version)
             elif peer in self.bootstrap_nodes - self._closed_to_us and await is_members_only(wire.transport, peer):
                 self._closed_to_us.add(peer)

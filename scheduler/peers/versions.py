@@ -12,26 +12,20 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import lru_cache
 
-import msgspec
-
 from ... import __version__
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import JurorRegistry
-from ...protocol.envelope import codec
-from ...protocol.envelope.envelope import PROTOCOL_VERSION, Envelope, envelope_message, open_any
-from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import CyxError, LocalError, Refusal, VersionMismatch
-from ...protocol.limits.presence import OBSERVER_FORGETS_MS, PROBE_TIMEOUT_S
-from ...protocol.phrases.refusals import may_be_version_1, refuser_version
-from ...protocol.ports.transport import Transport
+from ...protocol.envelope.envelope import PROTOCOL_VERSION
+from ...protocol.errors import LocalError, Refusal, VersionMismatch
+from ...protocol.limits.presence import OBSERVER_FORGETS_MS
 from ...protocol.units import NodeId, base58
 from ..wire.protocols import QUEUE, QUEUE_WITH_SCRIPTS
-from ..wire.wire import PEERS, Wire
+from ..wire.wire import Wire
 
 MIN_PEER_RELEASE = "0.6.0"
 SCRIPTS_RELEASE = "0.7.0"
 UPDATE_FIX = "ask its owner to update cyxnode"
-_VERSION_1_REQUEST = msgspec.msgpack.encode({"capability": b"", "heartbeat": b"", "execution_class": b"", "wanted": []})
+_REFUSER_VERSION = re.compile(r" reached a node of protocol version ([0-9]{1,5}):")  # see `VersionMismatch`
 _RELEASES = {1: "0.2.0", 2: "0.3.0"}  # by protocol version
 _INCOMPATIBLE_PEERS_MAX = 64
 _ENVELOPE_MAX_BYTES = 8 * 1024  # Several must fit into one peer exchange response.
@@ -118,30 +112,12 @@ class IncompatiblePeers:
         return [envelope for peer in sorted(recent) if (envelope := self._sightings[peer].envelope)]
 
 
-async def version_behind(
-    error: Exception, transport: Transport, key: KeyPair, genesis: bytes, peer: NodeId
-) -> int | None:
-    """Return the peer's protocol version if a version mismatch caused the peer exchange `error`, or else None.
-
-    Since version 2, a refusal names the node's version. A version 1 node is detected by repeating the request in that
-    version.
-    """
+def version_behind(error: Exception) -> int | None:
+    """Return the peer's protocol version if a request failed because it is another than ours, or else None."""
     if isinstance(error, VersionMismatch):
         return error.theirs
-    if not isinstance(error, Refusal):
-        return None
-    if not may_be_version_1(error):
-        peer_version = refuser_version(error)
-        return peer_version if peer_version != PROTOCOL_VERSION else None
-    signature = key.sign(envelope_message(genesis, "PeersRequest", _VERSION_1_REQUEST, 1))
-    request = codec.encode(Envelope(1, "PeersRequest", key.node_id, _VERSION_1_REQUEST, signature))
-    try:
-        open_any(await transport.request(peer, PEERS, request, timeout_s=PROBE_TIMEOUT_S), genesis)
-    except VersionMismatch as mismatch:
-        return mismatch.theirs
-    except CyxError:
-        return None
-    return None
+    match = _REFUSER_VERSION.search(str(error)) if isinstance(error, Refusal) else None
+    return int(match[1]) if match and int(match[1]) != PROTOCOL_VERSION else None
 
 
 def upgrade_advice(peer_version: int) -> str:

@@ -16,13 +16,16 @@ from msgspec import Meta
 
 from ....protocol.causes import shortened
 from ....protocol.chat_messages import chat_fields
-from ....protocol.errors import CyxError, ExecutionFailed, LocalError, TransientError
+from ....protocol.errors import CyxError, ExecutionFailed, PromptError, TransientError
 from ....protocol.inference import InferTask, Penalties, TokenLogprob, TokenLogprobs
 from ....protocol.limits.compute import CONTEXT_MAX, TOKEN_TEXT_MAX_BYTES
 from ....protocol.limits.shared import MICRO
 
 BUSY_STATUSES = 429, 503  # the server is at capacity or is loading its model
 _SEEDS = 2**31
+_OVERFLOW = re.compile(
+    "context[ _](length|size|window)|maximum model length|max_model_len|too large to process", re.IGNORECASE
+)
 _REQUEST_FAULTS = re.compile(
     "too large to process|requires --jinja|Jinja Exception|Failed to parse (tool|message|input)"
     "|image input is not supported|failed to (load|decode|process) (image|inputs)|unknown format"
@@ -226,8 +229,12 @@ def server_error(status: int, body: bytes, index: int) -> CyxError:
     text = " ".join(body.decode(errors="replace").split())
     detail = shortened(text.rpartition("Jinja Exception: ")[2], 200)
     if status in (400, 413, 422) or _REQUEST_FAULTS.search(text):
-        fix = "shorten or change the prompt"
-        return LocalError(f"the model server rejected the request: {detail}", field=f"task.prompts[{index}]", fix=fix)
+        return PromptError(
+            f"the model server rejected the request: {detail}",
+            field=f"task.prompts[{index}]",
+            fix="shorten or change the prompt",
+            is_too_long=bool(_OVERFLOW.search(text)),
+        )
     if status in BUSY_STATUSES:
         return TransientError(f"the model server is busy or still loading its model: {detail}")
     return ExecutionFailed(f"the model server failed ({status}): {detail}")

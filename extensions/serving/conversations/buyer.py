@@ -27,13 +27,13 @@ from ....protocol.limits.shared import FRAME_MAX_BYTES, MICRO
 from ....protocol.messages.conversation import Answered, Piece, Prompt, Replay, Stop
 from ....protocol.messages.deal import AcceptAnswer
 from ....protocol.order import ConversationOrder
-from ....protocol.phrases.refusals import prompt_refusal
 from ....protocol.ports.transport import Stream
 from ....protocol.units import base58
 from ....scheduler.contract.watcher import ContractWatcher
 from ....scheduler.wire.protocols import CONVERSATION
 from ....scheduler.wire.wire import Wire
 from .prompt_parts import split_prompt
+from .refusals import decode_refusal
 from .usage import CallCallback, LogprobsCallback, MeteredResponse, TextCallback, UsageMeter, overcharged
 
 CLEANUP_TIMEOUT_S = 2.0
@@ -237,7 +237,7 @@ class Conversation:
             except PeerUnreachable:
                 await self.reset_stream()  # each stream begins with the last signature
         if answered.outcome == "refused":
-            raise prompt_refusal(answered.reason)
+            raise decode_refusal(answered.reason, answered.refusal)
         if answered.outcome == "failed":
             raise TransientError(f"the worker has failed: {answered.reason}")
         return answered

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 import msgspec
 import trio
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from ....protocol.causes import shortened
@@ -32,11 +32,12 @@ from ....protocol.limits.conversation import (
     QUIET_MAX_S,
     UNCOUNTED_CHARS_PER_TOKEN,
 )
-from ....protocol.messages.conversation import Answered, Outcome, Piece, Prompt
+from ....protocol.messages.conversation import Answered, Outcome, Piece, Prompt, PromptRefusal
 from ....protocol.pool_ids import is_replayed
 from ....protocol.ports.compute import InferenceSession, Models
 from ....protocol.ports.transport import Stream
 from ....scheduler.wire.supervision import plain_nursery
+from .refusals import encode_refusal
 from .usage import FREE, UsageMeter, billable_tokens
 
 S = TypeVar("S", str, bytes, tuple[TokenLogprobs, ...])
@@ -75,8 +76,11 @@ class PendingResponse:
                         await (self._verify_reply(session, models) if self.prompt.reply else self._generate(session))
             if self.answered is None:
                 self.end("failed" if self._abort_reason else "stopped", reason=self._abort_reason)
+        except LocalError as error:
+            reason, refusal = encode_refusal(error)
+            self.end("refused", reason=reason, refusal=refusal)
         except CyxError as error:
-            self.end("refused" if isinstance(error, LocalError) else "failed", reason=str(error))
+            self.end("failed", reason=str(error))
 
     async def _keep_alive(self) -> None:
         """Send pieces without output while the model loads or may still be working, so that the buyer keeps waiting."""
@@ -127,7 +131,9 @@ class PendingResponse:
         self._input_tokens = claimed.prompt_tokens + len(claimed.tokens) - self._output_tokens
         self.end("judged", check.excess_ppm, check.reason)
 
-    def end(self, outcome: Outcome, excess_ppm: int = 0, reason: str = "") -> None:
+    def end(
+        self, outcome: Outcome, excess_ppm: int = 0, reason: str = "", refusal: PromptRefusal | UnsetType = UNSET
+    ) -> None:
         """Finish the response with its outcome and its token counts, and bill at most what the buyer accepts."""
         if outcome in FREE:
             self._input_tokens = self._output_tokens = 0
@@ -151,6 +157,7 @@ class PendingResponse:
             excess_ppm=excess_ppm,
             digest=output.digest,
             reason=shortened(reason),
+            refusal=refusal,
         )
         self._began.set()
         self._ended.set()

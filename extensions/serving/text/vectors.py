@@ -9,7 +9,7 @@ from typing import Protocol
 import numpy as np
 from numpy.typing import NDArray
 
-from ....protocol.errors import LocalError
+from ....protocol.errors import LocalError, PromptError
 from ....protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokensGenerated
 from ....protocol.language_model import EXCESS_MAX_PPM, check_task
 from ....protocol.limits.shared import MICRO
@@ -64,7 +64,13 @@ class TextEmbedder:
             return tokens, "end"
         if not task.cut:
             message = f"has {len(tokens)} tokens, and the context of the model is {max_tokens}"
-            raise LocalError(message, field=f"task.prompts[{index}]", fix=f"at most {max_tokens}")
+            raise PromptError(
+                message,
+                field=f"task.prompts[{index}]",
+                fix=f"at most {max_tokens}",
+                is_too_long=True,
+                token_counts=(len(tokens), max_tokens),
+            )
         return (*tokens[: max_tokens - 1], tokens[-1]), "context"  # keep the closing special token
 
 

@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 from ....executor.data.tokens import TextStream
 from ....executor.device.failures import translate_torch_errors
 from ....executor.limits import TOKENS_DELAY_MAX_MS
-from ....protocol.errors import LocalError
+from ....protocol.errors import LocalError, PromptError
 from ....protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokenLogprobs, TokensGenerated
 from ....protocol.language_model import check_task
 from .claimed_text import judge, malformed, refusal, stop_reason
@@ -42,7 +42,13 @@ def encode_prompts(task: InferTask, encode: Encode, context: int) -> tuple[tuple
         prompts.append(tokens)
         if len(tokens) >= context:
             message = f"has {len(tokens)} tokens including earlier messages, and the context of the model is {context}"
-            raise LocalError(message, field=f"task.prompts[{index}]", fix=f"at most {context - 1}")
+            raise PromptError(
+                message,
+                field=f"task.prompts[{index}]",
+                fix=f"at most {context - 1}",
+                is_too_long=True,
+                token_counts=(len(tokens), context),
+            )
     return tuple(prompts)
 
 

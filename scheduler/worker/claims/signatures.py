@@ -20,7 +20,6 @@ from ....protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S, POSTPONED_
 from ....protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ....protocol.messages.deal import Approval, JurorKeepalive, Opinion, Summons
 from ....protocol.messages.fields import Message
-from ....protocol.phrases.refusals import is_postponed
 from ....protocol.probe import probe_matches
 from ....protocol.units import NodeId, base58
 from ...contract.records import StoredClaim
@@ -113,7 +112,8 @@ class SignatureCollector:
         """Return whether jurors that still work, or have postponed their verdict, could complete the majority."""
         jurors = self._tracker.still_working(now_s, self._max_wait_s)
         for juror, signed in self.opinions.items():
-            if signed.message.status == "valid" or (is_postponed(signed.message) and now_s < self._postponed_until_s):
+            status = signed.message.status
+            if status == "valid" or (status == "postponed" and now_s < self._postponed_until_s):
                 jurors.add(juror)
         return len(jurors) >= self._tracker.needed
 
@@ -153,7 +153,7 @@ class SignatureCollector:
             if opinion.status == "valid":
                 answer = "approved" if await self._has_right_probe(juror, opinion) else "wrong probe"
                 summary += "" if answer == "approved" else ", with a wrong probe"
-            elif is_postponed(opinion):
+            elif opinion.status == "postponed":
                 self.absent.add(juror)
             elif opinion.status != "unavailable":
                 answer = "refused"

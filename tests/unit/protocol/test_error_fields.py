@@ -4,22 +4,18 @@ import pickle
 
 import pytest
 
-from cyxnode.protocol.errors import ExecutionFailed, LocatedError
-from cyxnode.protocol.phrases.refusals import prompt_refusal
+from cyxnode.protocol.errors import ExecutionFailed, LocatedError, PromptError, fix_of, with_fix
 
-OVERFLOW = "has 99 tokens, and the context of the model is 64"
+OVERFLOW = PromptError("has 99 tokens", field="prompt", is_too_long=True, token_counts=(99, 64), index=3)
 
 
-def test_a_workers_refusal_becomes_fields():
-    error = prompt_refusal(f"task.prompts[3]: {OVERFLOW} (fix: shorten it (by half))")
-    assert (error.index, error.fix) == (3, "shorten it (by half)")
-    error = error.for_field("input[7]")
-    assert (error.is_too_long, error.token_counts, error.message) == (True, (99, 64), OVERFLOW)
-    assert not prompt_refusal("is empty").is_too_long
+@pytest.mark.parametrize("fix", ["", "retry", "shorten it (by half)"])
+def test_the_fix_of_a_line_is_the_one_that_was_joined(fix):
+    assert fix_of(with_fix("the step failed (at 7)", fix)) == fix
 
 
 @pytest.mark.parametrize(
-    "error", [ExecutionFailed("died", fix="retry"), LocatedError("line 7", ": bad", fix="f"), prompt_refusal(OVERFLOW)]
+    "error", [ExecutionFailed("died", fix="retry"), LocatedError("line 7", ": bad", fix="f"), OVERFLOW]
 )
 def test_fields_survive_the_way_from_a_capture_process(error):
     copy = pickle.loads(pickle.dumps(error))

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from .....protocol.causes import shortened
-from .....protocol.errors import CyxError, ExecutionFailed, LocalError
+from .....protocol.errors import CyxError, ExecutionFailed, LocalError, PromptError
 from .....protocol.inference import CallDelta, Generated, StopReason, TokensGenerated, merge_calls
 from .....protocol.limits.compute import CALLS_MAX, TOOL_NAME_MAX_CHARS
 from .....protocol.tool_text import ToolTextParser
@@ -90,7 +90,10 @@ class CompletionStream:
 
     def too_long(self, index: int, count: int) -> LocalError:
         message = f"has {count} tokens including earlier messages, and the context of the model is {self.context}"
-        return LocalError(message, field=f"task.prompts[{index}]", fix=f"at most {self.context - 1}")
+        fix = f"at most {self.context - 1}"
+        return PromptError(
+            message, field=f"task.prompts[{index}]", fix=fix, is_too_long=True, token_counts=(count, self.context)
+        )
 
     def _translate(self, error: dict[str, Any]) -> CyxError:
         if error.get("type") == "exceed_context_size_error":

@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cyxnode.extensions.serving.backends.openai_api import prompt_fields, server_error
+from cyxnode.extensions.serving.conversations.refusals import decode_refusal, encode_refusal
 from cyxnode.extensions.serving.text.writing import encode_prompts
 from cyxnode.gateway.dialects import anthropic, ollama, openai
 from cyxnode.gateway.errors import error_response
@@ -19,7 +20,6 @@ from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.json_text import replace_lone_surrogates
 from cyxnode.protocol.limits.compute import DIALOGUE_MAX_BYTES, TURNS_MAX
-from cyxnode.protocol.phrases.refusals import prompt_refusal
 from cyxnode.protocol.token_ids import read_token_ids
 from support.serving.scripted_worker import Worker, ask
 
@@ -133,10 +133,10 @@ def test_only_lone_surrogates_are_replaced(text: str) -> None:
     assert msgspec.json.decode(replace_lone_surrogates(json.dumps(text).encode())) == expected
 
 
-def refused_by_engine() -> str:
+def refused_by_engine():
     with pytest.raises(LocalError) as caught:
         encode_prompts(InferTask(prompts=("a",)), lambda *_: (1,) * 300, 256)
-    return str(caught.value)
+    return caught.value
 
 
 @pytest.mark.parametrize("path", ["/v1/chat/completions", "/v1/messages", "/api/chat"])
@@ -146,14 +146,14 @@ def test_an_overflow_has_the_words_that_clients_match(path: str) -> None:
         b"This model's maximum context length is 256 tokens. However, your request has 300 input tokens.",
         b"the request exceeds the available context size, try increasing it",
     )
-    for reason in (*(str(server_error(400, error_text, 0)) for error_text in servers), refused_by_engine()):
-        response = error_response(path, prompt_refusal(reason))
+    for error in (*(server_error(400, error_text, 0) for error_text in servers), refused_by_engine()):
+        response = error_response(path, decode_refusal(*encode_refusal(error)))
         body = bytes(response.body).decode()
         assert response.status_code == 400
         assert "prompt is too long" in body and "is longer than the model's context length" in body
         assert ('"code":"context_length_exceeded"' in body) is (path == "/v1/chat/completions")
     assert "prompt is too long: 300 tokens > 256 maximum" in body
-    other = prompt_refusal(str(server_error(400, b"invalid grammar", 0)))
+    other = decode_refusal(*encode_refusal(server_error(400, b"invalid grammar", 0)))
     assert b"too long" not in error_response(path, other).body
 
 

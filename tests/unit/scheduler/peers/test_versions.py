@@ -58,8 +58,8 @@ async def test_a_node_that_is_asked_in_another_version_explains_it_and_bans_nobo
 
 @pytest.mark.parametrize(
     ("version", "expected_warnings"),
-    [(1, [(1, "its operator has to update cyxnode")]), (NEXT, [(NEXT, "update cyxnode here")]), (None, [])],
-    ids=["release 156f1690", "a later release", "a peer that is only broken"],
+    [(3, [(3, "its operator has to update cyxnode")]), (NEXT, [(NEXT, "update cyxnode here")]), (None, [])],
+    ids=["release 0.8.0", "a later release", "a peer that is only broken"],
 )
 async def test_a_requesting_node_detects_its_peers_protocol_version(version, expected_warnings, autojump_clock):
     async with open_world(PLAN) as world:
@@ -68,9 +68,7 @@ async def test_a_requesting_node_detects_its_peers_protocol_version(version, exp
 
         async def answer(peer, payload):
             request_version = codec.decode(payload, Envelope, max_bytes=len(payload)).version
-            if request_version == version:
-                return sealed(other.key, world.cluster.genesis_hash, version, "PeersAnswer")
-            raise VersionMismatch(request_version, NEXT) if version == NEXT else RemoteError("Expected `int` <= 1")
+            raise VersionMismatch(request_version, version) if version else RemoteError("broken")
 
         async with other.transport.run():
             other.transport.serve(PEERS, answer)
