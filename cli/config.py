@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -14,7 +14,7 @@ import click
 from click.core import ParameterSource
 
 from ..client.config import UP
-from ..common.options import DeclaredOption, key_of, unparsed_values
+from ..common.options import AliasOption, DeclaredOption, key_of, unparsed_values
 from ..common.text import aligned, plain
 from ..ledger.client.endpoint import REDACTED, redact_url
 from ..protocol.errors import LocalError
@@ -102,12 +102,38 @@ def resolve(command: click.Command, path: Sequence[str], arguments: Sequence[str
     from_files = load(None)
     if "name" in options:  # The identity determines which saved settings apply.
         from_files = load(options["name"].consume_value(ctx, parsed_flags)[0])
-    for option in options.values():
+    for key, option in _options_in_force(ctx, options, parsed_flags).items():
         raw, source = option.consume_value(ctx, parsed_flags)
-        key = key_of(next(flag for flag in option.opts if flag.startswith("--")))
         value = _mask_secrets(key, _convert(ctx, option, raw))
         rule = option.show_default if isinstance(option.show_default, str) and value in (None, []) else ""
         yield Setting(key, value, _SOURCES.get(source, "default"), _origin(option, source, from_files), rule)
+
+
+def _options_in_force(
+    ctx: click.Context, options: Mapping[str, click.Option], parsed_flags: Mapping[str, Any]
+) -> dict[str, click.Option]:
+    """Return the option that decides each key: its own, or an alias that is set with a higher precedence.
+
+    An alias whose value has a meaning of its own, such as `warmup_ratio`, is listed under its own key.
+    """
+    precedence = list(_SOURCES)
+
+    def rank(option: click.Option) -> int:
+        source = option.consume_value(ctx, parsed_flags)[1]
+        return precedence.index(source) if source in precedence else len(precedence)
+
+    def key(option: click.Option) -> str:
+        return key_of(next(flag for flag in option.opts if flag.startswith("--")))
+
+    in_force = {key(option): option for option in options.values()}
+    for alias in ctx.command.params:
+        if isinstance(alias, AliasOption) and rank(alias) < len(precedence):
+            setting = options.get(alias.stands_for)
+            if setting is None or alias.is_translated:
+                in_force[key(alias)] = alias
+            elif rank(alias) < rank(in_force[key(setting)]):
+                in_force[key(setting)] = alias
+    return in_force
 
 
 def _find_command(root: click.Context, words: Sequence[str]) -> tuple[click.Command, tuple[str, ...], list[str]]:

@@ -33,6 +33,5 @@ ESSENTIAL_OPTIONS = {
     "treasury decoy": "--worker --budget --faucet --home --name",
     "sim run": f"--seed --html {_SIMULATION}",
     "sim sweep": f"--seeds --vary --table --html {_SIMULATION}",
-    "sim compare": f"--seeds --from {_SIMULATION}",
 }
 """Maps a command's path to its essential flags, separated by spaces."""

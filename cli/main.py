@@ -36,7 +36,6 @@ from ..protocol.errors import (
 from ..protocol.problems import Problem
 from .extension import extend_command
 from .help import install_help
-from .legacy import extend
 from .linux_only import LINUX_COMMANDS, LinuxOnlyCommand, replace_linux_subcommands
 
 CORE_COMMANDS = {
@@ -111,7 +110,10 @@ class LazyGroup(click.Group):
         command = load(COMMANDS[cmd_name][0])
         assert isinstance(command, click.Command)
         extend_command(cmd_name, command)
-        extend(cmd_name, command)
+        if cmd_name == "job":
+            from .legacy.first_release_jobs import route_first_release_jobs
+
+            route_first_release_jobs(command)
         install_help(command, cmd_name)
         if not is_linux():
             replace_linux_subcommands(cmd_name, command)
@@ -231,12 +233,9 @@ def usage_problem(error: click.ClickException) -> Problem:
 
 
 def _field_of(parameter: click.Parameter) -> str | None:
-    """Return a parameter's name for an error message. A renamed option is reported as the user spelled it."""
-    if not (former := getattr(parameter, "former", ())):
-        return parameter.name
-    typed_flags = {word.partition("=")[0] for word in sys.argv}
-    flag = next((flag for flag in former if flag in typed_flags), parameter.opts[0])
-    return flag.lstrip("-").replace("-", "_")
+    """Return a parameter's name for an error message: that of its flag, or else that of its argument."""
+    flag = next((flag for flag in parameter.opts if flag.startswith("--")), None)
+    return parameter.name if flag is None else flag.removeprefix("--").replace("-", "_")
 
 
 def _incomplete_installation() -> LocalError | None:

@@ -17,12 +17,13 @@ from typing import Any
 from ..common.commands import cyxnode_command
 from ..common.files import default_home
 from ..protocol.errors import LocalError
+from .former_keys import current_entry
 
 CONFIG_FILE = "config.toml"
 NETWORK_FILE = "network.toml"
 SAVED_FILE = "up.toml"
 SHARED_KEYS = ("bootstrap", "seeds", "seeds_key", "rpc", "program", "commitment", "priority_fee_max", "rpc_rate_limit")
-NETWORK_KEYS = ("faucet", "min_jurors", "judges_least")
+NETWORK_KEYS = ("faucet", "min_jurors")
 """What `network.toml` may hold besides SHARED_KEYS."""
 UP = ("up",)
 DOWN = ("down",)
@@ -30,6 +31,7 @@ INHERITED_TABLES: Mapping[tuple[str, ...], tuple[tuple[str, ...], ...]] = {UP: (
 """Commands that also read the tables of others; their own table wins."""
 
 Table = Mapping[str, Any]
+DroppedKey = tuple[tuple[str, ...], str]  # its table, and its name
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +48,7 @@ class ConfigLayer:
 
 @dataclass(frozen=True, slots=True)
 class HomeConfig:
-    """The parsed settings files of a home. Dashes in keys have become underscores."""
+    """The parsed settings files of a home. Keys have their current names, with underscores for dashes."""
 
     home: Path
     tables: Table
@@ -54,6 +56,7 @@ class HomeConfig:
     network: Table
     saved_file: Path | None = None
     saved: Table = field(default_factory=dict)
+    dropped: tuple[DroppedKey, ...] = ()
 
     def with_saved(self, identity: Path) -> HomeConfig:
         """Return a copy that includes the options that `cyxnode up` has saved in an identity's folder."""
@@ -62,6 +65,7 @@ class HomeConfig:
         if saved.keys() - {"chosen", "proposed"} or not all(isinstance(table, dict) for table in saved.values()):
             fix = f"move the settings into one of them, or run `{cyxnode_command('up')} --reset`"
             raise LocalError(f"{path} may hold only the tables [chosen] and [proposed]", field="config", fix=fix)
+        saved = {name: _with_current_keys(path, UP, table, []) for name, table in saved.items()}
         return replace(self, saved_file=path, saved=saved)
 
     def table(self, command: Sequence[str]) -> Table:
@@ -103,12 +107,16 @@ def load_config(home: Path) -> HomeConfig:
     """Read the settings files of a home; missing ones are empty. Raises LocalError for one that is malformed."""
     path = home / CONFIG_FILE
     network_path = home / NETWORK_FILE
-    top = _read(path)
+    dropped: list[DroppedKey] = []
+    top = _with_current_keys(path, (), _read(path), dropped)
     # `bootstrap` is both a shared key and a command: a table of that name belongs to the command.
     shared = {key: value for key, value in top.items() if key in SHARED_KEYS and not isinstance(value, dict)}
     tables = {key: value for key, value in top.items() if key not in shared}
-    network = {key: value for key, value in _read(network_path).items() if key in SHARED_KEYS + NETWORK_KEYS}
-    return HomeConfig(home, tables, _check_types(path, shared), _check_types(network_path, network))
+    network = _with_current_keys(network_path, UP, _read(network_path), [])
+    network = {key: value for key, value in network.items() if key in SHARED_KEYS + NETWORK_KEYS}
+    return HomeConfig(
+        home, tables, _check_types(path, shared), _check_types(network_path, network), dropped=tuple(dropped)
+    )
 
 
 def load_config_or_default(home: Path) -> HomeConfig:
@@ -134,6 +142,20 @@ def _normalise_keys(path: Path, table: Table) -> dict[str, Any]:
         if (key := raw_key.replace("-", "_")) in result:
             raise LocalError(f"{path}: {key} is set twice", field="config", fix=f"remove {raw_key}")
         result[key] = _normalise_keys(path, value) if isinstance(value, dict) else value
+    return result
+
+
+def _with_current_keys(path: Path, name: tuple[str, ...], table: Table, dropped: list[DroppedKey]) -> dict[str, Any]:
+    """Return the table `name` with its former keys renamed. Keys that no longer apply are moved to `dropped`."""
+    result: dict[str, Any] = {}
+    for stored_key, stored_value in table.items():
+        key, value = current_entry(name, stored_key, stored_value)
+        if key is None:
+            dropped.append((name, stored_key))
+        elif key in result:
+            raise LocalError(f"{path} sets {key} under two names", field="config", fix=f"keep only {key}")
+        else:
+            result[key] = _with_current_keys(path, (*name, key), value, dropped) if isinstance(value, dict) else value
     return result
 
 

@@ -167,7 +167,6 @@ class ProviderConfig(PeerConfig):
         "Bid for a job only if at least this many other nodes can verify it as jurors. This limits what the node "
         "sells, not what you buy. An invite sets the default.",
         type=click.IntRange(0, 4096),
-        former=("--judges-least",),
         group=Heading.JOB,
     )
     judge_only: bool = setting(False, "Verify the work of others, but never bid.", group=Heading.JOB)

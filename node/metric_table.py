@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Literal
-
-from .legacy.metrics import ROWS as FIRST_RELEASE_ROWS
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,38 +102,9 @@ _NETWORK = _table(
     ("relay_refused_total", "Relay requests refused.", "cause"),
     ("dht_peers", "Peers in the DHT routing table."),
     ("dht_providers", "DHT provider entries stored here."),
-    ("dht_records", "Deprecated and always 0: the DHT stores no capability records."),
     ("dht_requests_served_total", "DHT requests served.", "kind"),
     ("dht_requests_refused_total", "DHT requests refused.", "cause"),
-    ("rendezvous_registrations", "Always 0, since nodes do not use rendezvous."),
-    ("rendezvous_requests_served_total", "Always empty.", "kind"),
-    ("rendezvous_requests_refused_total", "Always empty.", "cause"),
     ("lan_announcements_total", "mDNS announcements: heard, rate, malformed, unanswered, queue.", "outcome"),
     ("peers_found_total", "New peers discovered: dht, lan.", "way"),
 )
-CURRENT_METRICS = _NODE | _MACHINE | _NETWORK
-RENAMED = {
-    f"cyxnode_{former}": f"cyxnode_{current}"
-    for former, current in {
-        "slashed_micro_cyx_total": "lost_micro_cyx_total",
-        "failed_micro_cyx": "undelivered_work_micro_cyx",
-        "judgements_open": "verifications_running",
-        "peers_kept": "peers_stored",
-        "split_alarm": "partition_alarm",
-        "split_alarms_total": "partition_alarms_total",
-        "split_differing": "partition_differing_peers",
-        "cpu_hertz": "cpu_frequency_hertz",
-        "cpu_celsius": "cpu_temperature_celsius",
-        "gpu_used_ratio": "gpu_utilization_ratio",
-        "gpu_celsius": "gpu_temperature_celsius",
-        "gpu_watts": "gpu_power_watts",
-        "relays_held": "relay_reservations_held",
-        "called_back_total": "dial_backs_total",
-        "upgraded_total": "hole_punches_total",
-    }.items()
-}
-"""Names of earlier releases. Each is still served, with the value of the metric that replaces it."""
-METRICS = CURRENT_METRICS | {
-    former: replace(CURRENT_METRICS[current], help=f"Former name of {current}.") for former, current in RENAMED.items()
-}
-METRICS |= _table("node", *FIRST_RELEASE_ROWS)
+METRICS = _NODE | _MACHINE | _NETWORK

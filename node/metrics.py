@@ -20,10 +20,8 @@ from ..protocol.errors import CyxError
 from ..protocol.units import NodeId
 from ..scheduler.node import Node
 from ..scheduler.peers.service import PresenceService
-from .legacy.metrics import first_release_samples
 from .machine import Samples
 from .metric_table import METRICS as METRICS
-from .metric_table import RENAMED
 
 if TYPE_CHECKING:
     from ..bootstrap.discovery import Discovery
@@ -96,9 +94,6 @@ class Gauges:
         await self.refresh()
         machine = {} if self.machine is None else await trio.to_thread.run_sync(self.machine)
         samples = self.samples() | machine | await self._observer_samples()
-        samples |= {former: samples[current] for former, current in RENAMED.items() if current in samples}
-        if self.node is not None:
-            samples |= first_release_samples(self.node, samples)
         registry = CollectorRegistry()
         registry.register(_SnapshotCollector(samples))
         return generate_latest(registry)
@@ -238,12 +233,8 @@ def discovery_samples(discovery: Discovery) -> Samples:
     return {
         "cyxnode_dht_peers": {(): dht.table.size()},
         "cyxnode_dht_providers": {(): len(dht.providers)},
-        "cyxnode_dht_records": {(): 0},
         "cyxnode_dht_requests_served_total": _labelled(dht.gate.served),
         "cyxnode_dht_requests_refused_total": _labelled(dht.gate.refused),
-        "cyxnode_rendezvous_registrations": {(): 0},
-        "cyxnode_rendezvous_requests_served_total": {},
-        "cyxnode_rendezvous_requests_refused_total": {},
         "cyxnode_lan_announcements_total": _labelled(lan.counts if lan is not None else {}),
         "cyxnode_peers_found_total": _labelled(discovery.suggested),
     }

@@ -42,7 +42,7 @@ from .expected_gpu import DeviceRecord, GpuMissing, gpu_required, has_gpu
 from .extension import KindHosting, ModelServing, RemoteSlots, ServedModels
 from .hub import allowed_hubs
 from .lan import wants_lan
-from .legacy.wallet import affordable_stake
+from .legacy.first_release import affordable_stake
 from .monitor import open_monitor
 from .network.staking import plan_stake
 from .owner.enforcer import RuleEnforcer

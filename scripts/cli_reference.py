@@ -9,7 +9,7 @@ import click
 from cyxnode.cli.doctor.doctor import DOCTOR_FOUND_FAILURES
 from cyxnode.cli.job.rerun_audit import RUNS_DIFFER
 from cyxnode.cli.main import COMMANDS, JOB_WITHOUT_RESULT, cli
-from cyxnode.node.metric_table import CURRENT_METRICS, RENAMED
+from cyxnode.node.metric_table import METRICS
 from cyxnode.protocol import errors
 
 EXIT_CODES = (
@@ -62,11 +62,9 @@ def exit_codes() -> str:
 
 
 def metrics_table() -> str:
-    """Return the names of the current metrics with their labels, in one list item for each scope."""
-    former = {current: name for name, current in RENAMED.items()}
+    """Return the names of the metrics with their labels, in one list item for each scope."""
     names_by_scope: dict[str, list[str]] = {}
-    for name, metric in CURRENT_METRICS.items():
+    for name, metric in METRICS.items():
         labels = f"{{{','.join(metric.labels)}}}" if metric.labels else ""
-        alias = f" (also `{former[name].removeprefix('cyxnode_')}`)" if name in former else ""
-        names_by_scope.setdefault(metric.scope, []).append(f"`{name.removeprefix('cyxnode_')}{labels}`{alias}")
+        names_by_scope.setdefault(metric.scope, []).append(f"`{name.removeprefix('cyxnode_')}{labels}`")
     return "\n".join(f"- **{METRIC_SCOPES[scope]}:** {', '.join(names)}" for scope, names in names_by_scope.items())

@@ -126,7 +126,7 @@ class ClusterRun:
                 *listen,
                 "--name",
                 name,
-                "--judges-least",
+                "--min-jurors",
                 "3",
                 "--stake",
                 "500",
@@ -166,7 +166,7 @@ class ClusterRun:
         _require(
             gains[TREASURY] == payments["treasury"] and not any(stakes.values()), f"gains {gains}, stakes {stakes}"
         )
-        await self._command("model", "models", "add", MODEL, "--torch", job, outcome["weights"], "--no-try")
+        await self._command("model", "models", "add", MODEL, "--torch", job, outcome["weights"], "--skip-test")
         return f"the buyer paid {format_cyx(cost)} CYX, as its receipt says, and the receipt verifies against the chain"
 
     async def converse(self) -> str:

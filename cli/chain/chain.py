@@ -69,7 +69,6 @@ def run_chain(
     seed: int,
     as_json: bool,
     until_stdin_closes: bool,
-    waits: Waits | None = None,
 ) -> None:
     """Run a local Solana chain (LiteSVM behind JSON-RPC) with the escrow program, the CYX token and a faucet."""
     from ...ledger.contracts.layout import FIRST_LOCAL_PROGRAM_ID, LOCAL_PROGRAM_ID
@@ -77,6 +76,7 @@ def run_chain(
     from ...ledger.local_chain import serve_chain
     from ...ledger.runtime.addresses import LOCAL_MINT
 
+    waits = None
     if short_registrations:
         from ...ledger.private.chain import REGISTRATION_S
 

@@ -73,7 +73,6 @@ class DeployOptions:
         "100",
         "Stake that a juror locks, in CYX, for all its pools.",
         flag="--registration-stake",
-        former=("--place-stake",),
         group=Heading.SETUP,
     )
     deposit_divisor: int | None = _setting(

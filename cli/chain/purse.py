@@ -60,7 +60,6 @@ def withdraw(amount: str, sol: str, profile: Profile, yes: bool, as_json: bool) 
 @option(
     "--unstake",
     "out",
-    former=("--out",),
     is_flag=True,
     help="Unstake AMOUNT instead. Stake that deposits or juror registrations lock cannot be unstaked.",
 )

@@ -62,14 +62,9 @@ def balance(address: str | None, profile: Profile, as_json: bool) -> None:
                 open_contracts = [
                     contract for contract in contracts if contract.requester == owner and not contract.closed
                 ]
-            node = None
-            if as_json and purse is not None:
-                from ...node.legacy.wallet import node_json
-
-                node = await node_json(session.rpc, await session.ledger.config(), purse, profile.home)
             earnings = await read_earnings(profile.identity()[1], session, purse) if given_address is None else None
         if as_json:
-            extra_fields = {"node": node, "earnings": msgspec.to_builtins(earnings)}
+            extra_fields = {"earnings": msgspec.to_builtins(earnings)}
             click.echo(json.dumps(balance_json(owner, holdings, purse, open_contracts, jobs) | extra_fields))
         else:
             lines = balance_lines(owner, holdings, purse, open_contracts, jobs)

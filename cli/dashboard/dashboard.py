@@ -43,7 +43,6 @@ def _endpoint_options(command: Command) -> Command:
 @click.option(
     "--browser/--no-browser", default=True, help="Open the page in a browser (default), or only print its URL."
 )
-@click.option("--no-open", is_flag=True, hidden=True)
 @click.option("--grafana", is_flag=True, help="Print a Grafana dashboard for the nodes' metrics as JSON, and exit.")
 @ready_options
 def dashboard(
@@ -53,7 +52,6 @@ def dashboard(
     bootstrap: SeedSources,
     port: int | None,
     browser: bool,
-    no_open: bool,
     grafana: bool,
     as_json: bool,
     until_stdin_closes: bool,
@@ -65,7 +63,7 @@ def dashboard(
         return
     _check_endpoint(rpc, program)
     _prepare_page()
-    open_browser = browser and not no_open and not as_json
+    open_browser = browser and not as_json
 
     async def serve(stop: trio.Event) -> None:
         from ...common.http_server import listen_or_fall_back, serve_asgi, url_of

@@ -6,26 +6,32 @@ import json
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
 from ...protocol.errors import LocalError
 from ..job.accounts import given_rpc, updated_job_index
 from ..job.look import now_unix_ms, print_explanation, print_trace
-from .extending import Callback, Json, subcommand, wrap
 
 if TYPE_CHECKING:
     from ...scheduler.buyer.log.job_log import JobLog
 
+Json = dict[str, Any]
+Callback = Callable[..., Any]
 
-def route_first_release_jobs(group: click.Command) -> None:
+
+@cache
+def route_first_release_jobs(group: click.Group) -> None:
+    """Put the handlers for such jobs before the commands of `cyxnode job`. A second call does nothing."""
     handlers = {"explain": _explain, "trace": _trace, "audit": _audit}
     for name, handler in (handlers | dict.fromkeys(("accept", "cancel", "checkpoint", "retry"), _refuse)).items():
-        wrap(subcommand(group, name), partial(_route, handler))
-    wrap(subcommand(group, "audit"), _route_receipt)
+        command = group.commands[name]
+        command.callback = partial(_route, handler, cast(Callback, command.callback))
+    audit = group.commands["audit"]
+    audit.callback = partial(_route_receipt, cast(Callback, audit.callback))
 
 
 def _route(handler: Callable[[JobLog, Json], None], proceed: Callback, **parameters: Any) -> Any:

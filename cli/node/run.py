@@ -21,6 +21,7 @@ from ...common.options import options_from
 from ...common.systemd import is_service
 from ...common.text import plain
 from ...node.expected_gpu import start_with_gpu
+from ...node.legacy.first_release import retire_choices
 from ...node.network.staking import StakePlan, plan_stake
 from ...node.owner.chosen_hours import describe_override, forget_chosen_hours
 from ...node.process import NodeProcess
@@ -31,6 +32,7 @@ from ...protocol.contract.footprint import mbit_text
 from ...protocol.limits.deal import LEAVING_S
 from ...protocol.units import base58, format_cyx
 from ..chain.session import on_terminal, open_wallet
+from ..notices import warn
 from ..options.display import request_prices
 from ..options.paying import send_policy
 from ..options.serving import print_ready
@@ -61,7 +63,8 @@ def run(options: NodeConfig) -> None:
     is_fixed = ctx.get_parameter_source("stake") is not ParameterSource.DEFAULT
     if ctx.get_parameter_source("rate") is not ParameterSource.DEFAULT:
         request_prices(ctx)
-    folder = options.profile.identity()[1]
+    key_pair, folder = options.profile.identity()
+    retire_choices(options.profile.home, key_pair.node_id, warn)
     has_new_hours = ctx.get_parameter_source("hours") is ParameterSource.COMMANDLINE
 
     async def adjust(settings: NodeSettings, _: Compute) -> NodeSettings:

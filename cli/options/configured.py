@@ -27,19 +27,19 @@ from ...client.config import (
 from ...client.network.locating import follow_moves
 from ...client.profile import identity_folder
 from ...common.files import default_home
-from ...common.options import DeclaredOption, FormerOption, key_of
+from ...common.options import DeclaredOption, key_of
 from ...prepare.datasets.homes import DATASET_HOME
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..linux_only import LinuxOnlyCommand
 from ..notices import warn
-from .wait import WaitOption
 
 if TYPE_CHECKING:
     from ...client.network.joining import JoinResult
 
 _MISSPELLING_RATIO_MIN = 0.7  # At difflib's 0.6, "train" would be a misspelt "chain".
 _SELECTED = "cyxnode.selected"
+_WARNED = "cyxnode.dropped_keys"
 DISPLAY_NAME = "cyxnode.display_name"  # in the context's `meta`: the name under which an invite enrols the home
 SWITCH = "cyxnode.switch"  # in the context's `meta`: whether an invite may replace the home's network
 JOIN_OUTAGE = "cyxnode.join_outage"  # in the context's `meta`: the invite that `up` has yet to join, and the error
@@ -139,10 +139,16 @@ def command_path(ctx: click.Context) -> tuple[str, ...]:
 def check_tables(ctx: click.Context, config: HomeConfig, checked_commands: Iterable[str] = ()) -> None:
     """Raise LocalError for a top-level key that is neither a shared setting nor a command.
 
-    The tables of `checked_commands` are checked too, with those of their subcommands.
+    The tables of `checked_commands` are checked too, with those of their subcommands. A dropped key of the running
+    command gets a warning.
     """
     root = ctx.find_root()
     assert isinstance(root.command, click.Group)
+    for table, key in config.dropped:
+        text = f"{key} in [{'.'.join(table)}] of {config.home / CONFIG_FILE} has no effect any more: delete it"
+        if root.invoked_subcommand in (table[0], "config") and text not in (warned := root.meta.get(_WARNED, ())):
+            root.meta[_WARNED] = (*warned, text)
+            warn(text)
     commands = {key_of(name): name for name in root.command.list_commands(root)}
     for key in config.tables:
         if key not in commands:
@@ -179,8 +185,6 @@ def file_values(config: HomeConfig, command: click.Command, path: Sequence[str])
                 continue
             if key in subcommand_keys and (option is None or isinstance(value, dict)):
                 continue
-            if isinstance(option, WaitOption) and isinstance(value, bool):
-                continue
             if option is None:
                 # `down` reads the node's tables, but has only a few of their options.
                 if tuple(path) == DOWN and layer.table != DOWN:
@@ -196,9 +200,7 @@ def file_values(config: HomeConfig, command: click.Command, path: Sequence[str])
 
 
 def _options(command: click.Command) -> list[click.Option]:
-    return [
-        param for param in command.params if isinstance(param, click.Option) and not isinstance(param, FormerOption)
-    ]
+    return [param for param in command.params if isinstance(param, click.Option)]
 
 
 def _subcommands(command: click.Command) -> dict[str, click.Command]:
@@ -207,8 +209,7 @@ def _subcommands(command: click.Command) -> dict[str, click.Command]:
 
 def _keys(option: click.Option) -> list[str]:
     """Return every key that sets an option, with the documented one first."""
-    former = option.former if isinstance(option, DeclaredOption) else ()
-    return [*(key_of(flag) for flag in (*option.opts, *former) if flag.startswith("--")), option.name]
+    return [*(key_of(flag) for flag in option.opts if flag.startswith("--")), option.name]
 
 
 def _as_typed(option: click.Option, value: Any, key: str, layer: ConfigLayer) -> Any:

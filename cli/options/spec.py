@@ -7,14 +7,14 @@ file's limits come before `config.toml`, by `split_stored_limits`.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from functools import wraps
+from functools import partial, wraps
 from pathlib import Path
 from typing import Any
 
 import click
 from click.core import ParameterSource
 
-from ...common.options import Command, Decorator, Heading, grouped, key_of, option, stacked, was_given
+from ...common.options import AliasOption, Command, Decorator, Heading, grouped, key_of, option, stacked, was_given
 from ...prepare.spec import UNSET, JobSpec
 from ...prepare.spec.aliases import TRANSLATED
 from ...prepare.spec.files import config_values, read_template
@@ -24,7 +24,6 @@ from ...prepare.spec.setting import Setting
 from ...prepare.spec.value_types import number_or_text
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import LIMITS
-from .wait import WaitOption
 
 STORED_NAMES = "cyxnode.stored_names"  # in the context's `meta`: the settings that only `config.toml` gives
 _SWITCH_ALIASES = ("bf16", "load_best_model_at_end")
@@ -131,8 +130,6 @@ def setting_option(name: str, setting: Setting, *, with_default: bool = True) ->
         flags = [f"{_flag(name)}/{_flag(name[3:] if name.startswith('no_') else f'no_{name}')}"]
     else:
         attributes |= {"type": _click_type(setting), "multiple": setting.type.repeats}
-    if name == "wait":
-        attributes["cls"] = WaitOption
     if setting.flag_alias:
         flags.append(_flag(setting.flag_alias))
         attributes["cls"] = _SettingOption
@@ -145,12 +142,13 @@ def setting_option(name: str, setting: Setting, *, with_default: bool = True) ->
 
 def _alias_options(settings: Mapping[str, Setting]) -> Iterator[Decorator]:
     """Yield a hidden flag for each alias."""
-    for setting in settings.values():
+    for name, setting in settings.items():
         for alias in setting.aliases:
+            declare = partial(click.option, cls=AliasOption, stands_for=name, is_translated=alias in TRANSLATED)
             if alias in _SWITCH_ALIASES:
-                yield click.option(_flag(alias), is_flag=True, hidden=True)
+                yield declare(_flag(alias), is_flag=True)
             elif alias != setting.flag_alias:
-                yield click.option(_flag(alias), hidden=True)
+                yield declare(_flag(alias))
 
 
 def _flag(name: str) -> str:

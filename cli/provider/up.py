@@ -17,6 +17,7 @@ from ...common.extensions import parts
 from ...common.options import options_from, unlisted
 from ...common.systemd import require_systemd
 from ...node.expected_gpu import DeviceRecord
+from ...node.legacy.first_release import retire_choices
 from ...node.network.local import other_network
 from ...node.network.starting import wait_until_ready
 from ...node.process import NodeIsRunning, NodeProcess
@@ -25,6 +26,7 @@ from ...protocol.errors import LocalError
 from ..node.extension import RunOptions
 from ..node.settings import options_given
 from ..node.wsl import check_when_idle
+from ..notices import warn
 from ..options.configured import DISPLAY_NAME, JOIN_OUTAGE, SWITCH, join_invite, select_settings
 from ..options.lingering import check_linger
 from .extension import UpSteps
@@ -90,6 +92,8 @@ def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:
     options = with_added_hosts(options)
     profile = options.profile
     folder = identity_folder(profile.home, profile.name)
+    if folder.exists() or profile.key is not None:  # Otherwise `identity` would create a key before the checks.
+        retire_choices(profile.home, profile.identity()[0].node_id, warn)
     saved = SavedChoices(folder / SAVED_FILE, {}, {}) if options.reset else SavedChoices.load(folder)
     sources = {ParameterSource.COMMANDLINE, *([ParameterSource.ENVIRONMENT] if options.service else [])}
     explicit_options = options_given(ctx, sources, folder)

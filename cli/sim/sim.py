@@ -169,7 +169,6 @@ def run_simulation(
 @option(
     "--max-concurrency",
     "at_once",
-    former=("--at-once",),
     default=0,
     type=click.IntRange(0, CONCURRENCY_MAX),
     help="Concurrent runs; 0 means one per CPU core.",

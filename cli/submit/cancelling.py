@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from contextvars import ContextVar
 from typing import Any
 
 import trio
@@ -13,8 +12,6 @@ from rich.console import Console
 
 from ...protocol.errors import CyxError
 
-JOB_TIMEOUT_S = ContextVar[int | None]("job_timeout_s", default=None)
-"""If set, the number of seconds after which the job is cancelled as if by Ctrl-C."""
 UNDELIVERED = "the cancellation has not reached the worker yet, so run `cyxnode job cancel ID` to deliver it"
 
 
@@ -33,11 +30,6 @@ async def cancelling(
         except CyxError as error:
             console.print(f"the worker could not be notified: {error}", markup=False)
 
-    async def time_out(seconds: int) -> None:
-        await trio.sleep(seconds)
-        console.print(f"cancelling after {seconds} s: only the work that is complete is paid")
-        await request_cancel()
-
     async def handle_interrupts(task_status: Any) -> None:
         with trio.open_signal_receiver(signal.SIGINT) as signals:
             task_status.started()
@@ -54,7 +46,5 @@ async def cancelling(
 
     async with trio.open_nursery() as nursery:
         await nursery.start(handle_interrupts)
-        if (timeout_s := JOB_TIMEOUT_S.get()) is not None:
-            nursery.start_soon(time_out, timeout_s)
         yield
         nursery.cancel_scope.cancel()

@@ -120,7 +120,6 @@ def training_options(command: Command) -> Command:
         option(
             "--diagram",
             "picture",
-            former=("--picture",),
             type=click.Path(path_type=Path, dir_okay=False),
             help="Write a diagram of the captured graph to this SVG file, and stop.",
             group=Heading.JOB,

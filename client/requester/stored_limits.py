@@ -36,7 +36,7 @@ def stored_limits(home: Path | None, command: Sequence[str], given: Mapping[str,
     limits = {
         TERMS[name].name: int(value) if TERMS[name].kind is int and str(value).isdecimal() else value
         for name, value in config.table(command).items()
-        if name in LIMITS and TERMS[name].name not in overruled and not (name == "wait" and isinstance(value, bool))
+        if name in LIMITS and TERMS[name].name not in overruled
     }
     try:
         terms_of(limits)

@@ -1,1 +1,1 @@
-"""Support for the stakes, saved settings and metrics of a node from release 0.1.0."""
+"""Starts a node whose home and stake are from release 0.1.0."""

@@ -79,7 +79,6 @@ PLAN_OPTIONS = stacked(
     option(
         "--buyers",
         "requesters",
-        former=("--requesters",),
         default=4,
         show_default=True,
         type=click.IntRange(1, 1_000),
@@ -105,7 +104,6 @@ PLAN_OPTIONS = stacked(
     option(
         "--fault-rate",
         "haste",
-        former=("--haste",),
         default=1.0,
         show_default=True,
         type=click.FloatRange(0, 1_000),
@@ -206,7 +204,7 @@ PLAN_OPTIONS = stacked(
 def _options_by_name() -> dict[str, DeclaredOption]:
     command = click.command()(PLAN_OPTIONS(lambda: None))
     options = [parameter for parameter in command.params if isinstance(parameter, DeclaredOption)]
-    return {key_of(flag): option for option in options for flag in (option.opts[0], *option.former)}
+    return {key_of(option.opts[0]): option for option in options}
 
 
 def find_option(name: str) -> DeclaredOption:

@@ -27,7 +27,7 @@ def test_an_uninvited_node_wins_by_its_rules_counterbid_and_status_shows_a_slow_
         rpc = ready_line(start("chain", "chain", "run", "--in-memory", "--port", "0"))["url"]
         common = ("--rpc", rpc, "--listen", "127.0.0.1:0")
         ready_line(start("bootstrap", "bootstrap", "run", *common))
-        options = ("run", *common, "--simulated", "0.01", "--faucet")
+        options = ("run", *common, "--simulated", "0.01", "--faucet", "--min-jurors", "3")
         ruled_node = ready_line(start("ruled", *options, "--name", "ruled", "--price-rule", str(rule)))["node"]
         names = [f"fixed{number}" for number in range(NODES - 1)]
         for first in range(0, len(names), STARTING_TOGETHER):
@@ -41,7 +41,7 @@ def test_an_uninvited_node_wins_by_its_rules_counterbid_and_status_shows_a_slow_
 
         def buy():
             order = str(job_file(tmp_path, epochs="1"))
-            result = json.loads(run("submit", "train", order, "--name", "alice", *common[:2], "--wait", "--json"))
+            result = json.loads(run("submit", "train", order, "--name", "alice", *common[:2], "--json"))
             assert result["status"] == "settled"
             return result
 

@@ -74,7 +74,7 @@ def test_a_killed_deployment_is_resumed_initialised_and_made_final(bare: Bare) -
     assert_one_line(bare.deploy(), "payer", 2)
     airdrop = ("chain", "airdrop", "--url", bare.url, "--key", bare.payer, "--cyx", "0", "--sol", str(SOL_TO_DEPLOY))
     assert in_process(bare.home, *airdrop).returncode == 0
-    terms = ("--initialise", "--mint", bare.mint, "--treasury", bare.treasury, "--place-stake", "7")
+    terms = ("--initialise", "--mint", bare.mint, "--treasury", bare.treasury, "--registration-stake", "7")
 
     with started(bare.home, "chain", "deploy", "--url", bare.url, "--payer", bare.payer, *terms) as process:
         chunks_written(process, 5)

@@ -127,7 +127,7 @@ def test_adding_and_removing_a_model_updates_the_market(network: Network, tmp_pa
     weights = tmp_path / "weights"
     weights.write_bytes(write_tensors({}))  # The model keeps its initial weights.
     source = ("--torch", str(EXAMPLES / "tiny_lm.py"), str(weights))
-    added = in_process(network.home, "models", "add", "untrained", *source, "--price", "0.002", "--no-try", "--json")
+    added = in_process(network.home, "models", "add", "untrained", *source, "--price", "0.002", "--skip-test", "--json")
     assert added.returncode == 0, added.stderr
     until(lambda: is_logged("model_offered"), "the node offers the model")
     (row,) = until(lambda: network.offers("untrained"), "others hear of it")
@@ -142,7 +142,7 @@ def test_adding_and_removing_a_model_updates_the_market(network: Network, tmp_pa
 @pytest.mark.soak
 def test_a_real_model_in_llama_cpp_knows_the_capital_of_france(network: Network) -> None:
     priced = ("--price", "0.002")
-    added = in_process(network.home, "models", "add", "smollm2", "--from", str(small_gguf()), "--no-try", *priced)
+    added = in_process(network.home, "models", "add", "smollm2", "--from", str(small_gguf()), "--skip-test", *priced)
     assert added.returncode == 0, added.stderr
     until(lambda: network.loaded_copies("smollm2") == 2, "the worker and its juror have loaded the model")
     question = ("--prompt", "What is the capital of France?", "--system", "You are a helpful assistant.")

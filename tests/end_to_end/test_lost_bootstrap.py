@@ -14,7 +14,7 @@ from support.processes.commands import LOGGED, in_process, job_file, processes, 
 
 pytestmark = pytest.mark.slow
 NODES = ("a", "b", "c")  # With the newcomer, they are a worker and three jurors.
-NODE = ("--faucet", "--judges-least", "3", "--simulated", "0.01")
+NODE = ("--faucet", "--min-jurors", "3", "--simulated", "0.01")
 
 
 @pytest.mark.long
@@ -62,4 +62,4 @@ def stored_peer_count(url: str) -> float:
     """How many peers a node has on disk."""
     with urllib.request.urlopen(f"{url}/metrics", timeout=HANG_S) as answer:
         lines = answer.read().decode().splitlines()
-    return next(float(line.split()[1]) for line in lines if line.startswith("cyxnode_peers_kept "))
+    return next(float(line.split()[1]) for line in lines if line.startswith("cyxnode_peers_stored "))

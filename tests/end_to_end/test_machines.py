@@ -37,7 +37,7 @@ def test_machines_of_different_arithmetic_judge_one_another(tmp_path: Path) -> N
         rpc = ready_line(start("chain", "chain", "run", "--in-memory", "--port", "0"))["url"]
         common = ("--rpc", rpc, "--listen", "127.0.0.1:0", "--faucet")
         ready_line(start("bootstrap", "bootstrap", "run", *common[:4]))
-        options = ("--judges-least", "3", "--no-models")
+        options = ("--min-jurors", "3", "--no-models")
         nodes = {
             name: start(name, "run", *common, *options, "--name", name, "--region", name, *how)
             for name, how in machines.items()

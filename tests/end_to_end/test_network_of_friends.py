@@ -59,7 +59,7 @@ def test_a_host_behind_a_nat_works_and_is_judged_and_paid(world, tmp_path):
         until(lambda: "a relay carries" in (tmp_path / "worker" / "up.log").read_text(), "the worker has a relay")
 
         order = str(job_file(tmp_path, epochs="3"))
-        end = json.loads(run("buyer", "submit", "train", order, "--invite", invite, "--wait", "--json"))
+        end = json.loads(run("buyer", "submit", "train", order, "--invite", invite, "--json"))
         assert end["status"] == "settled", end
         verified = run("buyer", "receipt", "verify", end["receipt"], "--on-chain")
         assert "these 2 jurors were selected and paid" in verified

@@ -47,7 +47,7 @@ def network(tmp_path_factory):
         ready_line(start("bootstrap", "bootstrap", "run", *common))
 
         def node(name):
-            options = ("--name", name, "--judges-least", "3", "--no-models", "--faucet")
+            options = ("--name", name, "--min-jurors", "3", "--no-models", "--faucet")
             return start(name, "run", *common, *options, *(DECOY_OPTIONS if name == DECOY_NODE else ()))
 
         gates = Gates(home)

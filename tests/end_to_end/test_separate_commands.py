@@ -47,7 +47,7 @@ from support.programs.installed_programs import installed_program
 
 pytestmark = pytest.mark.long
 NODES = 5
-SIMULATED = ("--simulated", "0.01", "--judges-least", "3", "--faucet")
+SIMULATED = ("--simulated", "0.01", "--min-jurors", "3", "--faucet")
 """Seconds for a unit of the digits, of which an epoch has 44."""
 CANCELLED_EPOCHS = 20
 """A cancelled job goes on until its price covers the jurors' fees. A much shorter one would reach its end first."""
@@ -133,7 +133,7 @@ def running(home: Path, *chain_options: str) -> Iterator[Network]:
 def test_a_job_is_submitted_watched_paid_and_proven(network: Network, tmp_path: Path) -> None:
     assert network.run("chain", "airdrop", "--name", "alice", "--cyx", "50").returncode == 0
     order = str(job_file(tmp_path, epochs="2"))
-    arguments = ("submit", "train", order, "--name", "alice", "--rpc", network.rpc, "--wait", "--json")
+    arguments = ("submit", "train", order, "--name", "alice", "--rpc", network.rpc, "--json")
     earlier_contracts = len(network.working())
     gates = network.gates
     log = tmp_path / "submit.log"
@@ -342,7 +342,7 @@ def test_two_programs_of_a_buyer_need_nothing_that_windows_lacks(network: Networ
     chain = ("--name", "windows", "--rpc", network.rpc)
     with running_as(LIKE_WINDOWS), gateway_of(network, "windows"):  # it runs the libp2p host for the other
         job = str(job_file(tmp_path, epochs="2"))
-        result = cyxnode(network.home, "submit", "train", job, *chain, "--wait", "--json")
+        result = cyxnode(network.home, "submit", "train", job, *chain, "--json")
         assert result.returncode == 0, result.stderr
         assert (network.home / "windows" / "run" / "host.sock").is_file()
         listed = cyxnode(network.home, "job", "list", "--name", "windows", "--json")

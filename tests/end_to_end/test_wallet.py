@@ -146,9 +146,9 @@ def test_funds_are_deposited_staked_unstaked_and_withdrawn(chain: Chain) -> None
         "the wallet gave what was missing"
     )
     chain.check_in("node")
-    for arguments in (("stake", "200.000001", "--out"), ("withdraw", "0.000001")):
+    for arguments in (("stake", "200.000001", "--unstake"), ("withdraw", "0.000001")):
         chain.refused("amount", "wallet", *arguments, *name_options)
-    chain.wallet("stake", "200", "--out", *name_options)
+    chain.wallet("stake", "200", "--unstake", *name_options)
     emptied = chain.wallet("withdraw", "200", "--sol", "0.05", *name_options)
     assert (emptied["balance_micro_cyx"], emptied["purse"]["stake_micro_cyx"]) == (250 * MICRO, 100 * MICRO)
     assert chain.wallet("balance", *name_options)["purse"] == emptied["purse"]

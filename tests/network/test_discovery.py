@@ -161,11 +161,9 @@ async def test_all_discovery_metrics_are_reported() -> None:
     async with peer(1, b"", relays=True) as bootstrap, peer(2, HERE, bootstrap.address):
         await until(lambda: bootstrap.discovery.dht.gate.served["add_provider"] == 1)
         samples = discovery_samples(bootstrap.discovery)
-        of_all = ("cyxnode_dht_", "cyxnode_rendezvous_", "cyxnode_lan_", "cyxnode_peers_found_")
+        of_all = ("cyxnode_dht_", "cyxnode_lan_", "cyxnode_peers_found_")
         assert set(samples) == {name for name in METRICS if name.startswith(of_all)}
-        assert samples["cyxnode_rendezvous_registrations"] == {(): 0}
         assert samples["cyxnode_dht_peers"] == samples["cyxnode_dht_providers"] == {(): 1}
-        assert samples["cyxnode_dht_records"] == {(): 0}
         assert samples["cyxnode_dht_requests_served_total"][("add_provider",)] == 1
 
 

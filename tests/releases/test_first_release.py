@@ -258,5 +258,4 @@ def test_jobs_that_were_open_are_paid_or_refunded_and_say_so(home, expected):
             assert run("receipt", "verify", result["receipt"], name=None)["valid"]
         for path in home.parent.glob("*.receipt.json"):
             assert run("receipt", "verify", str(path), name=None)["checked"][-1].startswith("chain: settle")
-        assert run("wallet", "balance", name="peer0")["node"]["standing"] == "withdrawable"
         assert "release 0.1.0" in str(run("wallet", "history", name="running")["what"])

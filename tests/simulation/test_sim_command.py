@@ -25,7 +25,7 @@ from cyxnode.simulation.sweep.process import RunProcesses
 from support.harness.patience import HANG_S
 from support.processes.commands import until
 
-TINY = ["--peers", "4", "--minutes", "0.5", "--jobs", "1", "--requesters", "1", "--steps", "60"]
+TINY = ["--peers", "4", "--minutes", "0.5", "--jobs", "1", "--buyers", "1", "--steps", "60"]
 
 
 def invoke_sim(*arguments: str) -> Any:
@@ -79,14 +79,6 @@ def test_the_printed_command_runs_the_same_plan(plan: Plan, monkeypatch: pytest.
     assert RecordingRuns.plans == [plan]
 
 
-def test_a_cheat_whose_mechanism_is_gone_is_replaced_with_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
-    RecordingRuns.plans = []
-    monkeypatch.setattr(process, "RunProcesses", RecordingRuns)
-    result = CliRunner().invoke(main.cli, ["sim", "run", "--cheat", "objector", "--cheat", "withdrawer"])
-    assert [plan.cheats for plan in RecordingRuns.plans] == [("early-closer", "withholder")]
-    assert result.stderr.count("no longer allow the cheat") == 2
-
-
 @pytest.mark.parametrize(
     "options", ["--removals 10%", "--accepts 10%", "--unattended 10%", "--endpoint public --private"]
 )
@@ -105,7 +97,7 @@ def test_a_bug_is_found_shrunk_and_replayed(monkeypatch: pytest.MonkeyPatch) -> 
     """The planted bug violates an invariant whenever a node crashes, and the shrunk command still reproduces it."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent.parent))
     monkeypatch.setattr(process, "RunProcesses", functools.partial(RunProcesses, module="support.market.planted_world"))
-    fault_options = ["--faults", "harsh", "--haste", "40", "--endpoint", "none"]
+    fault_options = ["--faults", "harsh", "--fault-rate", "40", "--endpoint", "none"]
     result = invoke_sim(
         "sweep", "--max-concurrency", "1", "--seeds", "30", "--shrink", "4", *TINY, *fault_options, "--json"
     )

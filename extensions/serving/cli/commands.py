@@ -1,4 +1,4 @@
-"""Adds `submit infer`, the flags of release 0.1.0, and the commands that a finished fine-tuning suggests."""
+"""Adds `submit infer`, and the commands that a finished fine-tuning suggests."""
 
 from __future__ import annotations
 
@@ -14,14 +14,8 @@ class ServingCommands(CommandExtension):
     def extend(self, name: str, command: click.Command) -> None:
         if name == "submit" and isinstance(command, click.Group):
             from .infer import submit_infer
-            from .legacy.infer import extend_infer
 
             command.add_command(submit_infer)
-            extend_infer(submit_infer)
-        if name == "models":
-            from .legacy.models import extend_models
-
-            extend_models(command)
 
     def adapter_hints(self, folder: str) -> list[str]:
         """Return the commands that work with an adapter. The last is the chat, if any node can serve it."""

@@ -92,13 +92,12 @@ def test_saved_choices_beat_config_toml_and_that_beats_proposals_and_the_network
     assert show_config("run")["region"][0] == show_config("up", "--name", "other")["region"][0] == "own"
 
 
-def test_a_former_name_works_as_flag_variable_and_key_and_is_hidden(command, show_config, home, monkeypatch):
-    assert show_config("run", "--judges-least", "4")["min_jurors"] == (4, "flag")
-    (home / "config.toml").write_text("[run]\njudges_least = 5\n")
-    assert show_config("run")["min_jurors"] == (5, "file")
-    monkeypatch.setenv("CYXNODE_JUDGES_LEAST", "6")
-    assert show_config("run")["min_jurors"] == (6, "environment")
-    assert "judges-least" not in command("run", "--help").out
+def test_an_alias_of_a_setting_is_shown_under_that_setting(show_config, home):
+    (home / "config.toml").write_text('[submit.train]\nsecond_is_worth = "0.002"\nwarmup_ratio = 0.1\n')
+    settings = show_config("submit", "train")
+    assert (settings["value_of_time"], settings["warmup_ratio"]) == (("0.002", "file"), ("0.1", "file"))
+    assert "second_is_worth" not in settings and "num_train_epochs" not in settings
+    assert show_config("submit", "train", "--value-of-time", "3")["value_of_time"] == ("3", "flag")
 
 
 def test_up_and_run_have_every_declared_option():

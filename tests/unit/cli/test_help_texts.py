@@ -16,16 +16,6 @@ HOME_MADE = re.compile(
     r"side by side|news|goes on|go on|anew|strangers?|laws?|worlds?|happenings?|troubles?|play money|fined|by lot|"
     r"trainings|chronicles?|requesters)\b"
 )
-RENAMED = [
-    ("chain deploy --payer key.json", "--place-stake", "--registration-stake", "7"),
-    ("models add tiny", "--at-once", "--max-concurrency", "3"),
-    ("models add tiny", "--no-try", "--skip-test", ""),
-    ("sim run", "--haste", "--fault-rate", "3"),
-    ("sim run", "--requesters", "--buyers", "3"),
-    ("sim sweep", "--at-once", "--max-concurrency", "3"),
-    ("submit train job.py", "--picture", "--diagram", "a.svg"),
-    ("wallet stake 1", "--out", "--unstake", ""),
-]
 
 
 def commands(command=cli, path="cyxnode"):
@@ -60,22 +50,8 @@ def test_help_texts_use_standard_terms():
     assert {where: found for where, text in texts.items() if (found := HOME_MADE.findall(text))} == {}
 
 
-@pytest.mark.parametrize(("line", "former", "current", "value"), RENAMED)
-def test_a_renamed_flag_keeps_its_former_name(line, former, current, value):
-    words = line.split()
-    command = dict(commands())[" ".join(["cyxnode", *words[:2]])]
-
-    def parsed(*more):
-        return command.make_context(words[1], [*words[2:], *filter(None, more)]).params
-
-    assert parsed(former, value) == parsed(current, value) != parsed()
-    visible_flags = {flag for one in options_of(command) for flag in one.opts}
-    assert current in visible_flags and former not in visible_flags
-
-
-@pytest.mark.parametrize(("flag", "field"), [("--fault-rate", "fault_rate"), ("--haste", "haste")])
-def test_an_error_names_a_renamed_flag_as_it_was_typed(command, flag, field):
-    refused(command("sim", "run", flag, "often"), field)
+def test_an_error_names_the_flag_and_not_its_variable_in_the_code(command):
+    refused(command("sim", "run", "--fault-rate", "often"), "fault_rate")
 
 
 def test_json_has_both_names_and_leaves_nested_keys_alone():

@@ -9,7 +9,7 @@ import pytest
 
 from cyxnode.executor.device.gpus import GpuReading
 from cyxnode.node.machine import read_machine
-from cyxnode.node.metric_table import CURRENT_METRICS as METRICS
+from cyxnode.node.metric_table import METRICS
 
 CARDS = (GpuReading("first", 16 << 30, 4 << 30, 0.5, 61.0, 120.0), GpuReading("shy", None, None, None, None, None))
 

@@ -13,7 +13,6 @@ import trio
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
-from cyxnode.node.metric_table import RENAMED
 from cyxnode.node.metrics import METRICS, Gauges, slot_samples
 from cyxnode.node.metrics_server import open_metrics
 from cyxnode.node.status.status import SlotRow
@@ -36,7 +35,7 @@ FIGURES = TransportFigures(
     gossip={("trade", "accept"): 5, ("trade", "ignore"): 2, ("presence", "reject"): 9},
     banned=1,
 )
-OF_DISCOVERY = ("cyxnode_dht_", "cyxnode_rendezvous_", "cyxnode_lan_", "cyxnode_peers_found_")
+OF_DISCOVERY = ("cyxnode_dht_", "cyxnode_lan_", "cyxnode_peers_found_")
 """Told by who is on the real network: tests/network/test_discovery.py."""
 
 
@@ -91,20 +90,19 @@ async def test_a_node_exports_every_metric_and_counts_its_activity(autojump_cloc
 
         assert total("jobs_started_total") == total("jobs_ended_total") == total("claims_paid_total") == 1
         assert total("claims_open") == total("claims_failed_total") == total("lost_micro_cyx_total") == 0
-        assert total("jobs_running") == total("contracts_open") == total("judgements_open") == 0
+        assert total("jobs_running") == total("contracts_open") == total("verifications_running") == 0
         assert total("stake_micro_cyx") == 6 * STAKE
         assert total("balance_micro_cyx") == total("earned_micro_cyx") == total("earnings_micro_cyx_total") > 0
         assert sum(text["cyxnode_earnings_micro_cyx_total"]["judging",] > 0 for text in texts) == 3
         assert sum(text["cyxnode_bids_total"]["won",] for text in texts) == 1
         assert {reason for text in texts for reason in text["cyxnode_no_work_reason"]} == {("outbid",)}
-        assert all(texts[0].get(former) == texts[0].get(current) for former, current in RENAMED.items())
         assert texts[0]["cyxnode_peers_live"] == {(): 5} and texts[0]["cyxnode_ready"] == {(): 1}
-        assert texts[0]["cyxnode_peers_kept"][()] > 0
-        assert total("split_alarm") == total("split_alarms_total") == total("split_differing") == 0
+        assert texts[0]["cyxnode_peers_stored"][()] > 0
+        assert total("partition_alarm") == total("partition_alarms_total") == total("partition_differing_peers") == 0
         world.network.partition([[nodes[0].party.me, nodes[1].party.me]])
         await trio.sleep(60)
         alarmed = [parse_metrics(await one.text()) for one in gauges]
-        assert [text["cyxnode_split_alarm"] for text in alarmed[:2]] == [{(): 1}] * 2
+        assert [text["cyxnode_partition_alarm"] for text in alarmed[:2]] == [{(): 1}] * 2
         assert "4 of 5 nodes" in gauges[0].health_warning()
         assert texts[0]["cyxnode_gossip_received_total"] == {("trade",): 5}
         assert texts[0]["cyxnode_gossip_dropped_total"] == {("trade", "ignore"): 2, ("presence", "reject"): 9}
@@ -239,4 +237,4 @@ def assert_all_is_served(dashboard: dict, text: str) -> None:
         matched = dict(re.findall(r'(\w+)="(\w+)"', selector))
         used = re.findall(r"by \((\w+)\)", target["expr"]) + re.findall(r"\{\{(\w+)", target["legendFormat"])
         labels = [one.labels for one in served if one.name == name and matched.items() <= one.labels.items()]
-        assert labels and set(used) <= {"instance", *labels[0]} and name not in RENAMED, target
+        assert labels and set(used) <= {"instance", *labels[0]}, target

@@ -105,12 +105,9 @@ class AddOptions:
         None,
         "Maximum concurrent conversations on a model server (default: 8, or 1 with --ollama).",
         flag="--max-concurrency",
-        former=("--at-once",),
         type=click.IntRange(1, CONVERSATIONS_MAX),
     )
-    no_try: bool = _setting(
-        False, "Do not load the model to generate test tokens.", flag="--skip-test", former=("--no-try",)
-    )
+    no_try: bool = _setting(False, "Do not load the model to generate test tokens.", flag="--skip-test")
     private: bool = included(click.option("--private", is_flag=True, hidden=True))  # for a gateway's fine-tunes
 
 

@@ -19,7 +19,7 @@ from cyxnode.scheduler.contract.events import Reached
 from support.market.chronicles import JOB, NAMED, PLACED, STATES, write
 
 ID = base58(JOB)
-SUBCOMMANDS = sorted(job.commands.keys() - {"list", "adapter", "reclaim"})  # These three take no job.
+SUBCOMMANDS = sorted(job.commands.keys() - {"list", "adapter"})  # These two take no job.
 
 
 def write_run(journal, name, job_id, link=""):

@@ -44,7 +44,7 @@ def torch_files(tmp_path: Path) -> tuple[str, str]:
 
 def test_a_model_is_added_listed_and_removed(command: Command, home: Path, torch_files: tuple[str, str]) -> None:
     assert "cyxnode models add" in command("models", "list").out
-    added = command("models", "add", "tiny-lm", "--torch", *torch_files, *PRICES, "--no-try", "--json")
+    added = command("models", "add", "tiny-lm", "--torch", *torch_files, *PRICES, "--skip-test", "--json")
     facts = json.loads(added.out)
     assert (facts["name"], facts["kind"], facts["context_length"]) == ("tiny-lm", "torch", 64)
     assert facts["price_micro_cyx"] == 2_000
@@ -64,7 +64,7 @@ def test_a_model_is_added_listed_and_removed(command: Command, home: Path, torch
 
 def test_an_identity_has_its_own_prices(command: Command, home: Path, torch_files: tuple[str, str]) -> None:
     for place, price in (((), "1"), (("--name", "alice"), "2")):
-        arguments = ("--torch", *torch_files, "--price", price, "--no-try")
+        arguments = ("--torch", *torch_files, "--price", price, "--skip-test")
         assert command("models", "add", "tiny-lm", *arguments, *place).code == 0
     for place, price in (((), 1), (("--name", "alice"), 2), (("--name", "bob"), 1)):
         facts = json.loads(command("models", "list", *place, "--json").out)
@@ -103,11 +103,13 @@ def test_an_image_model_and_an_invalid_name_are_refused(
     (tmp_path / "none.safetensors").write_bytes(write_tensors({}))
     pictures = str(EXAMPLES / "digits.py"), str(tmp_path / "none.safetensors")
     refused(command("models", "add", "x", *PRICES, "--torch", *pictures), "model.program", "one row of tokens")
-    refused(command("models", "add", "no name", *PRICES, "--torch", *torch_files, "--no-try"), "model.name", "letters")
+    refused(
+        command("models", "add", "no name", *PRICES, "--torch", *torch_files, "--skip-test"), "model.name", "letters"
+    )
 
 
 def test_a_duplicate_name_is_refused(command: Command, torch_files: tuple[str, str]) -> None:
-    arguments = ("models", "add", "tiny-lm", "--torch", *torch_files, *PRICES, "--no-try")
+    arguments = ("models", "add", "tiny-lm", "--torch", *torch_files, *PRICES, "--skip-test")
     assert command(*arguments).code == 0
     refused(command(*arguments), "model", "cyxnode models price")
 
