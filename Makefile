@@ -41,8 +41,8 @@ RUN_SUITES := $(TEST_VARIABLES) REQUIRE_ALL_TESTS=$(REQUIRE_ALL_TESTS) $(BIN)/py
 # Tests start many processes, and without cached bytecode each would compile every module again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup setup-core setup-suite setup-programs setup-machines setup-tests page demo studio test test-quick suite test-all \
-	test-long test-soak test-gpu test-machines test-bounds mock-cuda test-cluster check static formatted linted typed layered \
+.PHONY: help setup setup-core setup-suite setup-programs setup-machines page demo studio test test-quick suite test-all \
+	test-bounds mock-cuda test-cluster check static formatted linted typed layered \
 	program-rebuilt format bench gpu sim-soak program web-formatted web-linted web-typed mutate-program fuzz clean distclean
 
 help:
@@ -169,26 +169,6 @@ setup-machines:
 mock-cuda: $(READY)
 	$(BIN)/python -P tests/mock_cuda/build.py
 
-# Scripts may still call these targets, which select tests by their markers or name suites.
-setup-tests: setup-programs
-
-test-long: setup-programs
-	$(PYTEST) -m '(slow or long) and not soak' $(ARGS)
-
-test-soak: setup-programs
-	$(PYTEST) -m soak --ignore tests/network/test_upnp.py $(ARGS)
-	$(MAKE) test-gpu ARGS="-m 'long or soak'"
-
-test-gpu:
-ifeq ($(shell uname -sm),Linux x86_64)
-	$(MAKE) suite NAME='gpu gpu-nodes' $(if $(GPU_JOBS),JOBS=$(GPU_JOBS))
-else
-	@echo 'skipped: the mock GPU needs Linux on x86_64'
-endif
-
-test-machines:
-	$(MAKE) suite NAME=machines
-
 test-bounds: $(READY)
 	$(BIN)/python scripts/check_bounds.py $(ARGS)
 
@@ -242,7 +222,8 @@ gpu: $(FINETUNE_READY) $(LLAMA_READY)
 
 # A new range of seeds every time.
 SOAK ?= --faults default --fault-rate 3 --cheaters 25%
-sim-soak: test-soak
+sim-soak: setup-programs
+	$(PYTEST) -m soak --ignore tests/network/test_upnp.py $(ARGS)
 	$(PYTEST) -m 'not long and not soak' --hypothesis-profile random --task-seed $(shell date +%s) $(shell grep -rl --include='test_*.py' autojump_clock tests)
 	@$(BIN)/cyxnode sim sweep --seeds 1000000 --from $$(($$(date +%s) * 1000)) $(SOAK)
 

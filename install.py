@@ -707,8 +707,7 @@ def install_source(options: argparse.Namespace) -> None:
     if not pip_install("--no-deps", "--force-reinstall", *editable, source, python=python, environment=environment):
         raise InstallError(f"pip could not install {source}", fix="see its message above")
     arguments = ["--torch", options.torch, "--torch-index", options.torch_index, "--extras", ",".join(options.extras)]
-    if (options.llama, options.llama_index) != ("auto", LLAMA_INDEX):  # the installers of older releases lack these
-        arguments += ["--llama", options.llama, "--llama-index", options.llama_index]
+    arguments += ["--llama", options.llama, "--llama-index", options.llama_index]
     command = [python, "-P", "-m", "cyxnode.install", *arguments, *(["--exact"] if options.exact else [])]
     sys.exit(subprocess.run(command, check=False).returncode)
 
@@ -754,7 +753,7 @@ def parse_arguments(arguments: Sequence[str] | None = None) -> argparse.Namespac
     )
     add("--purge", action="store_true", help="with --uninstall: also delete the home, with its keys and their money")
     add("--yes", action="store_true", help="with --purge: do not ask")
-    add("--staged", action="store_true", help=argparse.SUPPRESS)  # The --update of earlier releases passes it.
+    add("--staged", action="store_true", help=argparse.SUPPRESS)  # It leaves out the closing hints.
     options = parser.parse_args(arguments)
     if options.purge and not options.uninstall:
         parser.error("--purge needs --uninstall")

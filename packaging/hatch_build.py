@@ -1,7 +1,4 @@
-"""The build hook that puts the web page into wheels and source distributions. Without the page, both still build.
-
-It also adds the folder `installation/` to wheels, because the `--update` of release 0.6.0 refuses a wheel without it.
-"""
+"""The build hook that puts the web page into wheels and source distributions. Without the page, both still build."""
 
 from __future__ import annotations
 
@@ -32,8 +29,6 @@ class PageHook(BuildHookInterface):
         return re.findall(rf"^(?:{packages})==\S+", constraints, re.MULTILINE)
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        if (self.target_name, version) == ("wheel", "standard"):
-            build_data["force_include"]["packaging/installation-moved.txt"] = "installation/moved.txt"
         module = self._bundle_module()
         try:
             module["Bundle"]().build()

@@ -11,13 +11,9 @@ from ...common.installer import (
     ENVIRONMENT_MARKER,
     installed_versions,
     package_name,
-    release_numbers,
     requirements,
     satisfies,
 )
-from .origin import read_origin
-
-FIRST_MARKING_RELEASE = (0, 6)
 
 
 def is_uv_tool() -> bool:
@@ -31,24 +27,8 @@ def holds_program(program: str | Path) -> bool:
 
 
 def is_made_by_installer() -> bool:
-    """Return whether the installer created this environment, and so may change and delete all of it.
-
-    Releases before 0.6.0 left no marker. Their environment is recognized if it is the `.venv` of the checkout that was
-    installed, and nobody has added a package to it.
-    """
-    if Path(sys.prefix, ENVIRONMENT_MARKER).exists():
-        return True
-    versions = installed_versions()
-    if "cyxnode" not in versions or release_numbers(versions["cyxnode"]) >= FIRST_MARKING_RELEASE:
-        return False
-    origin = read_origin()
-    if origin is None or origin.folder is None or origin.folder.resolve() / ".venv" != Path(sys.prefix).resolve():
-        return False
-    expected = {"cyxnode", "pip", "setuptools"}
-    for package in versions.keys() & {"cyxnode", "libp2p"}:
-        expected.update(map(package_name, metadata.requires(package) or ()))
-    others = [name for name in versions.keys() - expected if not name.startswith("nvidia-")]
-    return all(metadata.distribution(name).read_text("REQUESTED") is None for name in others)
+    """Return whether the installer created this environment, and so may change and delete all of it."""
+    return Path(sys.prefix, ENVIRONMENT_MARKER).exists()
 
 
 def installed_extras() -> list[str]:

@@ -27,8 +27,6 @@ from .origin import Origin, read_origin, write_origin
 from .release import StagedRelease, stage_release
 from .services import Service, commands_outside, find_services, refuse_while_scripts_run, require_permission, stopped
 
-UPDATER_FOLDERS = ("cli/installation", "installation")  # Release 0.6.0 has the second, and earlier ones have neither.
-
 
 def update(options: argparse.Namespace) -> None:
     old_version = installer.installed_versions().get("cyxnode")
@@ -44,9 +42,7 @@ def update(options: argparse.Namespace) -> None:
     require_permission(services)
     origin = _choose_origin(options.source)
     installer.ensure_pip()
-    if is_ours := is_made_by_installer():
-        installer.mark_environment(Path(sys.prefix))
-    exact = is_ours or options.exact
+    exact = is_made_by_installer() or options.exact
 
     with tempfile.TemporaryDirectory(prefix="cyxnode-update-") as temporary, ExitStack() as pause:
         if stops_first := _files_have_changed(origin, old_version):
@@ -127,8 +123,6 @@ def _check_release(release: StagedRelease, old_version: str, extras: Sequence[st
     if installer.release_numbers(release.version) < installer.release_numbers(old_version):
         message = f"--update: {release.version} is older than the installed {old_version}, and may not open its home"
         raise InstallError(message, fix="give a newer SOURCE")
-    if not any((release.files / "cyxnode" / folder).is_dir() for folder in UPDATER_FOLDERS):
-        raise InstallError(f"--update: the source still has release {release.version}", fix="give a newer SOURCE")
     installer.check_extras(extras, release.extras)
 
 

@@ -1,9 +1,10 @@
-"""Release 0.5.0 is installed from a clone, updated to the last commit in mid-job, and removed, under real systemd.
+"""Release 0.8.0 is installed from a clone, updated to the last commit in mid-job, and removed, under real systemd.
 
 The tests share one PC, and run in order.
 """
 
 import shlex
+import shutil
 import subprocess
 import sys
 import tomllib
@@ -33,7 +34,7 @@ mount --bind '{HOME.parent}' /home
 cd /home/friend
 git clone --quiet origin.git clone
 cd clone
-git reset --quiet --hard 23177151
+git reset --quiet --hard 32adc7835
 env -u PYTHONPATH PIP_COMPILE=0 '{INTERPRETER}' install.py "$@"
 chown -R --reference=/home/friend /home/friend
 """
@@ -48,25 +49,28 @@ def machines(request, tmp_path_factory):
         subprocess.run(["unshare", "--mount", "sh", "-ec", INSTALL_SCRIPT, "sh", request.param], check=True)
         with closing(pc):
             pc.boot()
-            assert "0.5.0" in pc.as_friend(f"{CYXNODE} --version")
+            assert "0.8.0" in pc.as_friend(f"{CYXNODE} --version")
             pc.as_friend(f"{CYXNODE} network create --name friends --service --linger")
             pc.as_friend(f"{CYXNODE} {UP} --service")
-            # Today's release gives no job to a provider of 0.5.0, so the buyer runs that release too.
+            # Today's release gives no job to a provider of 0.8.0, so the buyer runs that release too.
             release = tmp_path_factory.mktemp("release")
-            subprocess.run(["sh", "-ec", f"git -C '{CHECKOUT}' archive 23177151 | tar -x -C '{release}'"], check=True)
-            yield pc, Host(world, "laptop", tmp_path_factory.mktemp("hosts"), ("env", f"PYTHONPATH={release}/src"))
+            subprocess.run(["sh", "-ec", f"git -C '{CHECKOUT}' archive 32adc7835 | tar -x -C '{release}'"], check=True)
+            buyer = Host(world, "laptop", tmp_path_factory.mktemp("hosts"), ("env", f"PYTHONPATH={release}/src"))
+            yield pc, buyer, release
             pc.as_root(JOURNAL)
 
 
 def test_a_running_job_finishes_after_the_update(machines):
-    pc, buyer = machines
+    pc, buyer, buyer_release = machines
     buyer.cyxnode(f"network join {HOME / '.cyxnode/network/friends.invite'}")
     write_job(buyer.folder, epochs=60)
-    with buyer.running("submit train job.py --output result", until=" evaluated ") as job:
+    with buyer.running("submit train job.py --run-name long", until=" evaluated ") as job:
         output = pc.as_friend(f"cd clone && git pull --quiet && {OFFLINE} python3 install.py --update")
-        job.wait_for("safetensors")
-        assert job.process.wait() == 0
-    assert f"cyxnode {__version__} is installed, in place of 0.5.0" in output
+        job.process.kill()
+    shutil.rmtree(buyer_release)  # The buyer updates too.
+    buyer.cyxnode("job result long --output result")
+    assert list((buyer.folder / "result").glob("*.safetensors"))
+    assert f"cyxnode {__version__} is installed, in place of 0.8.0" in output
     journal = pc.as_root(JOURNAL)
     assert "open contracts continue" in journal and "Traceback" not in journal
     assert journal.rindex("Stopped cyxnode.service") < journal.rindex("Stopping cyxnode-network.service")
@@ -74,7 +78,7 @@ def test_a_running_job_finishes_after_the_update(machines):
 
 
 def test_removing_leaves_the_home_but_no_unit_process_or_environment(machines):
-    pc, _ = machines
+    pc, *_ = machines
     output = pc.as_friend("clone/.venv/bin/python -m cyxnode.install --uninstall")
     assert "/home/friend/.cyxnode: the home" in output
     assert (HOME / ".cyxnode/node/key.json").exists()

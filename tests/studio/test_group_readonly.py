@@ -184,7 +184,7 @@ def test_an_unused_home_shows_how_to_begin(dashboard, page):
 
 
 def test_the_overview_shows_the_whole_report_and_no_control(dashboard, full_page):
-    full_page.goto(f"{dashboard}/#members")
+    full_page.goto(f"{dashboard}/#/group/members")
     full_page.wait_for_selector(".group-slot")
     assert_shows(
         full_page,
@@ -210,7 +210,7 @@ def test_the_overview_shows_the_whole_report_and_no_control(dashboard, full_page
 
 
 def test_earnings_show_each_source_and_day(dashboard, full_page):
-    full_page.goto(f"{dashboard}/#balances")
+    full_page.goto(f"{dashboard}/#/group/balances")
     full_page.get_by_role("radio", name="30 Jan: 1.74 CYX").press("ArrowLeft")
     assert_shows(
         full_page,

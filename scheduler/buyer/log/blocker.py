@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Literal, cast
 
-from ....protocol.errors import ExecutionFailed, LocalError
+from ....protocol.errors import LocalError
 from ....protocol.network_policy import NetworkPolicy
 from ...contract.events import Reached, clipped
 from ...contract.stage_facts import StageFacts
@@ -27,11 +27,8 @@ class JobPaused(LocalError):
     """No node currently accepts the rest of a job, or its claims have failed. The job stays open for its buyer."""
 
 
-class JobStopped(JobPaused, ExecutionFailed):
-    """A job is paused after a failed claim or for lack of a jury.
-
-    It is also an ExecutionFailed, which programs written for release 0.4.0 catch when a job cannot be verified.
-    """
+class JobStopped(JobPaused):
+    """A job is paused after a failed claim or for lack of a jury."""
 
 
 class BlockerCause(StrEnum):

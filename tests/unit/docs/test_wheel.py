@@ -47,10 +47,6 @@ def test_the_wheel_holds_what_is_read_at_run_time(wheel: set[str], path: str) ->
     assert path in wheel
 
 
-def test_the_wheel_has_the_folder_that_the_updater_of_0_6_0_requires(wheel: set[str]) -> None:
-    assert "installation/moved.txt" in wheel
-
-
 def test_the_wheel_holds_every_file_of_the_package(wheel: set[str]) -> None:
     package = ROOT / "src" / "cyxnode"
     files = {path for link in package.iterdir() for path in (link, *link.rglob("*")) if path.is_file()}

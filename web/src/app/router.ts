@@ -18,18 +18,9 @@ function decodeSegment(segment: string): string {
   }
 }
 
-/** Translate a bookmark of release 0.4.0's dashboard, such as `#earnings`. */
-function currentAddress(): string {
-  return location.hash
-    .slice(1)
-    .replace(/^(members|nodes|earnings|balances|gateway|answers|models|network)$/, "/group/$1")
-    .replace(/^(jobs|compare)$/, "/runs")
-    .replace(/^ask$/, "/chat");
-}
-
 function readRoute(): Route {
   takeKeyFromAddress();
-  const [path = "", search] = currentAddress().split(/\?(.*)/);
+  const [path = "", search] = location.hash.slice(1).split(/\?(.*)/);
   const [screen = "", ...parts] = path.split("/").filter(Boolean).map(decodeSegment);
   return { screen, parts, query: new URLSearchParams(search) };
 }

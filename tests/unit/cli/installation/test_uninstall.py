@@ -1,8 +1,6 @@
 """`--uninstall` removes what belongs to one installation, and `--purge` only a home."""
 
-import json
 import os
-import shutil
 import subprocess
 import sys
 
@@ -15,7 +13,6 @@ from cyxnode.gateway.studio.setup.menu import set_menu_entry
 from cyxnode.install import ENVIRONMENT_MARKER, HERE, InstallError
 from cyxnode.node.process import NodeProcess
 from cyxnode.protocol.envelope.identity import KeyPair
-from support.programs.stand_in_installation import write_wheel
 
 
 @pytest.fixture(autouse=True)
@@ -42,22 +39,6 @@ def test_the_users_environment_and_another_installations_menu_entry_stay(install
     installation.run("--uninstall")
     assert installation.versions().keys() == {"alpha", "beta", "libp2p"}
     assert entry_path().exists()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("has_own_package", [False, True])
-def test_the_unmarked_venv_of_an_old_clone_is_deleted_unless_a_package_was_added(installation, has_own_package):
-    (installation.environment / ENVIRONMENT_MARKER).unlink()
-    shutil.rmtree(installation.packages / "cyxnode-1.0.dist-info")
-    installation.unpack(installation.release("0.5.0"))
-    (installation.folder / "pyproject.toml").touch()
-    origin = json.dumps({"url": installation.folder.as_uri(), "dir_info": {}})
-    (installation.packages / "cyxnode-0.5.0.dist-info/direct_url.json").write_text(origin)
-    if has_own_package:
-        installation.unpack(write_wheel(installation.folder, "own", "1", {"own-1.dist-info/REQUESTED": ""}))
-    installation.python = installation.environment.rename(installation.folder / ".venv") / "bin/python"
-    installation.run("--uninstall")
-    assert installation.python.exists() == has_own_package
 
 
 def test_nothing_is_removed_while_a_command_runs(installation):

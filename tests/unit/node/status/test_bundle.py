@@ -23,7 +23,7 @@ from cyxnode.protocol.errors import LocalError
 
 pytestmark = pytest.mark.slow
 ROOT = Path(__file__).resolve().parents[4]
-PACKAGE_FILES = ("__init__.py", "README.md", "constraints.txt", "pyproject.toml", "packaging/installation-moved.txt")
+PACKAGE_FILES = ("__init__.py", "README.md", "constraints.txt", "pyproject.toml")
 BUILD_SCRIPTS = ("node/status/page/bundle.py", "packaging/hatch_build.py")
 
 
