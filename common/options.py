@@ -6,13 +6,13 @@ A command with many options declares them as the fields of a dataclass:
 
     @dataclass(frozen=True, slots=True, kw_only=True)
     class Config:
-        min_jurors: int = setting(5, "Fewest jurors ...", type=click.IntRange(3), former=("--judges-least",))
+        min_jurors: int = setting(5, "Fewest jurors ...", type=click.IntRange(3))
 
     @click.command()
     @options_from(Config)
     def command(config: Config) -> None: ...
 
-Any other command uses `option`, which is `click.option` with former names.
+Any other command uses `option`, which is `click.option` with a variable and a heading.
 
 In `--help`, an option stands under the heading that its `group=` names, or else the `@grouped(...)` above it.
 """
@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from enum import Enum
 from typing import Any, TypeVar
 
@@ -122,45 +122,22 @@ def variable_of(flag: str) -> str:
 
 
 class DeclaredOption(click.Option):
-    """A click option that also answers to its former flags, and that may parse its value.
+    """A click option that may parse its value.
 
     `parse` receives the value after click's type conversion, unless that is None, and raises LocalError for a bad one.
     A `shared` option also reads the keys above the tables of `config.toml`.
     """
 
-    def __init__(
-        self, *args: Any, former: Sequence[str] = (), parse: Parser | None = None, shared: bool = False, **attrs: Any
-    ) -> None:
+    def __init__(self, *args: Any, parse: Parser | None = None, shared: bool = False, **attrs: Any) -> None:
         super().__init__(*args, **attrs)
-        self.former = tuple(former)
         self.parse = parse
         self.shared = shared
-
-    def consume_value(self, ctx: click.Context, opts: Mapping[str, Any]) -> tuple[Any, click.core.ParameterSource]:
-        """Take the value from the current flag or from a former one. If both are given, the current flag wins."""
-        former_values = [opts[key] for flag in self.former if was_given(opts.get(key := key_of(flag)))]
-        if self.multiple and former_values:
-            current_values = opts[self.name] if was_given(opts.get(self.name)) else ()
-            opts = {**opts, self.name: [value for values in (*former_values, current_values) for value in values]}
-        elif former_values and not was_given(opts.get(self.name)):
-            opts = {**opts, self.name: former_values[-1]}
-        return super().consume_value(ctx, opts)
 
     def type_cast_value(self, ctx: click.Context, value: Any) -> Any:
         """Convert as click does, then parse."""
         value = super().type_cast_value(ctx, value)
         ctx.meta.setdefault(_UNPARSED, {})[self.name] = value
         return value if self.parse is None or value is None else self.parse(value)
-
-
-class FormerOption(click.Option):
-    """A hidden flag that was renamed. Only the parser knows it: its `DeclaredOption` takes the value."""
-
-    def handle_parse_result(
-        self, ctx: click.Context, opts: Mapping[str, Any], args: list[str]
-    ) -> tuple[Any, list[str]]:
-        """Leave the parsed value to the `DeclaredOption`."""
-        return None, args
 
 
 class AliasOption(click.Option):
@@ -183,23 +160,17 @@ def unparsed_values(ctx: click.Context) -> Mapping[str, Any]:
     return values
 
 
-def option(
-    *decls: str, former: Sequence[str] = (), env: bool = False, group: Heading | None = None, **attrs: Any
-) -> Decorator:
+def option(*decls: str, env: bool = False, group: Heading | None = None, **attrs: Any) -> Decorator:
     """Declare an option like `click.option`, with the additional arguments of `DeclaredOption`.
 
-    `former` lists earlier flags. Each keeps working, with its `config.toml` key and its variable, and is hidden from
-    `--help`. With `env` the option reads the CYXNODE_* variable that is named after its first flag. `group` is its
-    heading in `--help`.
+    With `env` the option reads the CYXNODE_* variable that is named after its first flag. `group` is its heading in
+    `--help`.
     """
     if env:
-        attrs["envvar"] = [variable_of(flag.partition("/")[0]) for flag in (decls[0], *former)]
-    inherited = {name: attrs[name] for name in ("type", "default", "is_flag", "multiple", "envvar") if name in attrs}
+        attrs["envvar"] = variable_of(decls[0].partition("/")[0])
 
     def decorate(command: Command) -> Command:
-        for flag in former:
-            command = click.option(flag, cls=FormerOption, hidden=True, expose_value=False, **inherited)(command)
-        command = click.option(*decls, former=former, **{"cls": DeclaredOption, **attrs})(command)
+        command = click.option(*decls, **{"cls": DeclaredOption, **attrs})(command)
         if group is not None:
             setattr(_declared(command)[-1], _HEADING, group)
         return command

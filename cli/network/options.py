@@ -141,9 +141,7 @@ class NetworkOptions:
         group=Heading.FAUCET,
     )
     faucet_per_key: int | None = _faucet_limit("key", "Maximum total for one key.", _DEFAULTS.faucet_per_key)
-    faucet_per_home: int | None = _faucet_limit(
-        "home", "Maximum total for one home.", _DEFAULTS.faucet_per_home, former=("--faucet-per-address",)
-    )
+    faucet_per_home: int | None = _faucet_limit("home", "Maximum total for one home.", _DEFAULTS.faucet_per_home)
     faucet_per_day: int | None = _faucet_limit(
         "day",
         "Maximum per day. One home gets a tenth of it, unless --faucet-per-home is set.",
@@ -153,7 +151,6 @@ class NetworkOptions:
         "Maximum number of jurors that one home may register in a pool of the private chain.",
         _DEFAULTS.jurors_per_home,
         type=click.IntRange(1, JURORS_MAX),
-        former=("--jurors-per-address",),
     )
     new_invite: bool | None = _remembered(
         "Remove all other members and write a new invite, with which they can join again.", is_flag=True

@@ -24,7 +24,6 @@ from ...prepare.spec.setting import Setting
 from ...prepare.spec.value_types import number_or_text
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import LIMITS
-from .wait import WaitOption
 
 STORED_NAMES = "cyxnode.stored_names"  # in the context's `meta`: the settings that only `config.toml` gives
 _SWITCH_ALIASES = ("bf16", "load_best_model_at_end")
@@ -131,8 +130,6 @@ def setting_option(name: str, setting: Setting, *, with_default: bool = True) ->
         flags = [f"{_flag(name)}/{_flag(name[3:] if name.startswith('no_') else f'no_{name}')}"]
     else:
         attributes |= {"type": _click_type(setting), "multiple": setting.type.repeats}
-    if name == "wait":
-        attributes["cls"] = WaitOption
     if setting.flag_alias:
         flags.append(_flag(setting.flag_alias))
         attributes["cls"] = _SettingOption

@@ -28,9 +28,7 @@ def show(home, words, config):
 @pytest.mark.parametrize("table", FORMER_KEYS)
 def test_a_former_key_is_no_flag_and_its_successor_is_one(table):
     command = reduce(lambda group, name: group.get_command(click.Context(cli), name), table.split("."), cli)
-    keys = {
-        key_of(flag) for option in command.params if not getattr(option, "hidden", False) for flag in option.opts
-    } | set(getattr(command, "commands", ()))
+    keys = {key_of(flag) for option in command.params for flag in option.opts} | set(getattr(command, "commands", ()))
     assert keys.isdisjoint(FORMER_KEYS[table]) and set(FORMER_KEYS[table].values()) - {None} <= keys
 
 

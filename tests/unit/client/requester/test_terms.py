@@ -104,11 +104,11 @@ def test_an_unclear_no_jury_is_refused(terms):
     [
         ("--wait 10m JOB", "", 600),
         ("JOB --wait=2d", 'wait = "1h"', 172_800),
-        ("--wait JOB", 'wait = "1h"', 3_600),
-        ("JOB --wait", "wait = 0\nstop = wait > 3\nassert not stop", 0),
+        ("JOB", 'wait = "1h"', 3_600),
+        ("JOB", "wait = 0\nstop = wait > 3\nassert not stop", 0),
     ],
 )
-def test_wait_is_a_duration_and_its_former_uses_still_work(tmp_path, arguments, line, wait_s):
+def test_wait_is_a_duration_and_a_stored_wait_true_is_dropped(tmp_path, arguments, line, wait_s):
     (tmp_path / "job.py").write_text(JOB + line)
     (tmp_path / "config.toml").write_text("[submit.train]\nwait = true\n")
     words = [str(tmp_path / "job.py") if word == "JOB" else word for word in arguments.split()]
