@@ -33,7 +33,8 @@ ROUTES: dict[str, str] = {
     "OrderRequest": f"`{ORDER}`, winner to buyer; `{protocols.JUDGED_ORDER}`, juror to either party",
     "OrderAnswer": "answer to OrderRequest",
     "Started": f"`{STARTED}`, worker to buyer",
-    "Progress": f"`{protocols.PROGRESS}`, worker to buyer; {JOBS}",
+    "Progress": f"`{protocols.PROGRESS}`, worker to buyer",
+    "PublicProgress": JOBS,
     "QueueBid": f"`{protocols.QUEUE_BID}`, provider to buyer",
     "QueueRequest": f"`{protocols.QUEUE}` or `{protocols.QUEUE_WITH_SCRIPTS}`, member to provider",
     "QueueList": "answer to QueueRequest",
@@ -96,7 +97,7 @@ NESTED_TYPES: dict[str, tuple[type[msgspec.Struct], str]] = {
     "DataRequest": (deal.DataRequest, f"`{wire.DATA}`, first frame of the asker, without an envelope"),
     "DataAnswer": (deal.DataAnswer, f"`{wire.DATA}`, first frame of the answer, without an envelope"),
     "DataRange": (deal.DataRange, f"`{wire.DATA}`, further frames of the asker, without an envelope"),
-    "MetricsRequest": (metrics.MetricsRequest, f"`{protocols.METRICS}`, buyer to worker, without an envelope"),
+    "MetricsRequest": (metrics.MetricsRequest, f"`{protocols.METRICS}`, buyer's home to worker, without an envelope"),
     "MetricsAnswer": (metrics.MetricsAnswer, "answer to MetricsRequest, without an envelope"),
     "MetricsPage": (metrics.MetricsPage, "encoded, inside MetricsAnswer"),
 }

@@ -1,9 +1,12 @@
-"""`cyxnode job watch`: follows any buyer's job through its on-chain contract and its progress gossip."""
+"""`cyxnode job watch`: follows any buyer's job through its on-chain contract and its progress gossip.
+
+Losses and metrics are not gossiped. For a job of this home, they are read from the worker's metrics log.
+"""
 
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -21,7 +24,10 @@ from ...protocol.envelope.gossip import STATUS_KINDS, job_topic
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError, RpcRefused, causes
 from ...protocol.job_kinds import kind_of_pool, pool_traits
-from ...protocol.messages.deal import Moment, Progress
+from ...protocol.limits.compute import STEPS_MAX
+from ...protocol.limits.shared import MICRO
+from ...protocol.messages.deal import Moment, Progress, PublicProgress
+from ...protocol.messages.metrics import MetricsPage, permit_message
 from ...protocol.ports.ledger import Ledger
 from ...protocol.units import JobId, base58, format_cyx, parse_id
 from ...scheduler.buyer.request import Measured, Stage
@@ -34,12 +40,13 @@ from ..submit.options import term_options
 from ..submit.placing import WITHOUT_RESULT
 
 if TYPE_CHECKING:
+    from ...scheduler.buyer.metrics_reader import MetricsReader
     from ...scheduler.peers.service import PresenceService
     from ...scheduler.wire.wire import Wire
     from ..submit.render import JobView
 
 POLL_INTERVAL_S = 1.0
-QUEUE_INTERVAL_S = 5.0
+WORKER_POLL_S = 5.0
 
 
 @click.command()
@@ -61,8 +68,8 @@ def watch(
     as_json: bool,
     terms: dict[str, Any],
 ) -> int:
-    """Follow the contract and progress of JOB_ID until it ends. Another buyer's job needs its full id. --report-to
-    gets the losses and the learning rate from now on. The exit code is 7 if this home knows that the job has failed."""
+    """Follow the contract and progress of JOB_ID until it ends. Another buyer's job needs its full id. Only this home's
+    jobs show losses, which also go to --report-to. The exit code is 7 if this home knows that the job has failed."""
     from rich.console import Console
 
     from ...client.network.admission import NotAMember, gate_of
@@ -88,24 +95,37 @@ def watch(
     def print_json(fields: dict[str, Any]) -> None:
         click.echo(json.dumps({"job": base58(job), **fields}))
 
-    async def print_progress(presence: PresenceService) -> None:
-        async for digest in follow_progress(presence, job):
-            if as_json:
-                print_json(progress_json(digest))
-            else:
-                for moment in digest.moments:
-                    view.observe(report_of(digest, moment))
-            for row in progress_rows(digest):
-                record(row)
+    has_metrics = False
 
-    async def print_blockers(wire: Wire, ledger: Ledger) -> None:
-        if wire.policy.queues_jobs and (contract := await ledger.contract(job)) is not None:
+    async def print_progress(presence: PresenceService, contract: Contract) -> None:
+        async for progress in follow_progress(presence, contract):
+            if as_json:
+                print_json({"progress_ppm": progress.progress_ppm, "ends_in_ms": progress.ends_in_ms})
+            elif not has_metrics:
+                view.observe(public_report(progress, contract.terms.units))
+
+    def print_metrics(page: MetricsPage) -> None:
+        nonlocal has_metrics
+        if not page.moments:
+            return
+        progress = Progress(job, page.step_time_us, page.moments)
+        has_metrics = has_metrics or bool(page.moments[-1].step)
+        if as_json:
+            print_json(progress_json(progress))
+        else:
+            for moment in progress.moments:
+                view.observe(report_of(progress, moment))
+        for row in progress_rows(progress):
+            record(row)
+
+    async def print_blockers(wire: Wire, contract: Contract) -> None:
+        if wire.policy.queues_jobs:
             async for stage in follow_blockers(wire, contract):
                 view.observe(stage)
 
     async def main() -> None:
         async with open_wallet(rpc, program, key) as reader:
-            if await reader.ledger.contract(job) is None and (outcome := _own_outcome(job, home, name)):
+            if (watched := await reader.ledger.contract(job)) is None and (outcome := _own_outcome(job, home, name)):
                 if as_json:
                     print_json(contract_json(None))
                 else:
@@ -121,10 +141,16 @@ def watch(
                 nullcontext() if as_json else view.live_display(),
                 trio.open_nursery() as nursery,
             ):
-                nursery.start_soon(print_progress, presence)
-                if not as_json:
-                    nursery.start_soon(print_blockers, wire, reader.ledger)
+                metrics = None
+                if watched is not None:
+                    nursery.start_soon(print_progress, presence, watched)
+                    if (metrics := own_metrics(home, wire, watched, print_metrics)) is not None:
+                        nursery.start_soon(follow_metrics, metrics, wire, watched)
+                    if not as_json:
+                        nursery.start_soon(print_blockers, wire, watched)
                 async for contract in follow_contract(reader.ledger, job):
+                    if metrics is not None and (contract is None or contract.closed):
+                        await metrics.catch_up()
                     if as_json:
                         print_json(contract_json(contract))
                     else:
@@ -182,18 +208,43 @@ async def follow_contract(ledger: Ledger, job: JobId) -> AsyncIterator[Contract 
         previous = current
 
 
-async def follow_progress(presence: PresenceService, job: JobId) -> AsyncIterator[Progress]:
-    """Yield the progress messages of a job's worker until cancelled."""
-    send_channel, receive_channel = trio.open_memory_channel[Progress](GOSSIP_QUEUE_MAX)
+async def follow_progress(presence: PresenceService, contract: Contract) -> AsyncIterator[PublicProgress]:
+    """Yield the progress gossip of a contract's worker until cancelled."""
+    send_channel, receive_channel = trio.open_memory_channel[PublicProgress](GOSSIP_QUEUE_MAX)
 
     def on_message(signed: Signed[msgspec.Struct]) -> None:
-        if isinstance(signed.message, Progress) and signed.message.job == job:
+        message = signed.message
+        if isinstance(message, PublicProgress) and (message.job, signed.sender) == (contract.job, contract.worker):
             with suppress(trio.WouldBlock):
-                send_channel.send_nowait(signed.message)
+                send_channel.send_nowait(message)
 
-    async with presence.wire.subscribe(job_topic(job), STATUS_KINDS, on_message):
-        async for digest in receive_channel:
-            yield digest
+    async with presence.wire.subscribe(job_topic(contract.job), STATUS_KINDS, on_message):
+        async for progress in receive_channel:
+            yield progress
+
+
+def own_metrics(
+    home: Path, wire: Wire, contract: Contract, on_page: Callable[[MetricsPage], None]
+) -> MetricsReader | None:
+    """Return a reader of a contract's metrics log, or None unless an identity of this home has bought it."""
+    from ...client.profile import load_key
+    from ...scheduler.buyer.metrics_reader import MetricsReader
+
+    for path in sorted(home.glob("*/key.json")):
+        with suppress(LocalError):  # The damaged key of another identity does not concern this job.
+            if (key := load_key(path)).node_id == contract.requester:
+                permit = key.sign(permit_message(contract.job, wire.me))
+                return MetricsReader(wire.transport, contract, range(STEPS_MAX + 1), on_page, permit)
+    return None
+
+
+async def follow_metrics(reader: MetricsReader, wire: Wire, contract: Contract) -> None:
+    """Read a worker's metrics log from its first page on, until cancelled."""
+    while True:
+        if contract.worker not in wire.transport.connected():
+            await wire.find(contract.worker)
+        await reader.catch_up()
+        await trio.sleep(WORKER_POLL_S)
 
 
 async def follow_blockers(wire: Wire, contract: Contract) -> AsyncIterator[Stage]:
@@ -220,7 +271,7 @@ async def follow_blockers(wire: Wire, contract: Contract) -> AsyncIterator[Stage
             yield Stage(event.stage, now_ms, event.detail, delay=delay, facts=facts_of(event))
         if entry is not None and blocker is None:
             yield Stage(TASK, now_ms, entry.reason if entry.state == "running" else "")
-        await trio.sleep(QUEUE_INTERVAL_S)
+        await trio.sleep(WORKER_POLL_S)
 
 
 def contract_text(contract: Contract | None, display: Display = MARKET) -> str:
@@ -281,7 +332,14 @@ def show_contract(view: JobView, contract: Contract | None) -> None:
     view.enter(stage, ("contract", contract_text(contract, view.progress.display)))
 
 
-def report_of(digest: Progress, moment: Moment) -> Measured:
+def public_report(progress: PublicProgress, units: int) -> Measured:
+    """Convert gossip into a progress event without metrics, counted in the contract's `units`."""
+    step = -(-progress.progress_ppm * units // MICRO)
+    step_s = (progress.ends_in_ms or 0) / 1_000 / max(1, units - step)
+    return Measured(step / units, step, 0, {}, {}, step_s, 0.0)
+
+
+def report_of(progress: Progress, moment: Moment) -> Measured:
     """Convert a progress sample into the event that the buyer would get.
 
     It has only the loss, since the names of other metrics are known only to the buyer.
@@ -289,20 +347,20 @@ def report_of(digest: Progress, moment: Moment) -> Measured:
     batch = {"loss": moment.batch_micro[0] / 1e6} if moment.batch_micro else {}
     validation = {"loss": moment.validation_micro[0] / 1e6} if moment.validation_micro else {}
     share = moment.progress_ppm / 1e6
-    step_s = digest.step_time_us / 1e6
+    step_s = progress.step_time_us / 1e6
     return Measured(share, moment.step, moment.epoch, batch, validation, step_s, moment.learning_rate_nano / 1e9)
 
 
-def progress_json(digest: Progress) -> dict[str, Any]:
+def progress_json(progress: Progress) -> dict[str, Any]:
     """Return the worker's latest progress as JSON."""
-    moment = digest.moments[-1]
+    moment = progress.moments[-1]
     metrics = (
-        TrainingMetrics().after(digest, moment, ("loss",)).named(ended=False)
+        TrainingMetrics().after(progress, moment, ("loss",)).named(ended=False)
     )  # only the buyer knows the other names
     return {"progress_ppm": moment.progress_ppm, "epoch": moment.epoch, "loss_micro": _loss(moment), **metrics}
 
 
-def progress_rows(digest: Progress) -> list[dict[str, float]]:
+def progress_rows(progress: Progress) -> list[dict[str, float]]:
     """Return rows in the format of `Run.metrics`, one for each sample that has a loss."""
     return [
         {"step": moment.step, "learning_rate": moment.learning_rate_nano / 1e9}
@@ -311,7 +369,7 @@ def progress_rows(digest: Progress) -> list[dict[str, float]]:
             for name, micro in (("loss", moment.batch_micro), ("validation_loss", moment.validation_micro))
             if micro
         }
-        for moment in digest.moments
+        for moment in progress.moments
         if moment.batch_micro or moment.validation_micro
     ]
 

@@ -35,7 +35,7 @@ KINDS: dict[str, type[Message]] = {kind.__name__: kind for kind in (
     trade.Announce, trade.NoBid, trade.Bid, trade.Award,
     deal.OrderRequest, deal.OrderAnswer, deal.Started, deal.Progress, deal.Cancel, deal.Stopping, deal.Update,
     deal.ClaimRequest, deal.Claimed, deal.Summons, deal.JurorKeepalive, deal.Opinion,
-    deal.ShowRequest, deal.PartHeader, deal.AcceptAnswer,
+    deal.ShowRequest, deal.PartHeader, deal.AcceptAnswer, deal.PublicProgress,
     deal.UnpaidRequest, deal.Unpaid, deal.AcceptRequest, deal.PrefetchRequest, deal.ComputedRequest, deal.Computed,
     queue.QueueBid, queue.QueueRequest, queue.QueueList, hosting.HostRequest, hosting.HostStatus,
     conversation.Prompt, conversation.Stop, conversation.Piece, conversation.Answered,

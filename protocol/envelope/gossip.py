@@ -17,7 +17,7 @@ from msgspec import Meta
 
 from ..errors import RemoteError
 from ..limits.shared import CLOCK_SKEW_MS, GOSSIP_MESSAGE_MAX_BYTES, GOSSIP_RECORDS_MAX
-from ..messages.deal import Progress
+from ..messages.deal import PublicProgress
 from ..messages.fields import Message
 from ..messages.presence import Capability, Heartbeat
 from ..messages.trade import Announce, Award, Bid, NoBid
@@ -27,8 +27,8 @@ from .envelope import PROTOCOL_VERSION, Envelope, Opener, Signed, open_any
 
 PRESENCE_KINDS: tuple[type[Message], ...] = (Heartbeat, Capability)
 TRADE_KINDS: tuple[type[Message], ...] = (Announce, NoBid, Bid, Award)
-STATUS_KINDS: tuple[type[Message], ...] = (Progress,)
-TIMED_KINDS = Heartbeat, Capability, Announce, Progress
+STATUS_KINDS: tuple[type[Message], ...] = (PublicProgress,)
+TIMED_KINDS = Heartbeat, Capability, Announce, PublicProgress
 
 _FRAME_BYTES = 5  # upper bound of the encoding overhead of one record, and of the array itself
 _RECORDS = msgspec.msgpack.Decoder(Annotated[tuple[bytes, ...], Meta(min_length=1, max_length=GOSSIP_RECORDS_MAX)])
@@ -47,7 +47,7 @@ def trade_topic(pool: bytes) -> str:
 
 
 def job_topic(job: bytes) -> str:
-    """Return the topic for a job's progress reports."""
+    """Return the topic for a job's public progress."""
     return f"cyx/{PROTOCOL_VERSION}/jobs/{job[:16].hex()}"
 
 

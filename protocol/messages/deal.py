@@ -59,14 +59,21 @@ class Moment(Message, frozen=True):
 
 
 class Progress(JobMessage, frozen=True):
-    """A worker's progress report, sent to the buyer and occasionally to the job's topic.
+    """A worker's progress report, which only its buyer gets.
 
     It has the ends of epochs that the buyer has not received yet, followed by the current state.
     """
 
-    sent_at_ms: UInt53
     step_time_us: Count
     moments: Annotated[tuple[Moment, ...], Meta(min_length=1, max_length=MOMENTS_MAX)]
+
+
+class PublicProgress(JobMessage, frozen=True):
+    """What a worker gossips about a job. It says nothing about the model or the data."""
+
+    sent_at_ms: UInt53
+    progress_ppm: Ppm
+    ends_in_ms: UInt53 | None  # the time that the remaining steps take; None until the speed is measured
 
 
 class Cancel(JobMessage, frozen=True):

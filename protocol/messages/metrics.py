@@ -11,13 +11,20 @@ from msgspec import Meta
 
 from ..limits.deal import LOSSES_MAX, METRICS_PAGES_MAX, MOMENTS_MAX
 from .deal import Moment
-from .fields import Count, JobMessage, Message
+from .fields import Count, JobMessage, Message, Sig
 
 
 class MetricsRequest(JobMessage, frozen=True):
     """Asks the worker for the pages of its log from `page` on. They are counted from 0."""
 
     page: Count
+    permit: Sig | None = None
+    """The buyer's signature over `permit_message`, with which another process of its home reads under its own key."""
+
+
+def permit_message(job: bytes, reader: bytes) -> bytes:
+    """Return what a buyer signs to let the key `reader` see the metrics of a contract."""
+    return b"cyx/metrics" + job + reader
 
 
 class MetricsPage(Message, frozen=True):

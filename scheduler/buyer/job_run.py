@@ -18,6 +18,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 
 import trio
 
@@ -224,7 +225,9 @@ class JobRun:
         reader = None
         if self.recorder.sink is not None and isinstance(order, TrainOrder):
             transport = self.sales.party.wire.transport
-            reader = self._metrics_reader = MetricsReader(transport, contract, order, self.recorder)
+            steps = range(order.first_step, order.steps + 1)
+            add_page = partial(self.recorder.add_page, contract.job)
+            reader = self._metrics_reader = MetricsReader(transport, contract, steps, add_page)
         try:
             async with plain_nursery() as nursery:
                 if traits(order.kind).is_movable:

@@ -252,7 +252,7 @@ class JobRecorder:
         if self.sink is not None:
             current = self._current_metrics
             earlier = TrainingMetrics(earlier_ms=current.earlier_ms + (0 if current.job == job else current.elapsed_ms))
-            progress = Progress(job=job, sent_at_ms=0, step_time_us=page.step_time_us, moments=page.moments)
+            progress = Progress(job=job, step_time_us=page.step_time_us, moments=page.moments)
             self.sink.add_losses(losses_by_step(page.first_step, len(page.losses) // 4, page.losses))
             self.sink.add_missed(
                 self._measurement(progress, moment, earlier.after(progress, moment, self.metrics))

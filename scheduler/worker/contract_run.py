@@ -211,7 +211,7 @@ class ContractRun:
         """Work until the contract is closed. Raise ChainReset if the chain was reset."""
         async with plain_nursery() as nursery:
             nursery.start_soon(self.followed.run)
-            nursery.start_soon(self.progress.run)
+            nursery.start_soon(self.progress.run, lambda: max(0, self.last_units - self.computed_units))
             nursery.start_soon(self._work_and_close)
             nursery.start_soon(self._watch_network)
             await self.followed.until(lambda contract: False)

@@ -10,16 +10,17 @@ from contextlib import suppress
 import trio
 
 from ....protocol.envelope import codec
+from ....protocol.envelope.identity import verify
 from ....protocol.errors import LocalError, Refusal
 from ....protocol.limits import deal as limits
 from ....protocol.messages.deal import Moment
-from ....protocol.messages.metrics import MetricsAnswer, MetricsPage, MetricsRequest
+from ....protocol.messages.metrics import MetricsAnswer, MetricsPage, MetricsRequest, permit_message
 from ....protocol.ports.machine import Journal
 from ....protocol.units import JobId, NodeId
 from ...contract.records import ContractStore
 from ...contract.retention import METRICS_PAGES
 
-_REQUEST_MAX_BYTES = 128
+_REQUEST_MAX_BYTES = 256
 
 
 class MetricsLog:
@@ -66,11 +67,14 @@ class MetricsLog:
 
 
 async def serve_metrics(records: ContractStore, peer: NodeId, payload: bytes) -> bytes:
-    """Answer a MetricsRequest of a contract's buyer."""
+    """Answer a MetricsRequest of a contract's buyer, or of a key that has its permit."""
     request = codec.decode(payload, MetricsRequest, max_bytes=_REQUEST_MAX_BYTES)
     job = JobId(request.job)
     record = records.get(job)
-    if record is None or record.requester != peer:
+    is_allowed = record is not None and (
+        record.requester == peer or verify(record.requester, permit_message(job, peer), request.permit or b"")
+    )
+    if not is_allowed:
         raise Refusal("this node holds no metrics of such a contract", peer=peer)
     pages: list[bytes] = []
     size = 0

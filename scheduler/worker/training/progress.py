@@ -1,4 +1,4 @@
-"""Reports a contract's progress to its buyer and to watchers.
+"""Reports a contract's progress and metrics to its buyer. Other members learn only how far it is.
 
 The reports also serve as the worker's keepalive. An unreachable buyer does not slow the work, because only the latest
 state is sent and the work never waits for it.
@@ -6,6 +6,7 @@ state is sent and the work never waits for it.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -19,7 +20,7 @@ from ....protocol.errors import CyxError, NotReady, Refusal, TransientError
 from ....protocol.limits.compute import LEARNING_RATE_NANO_MAX
 from ....protocol.limits.deal import ALIVE_INTERVAL_S, MOMENTS_MAX, PROGRESS_MIN_INTERVAL_S, REPORT_S
 from ....protocol.limits.shared import MICRO, STATUS_DIGEST_INTERVAL_MS
-from ....protocol.messages.deal import Moment, Progress, Update
+from ....protocol.messages.deal import Moment, Progress, PublicProgress, Update
 from ....protocol.messages.fields import COUNT_MAX
 from ....protocol.order import ClaimedOrder, TrainOrder
 from ....protocol.ports.compute import BatchDone, WorkDone
@@ -52,7 +53,6 @@ class ProgressReporter:
     _timer: StepTimer = field(default_factory=StepTimer)
     _earlier_ms: int = 0  # Training time of the previous instalments.
     _epoch_ends: list[Moment] = field(default_factory=list)  # Epoch ends not yet delivered to the buyer.
-    _evaluation: Moment | None = None  # The latest evaluation, until it is published to watchers.
     _explanation: Update | None = None  # Why the contract waits.
     _fault: Update | None = None
     _has_warned: bool = False  # The buyer is told once that its model has stopped learning.
@@ -87,8 +87,6 @@ class ProgressReporter:
             self._epoch_ends = [*(moment for moment in self._epoch_ends if moment.step < step), latest]
             if len(self._epoch_ends) == MOMENTS_MAX:
                 del self._epoch_ends[::2]
-        if event.validation_micro:
-            self._evaluation = latest
         if event.warning and not self._has_warned:
             self._has_warned = True
             self.report_fault(event.warning)
@@ -112,22 +110,21 @@ class ProgressReporter:
         values = self.latest.validation_micro or self.latest.epoch_micro or ()
         return dict(zip(done.metric_names, values, strict=False)) if self.reached() == total else {}
 
-    async def run(self) -> None:
+    async def run(self, units_left: Callable[[], int]) -> None:
         """Send reports to the buyer and to the job's watchers until cancelled."""
         async with plain_nursery() as nursery:
             nursery.start_soon(self._report_to_buyer)
-            nursery.start_soon(self._report_to_watchers)
+            nursery.start_soon(self._report_to_watchers, units_left)
             nursery.start_soon(self._report_changes)
 
-    async def _report_to_watchers(self) -> None:
+    async def _report_to_watchers(self, units_left: Callable[[], int]) -> None:
         wire = self.chain.party.wire
         job = self.contract.job
         while True:
             await trio.sleep(STATUS_DIGEST_INTERVAL_MS / 1_000)
-            evaluation = self._evaluation
-            self._evaluation = None
-            missed = () if evaluation is None or evaluation.step >= self.latest.step else (evaluation,)
-            await wire.publish(job_topic(job), self._progress(*missed, self.latest))
+            ends_in_ms = self.step_time_us * units_left() // 1_000 if self.step_time_us else None
+            progress = PublicProgress(job, wire.clock.unix_ms(), self.latest.progress_ppm, ends_in_ms)
+            await wire.publish(job_topic(job), progress)
 
     async def _report_to_buyer(self) -> None:
         while True:
@@ -137,10 +134,6 @@ class ProgressReporter:
                 await self._progressed.wait()
             self._progressed = trio.Event()
 
-    def _progress(self, *moments: Moment) -> Progress:
-        now_ms = self.chain.party.wire.clock.unix_ms()
-        return Progress(job=self.contract.job, sent_at_ms=now_ms, step_time_us=self.step_time_us, moments=moments)
-
     async def _send_progress(self) -> None:
         """Send one report to the buyer. It is not retried, since the next report includes whatever was lost."""
         wire = self.chain.party.wire
@@ -148,7 +141,7 @@ class ProgressReporter:
         epoch_ends = tuple(self._epoch_ends)
         latest = self.latest
         moments = epoch_ends if epoch_ends and epoch_ends[-1].step == latest.step else (*epoch_ends, latest)
-        progress = self._progress(*moments)
+        progress = Progress(self.contract.job, self.step_time_us, moments)
         raw = wire.seal(progress)
         self.chain.emit(self.contract.job, progress)
         try:

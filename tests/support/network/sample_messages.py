@@ -55,7 +55,7 @@ MESSAGES: tuple[Message, ...] = (
     PeersRequest(capability=b""),
     PeersAnswer(records=(b"one", b"two"), silent_ms=(0, 12_000)),
     deal.Progress(
-        job=JOB, sent_at_ms=NOW_MS, step_time_us=1_500,
+        job=JOB, step_time_us=1_500,
         moments=(
             deal.Moment(
                 progress_ppm=10_000, step=12, epoch=0, batch_micro=(2_302_585, 125_000), validation_micro=(1, 2),
@@ -118,6 +118,7 @@ MESSAGES: tuple[Message, ...] = (
     )),
     hosting.HostStatus(state="ready", offer=OFFERED),
     hosting.DownloadHint(repository="a/b", revision="main"),
+    deal.PublicProgress(job=JOB, sent_at_ms=NOW_MS, progress_ppm=10_000, ends_in_ms=1_782),
     deal.Cancel(job=JOB),
     deal.Stopping(job=JOB, computed_units=17, last_units=26),
     deal.ClaimRequest(job=JOB, digest=run(19)),

@@ -7,15 +7,18 @@ from dataclasses import replace
 import pytest
 import trio
 
+from cyxnode.cli.job.watch import own_metrics
+from cyxnode.client.profile import save_key
 from cyxnode.client.requester.finishing import warn_if_worse
 from cyxnode.client.requester.session import JobSession
 from cyxnode.executor.inprocess.simulated import SimulatedWork
 from cyxnode.protocol.envelope import codec
+from cyxnode.protocol.envelope.gossip import STATUS_KINDS, job_topic
 from cyxnode.protocol.errors import Refusal
 from cyxnode.protocol.limits.compute import METRICS_MAX
 from cyxnode.protocol.limits.deal import LOSSES_MAX, METRICS_PAGES_MAX_BYTES, MOMENTS_MAX
-from cyxnode.protocol.messages.deal import Moment
-from cyxnode.protocol.messages.metrics import MetricsAnswer, MetricsPage, MetricsRequest
+from cyxnode.protocol.messages.deal import Moment, PublicProgress
+from cyxnode.protocol.messages.metrics import MetricsAnswer, MetricsPage, MetricsRequest, permit_message
 from cyxnode.scheduler.contract import retention
 from cyxnode.scheduler.contract.training_metrics import TrainingMetrics
 from cyxnode.scheduler.wire.protocols import METRICS
@@ -54,6 +57,35 @@ async def open_buyer(folder):
         await laptop.world.open_requester(laptop.peer, lambda event: None)
         await trio.sleep(6)
         yield laptop, JobSession(laptop.peer.service, nursery, folder)
+
+
+@pytest.mark.slow
+async def test_only_the_buyers_home_sees_the_metrics_of_a_running_job(autojump_clock, tmp_path):
+    async with open_buyer(tmp_path) as (laptop, session):
+        await session.ended(await session.submit(REQUEST, detach=True))
+        job, worker = laptop.job_log.job, laptop.worker()
+        contract = worker.node.worker.runs[job].contract
+        member, other = [peer for peer in laptop.world.peers if peer.node and peer is not worker][:2]
+        wire = member.node.party.wire
+        gossip = []
+        async with wire.subscribe(job_topic(job), STATUS_KINDS, lambda signed: gossip.append(signed.message)):
+            await trio.sleep(25)
+        assert {type(message) for message in gossip} == {PublicProgress}
+        assert 0 < gossip[-1].progress_ppm < 1_000_000 and 20_000 < gossip[-1].ends_in_ms < 60_000
+
+        for signer, reader in (member, member), (laptop.peer, other):
+            permit = signer.key.sign(permit_message(job, reader.node_id))
+            with pytest.raises(Refusal, match="no metrics"):
+                request = codec.encode(MetricsRequest(job, 0, permit))
+                await wire.transport.request(worker.node_id, METRICS, request, timeout_s=5)
+
+        home, pages = tmp_path / "home", []
+        (home / "alice").mkdir(parents=True)
+        assert own_metrics(home, wire, contract, pages.append) is None
+        save_key(home / "alice/key.json", laptop.peer.key)
+        await own_metrics(home, wire, contract, pages.append).catch_up()
+    losses = b"".join(page.losses for page in pages)
+    assert losses and losses == struct.pack(f"<{len(losses) // 4}f", *STEPS[: len(losses) // 4])
 
 
 @pytest.mark.slow

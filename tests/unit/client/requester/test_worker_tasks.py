@@ -68,7 +68,7 @@ class Buyer:
             progress_ppm=10_000 * step, step=step, epoch=0, batch_micro=(1,), validation_micro=(), learning_rate_nano=0
         )
         self.watch.on_progress(step)
-        self.recorder.progressed(Progress(job=JOB, sent_at_ms=0, step_time_us=13_000_000, moments=(moment,)))
+        self.recorder.progressed(Progress(job=JOB, step_time_us=13_000_000, moments=(moment,)))
 
     @property
     def stored_activity(self):

@@ -67,7 +67,7 @@ async def test_a_job_ends_early_and_keeps_what_was_done(autojump_clock: MockCloc
                     learning_rate_nano=1,
                 )
                 job = run.recorder.job_log.job
-                run.on_event(job, Progress(job=job, sent_at_ms=0, step_time_us=1, moments=(ended,)))
+                run.on_event(job, Progress(job=job, step_time_us=1, moments=(ended,)))
         (result,) = results
         assert result.phase is JobPhase.CANCELLED and result.result
         assert run.recorder.job_log.outcome == "stopped early"

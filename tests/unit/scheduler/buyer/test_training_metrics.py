@@ -43,9 +43,7 @@ async def test_all_metrics_reach_the_buyers_events_run_history_and_journal():
         while True:
             if event := next(work):
                 reports.emit(event)
-                update = Progress(
-                    job=bytes(32), sent_at_ms=0, step_time_us=event.step_time_us, moments=(reports.latest,)
-                )
+                update = Progress(job=bytes(32), step_time_us=event.step_time_us, moments=(reports.latest,))
                 record.progressed(codec.decode(codec.encode(update), Progress, max_bytes=10_000))
     except StopIteration as stop:
         losses = struct.unpack("<24f", stop.value.losses)
@@ -70,7 +68,7 @@ def report(step):
     moment = Moment(
         progress_ppm=1_000 * step, step=step, epoch=0, batch_micro=batch, validation_micro=(), learning_rate_nano=1
     )
-    return Progress(job=bytes(32), sent_at_ms=0, step_time_us=1, moments=(moment,))
+    return Progress(job=bytes(32), step_time_us=1, moments=(moment,))
 
 
 @pytest.mark.parametrize("stage", ["claimed", "cancelled"])
@@ -88,7 +86,7 @@ def test_the_last_progress_is_stored_however_soon_it_follows_the_one_before(stag
 def after(metrics, job, epoch, elapsed_ms, **ends):
     moment = Moment(progress_ppm=0, step=1, epoch=epoch, batch_micro=(1,), validation_micro=(), learning_rate_nano=1)
     moment = replace(moment, elapsed_ms=elapsed_ms, **ends)
-    return metrics.after(Progress(job=job, sent_at_ms=0, step_time_us=1, moments=(moment,)), moment, NAMES)
+    return metrics.after(Progress(job=job, step_time_us=1, moments=(moment,)), moment, NAMES)
 
 
 def test_time_and_best_epoch_span_all_contracts_of_a_job():
