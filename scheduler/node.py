@@ -157,8 +157,8 @@ class Node:
         self.listing = QueueListing(party.wire, self.queue, self.queued, self.worker.runs)
         self.sharing = SlotSharing(self.queue, self.listing)
         self.leaser.sharing_obstacle = self.sharing.obstacle
-        queue_bidder = QueueBidder(self.bidder, self.quoter, self.offers, self.queue, self.queued, self.listing)
-        self.bidder.respond_with_queue = queue_bidder.respond
+        queue_bidder = QueueBidder(party.wire, self.quoter, self.offers, self.queue, self.queued, self.listing)
+        self.bidder.queue = queue_bidder if party.policy.queues_jobs else None
         self.offers.queue_ends_at_ms = self.listing.ends_at_ms
         party.wire.serve(QUEUE, QueueRequest, self.listing.serve_without_scripts)
         party.wire.serve(QUEUE_WITH_SCRIPTS, QueueRequest, self.listing.serve)

@@ -11,7 +11,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from typing import Protocol, runtime_checkable
 
-from msgspec import UNSET, structs
+from msgspec import structs
 
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...protocol.evidence.replies import check_job_size, open_replies
@@ -113,9 +113,6 @@ def _answer_order(order: Order) -> AnswerOrder:
         raise LocalError("is not a batch of prompts", field="order", fix="use the executor for this kind of order")
     check_task(decoded_order.task)
     check_job_size(decoded_order.task)
-    if decoded_order.task.effort is not UNSET or decoded_order.task.tokenized is not UNSET:
-        # Jurors of release 0.5.0 share the pool and cannot read these fields, so the work might never be paid.
-        raise LocalError("has a reasoning effort or token ids", field="order", fix="send it in a conversation")
     # The salt keeps a job's cached prompts from all other jobs and conversations, whatever salt its buyer chose.
     salt = order_hash(order.encoded).hex()
     task = structs.replace(decoded_order.task, date=decoded_order.task.date or _DEFAULT_DATE, salt=salt)

@@ -1,8 +1,7 @@
 """Caps, by the announcement alone, the times that a bid can write into a contract.
 
 A buyer may end a contract only after twice its instalment and its judging time, and both grow with the bid's times. A
-cheap bid could otherwise hold a job for weeks. Buyers ignore a bid beyond these caps, and workers make none. The terms
-of the other bids, and the audit of an award, are the same as in release 0.4.0.
+cheap bid could otherwise hold a job for weeks. Buyers ignore a bid beyond these caps, and workers make none.
 """
 
 from __future__ import annotations
@@ -43,7 +42,10 @@ def within_limits(announce: Announce, bid: Bid) -> bool:
     return bid.upload_ms <= max_upload_ms(announce) and instalment_ms(announce, bid) <= max_instalment_ms(announce)
 
 
-def is_acceptable(announce: Announce, bid: Bid, *, is_queued: bool = False) -> bool:
-    """Return whether a bid passes all checks of a buyer that need no chain. A queued one may start at any time."""
-    starts_in_time = is_queued or bid.starts_in_ms <= 1_000 * limits.STARTS_IN_MAX_S
+def is_acceptable(announce: Announce, bid: Bid, *, may_queue: bool = False) -> bool:
+    """Return whether a bid passes all checks of a buyer that need no chain.
+
+    A bid for a place in a queue may start at any time, and its award lasts for hours. So it counts only among members.
+    """
+    starts_in_time = bid.starts_in_ms <= 1_000 * limits.STARTS_IN_MAX_S if bid.queue is None else may_queue
     return starts_in_time and counts(announce, bid) and within_limits(announce, bid)

@@ -13,7 +13,6 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 
 from ..contract.accounts import Terms
-from ..contract.draw import majority
 from ..contract.footprint import fetch_s
 from ..contract.pools import is_large, precision_of
 from ..contract.pricing import JobSize, price_with_fees
@@ -51,7 +50,7 @@ def asked(job: JobId, node: NodeId, repetition: int, pool_size: int) -> bool:
 def takes_counterbids(policy: NetworkPolicy, announce: Announce) -> bool:
     """Return whether nodes that were not asked may outbid the others.
 
-    Members send their bids directly, so nobody else hears them. A person waits for a conversation to begin.
+    In a queue, the price alone does not choose the winner. A person waits for a conversation to begin.
     """
     return not policy.queues_jobs and not traits(announce.kind).is_interactive
 
@@ -212,7 +211,6 @@ def terms_of(announce: Announce, bid: Bid, slot: int) -> Terms:
         instalment=0 if traits(announce.kind).is_interactive else -(-units // count),
         memory_mb=announce.juror_memory_mb,
         min_jury=min_jury,
-        quorum=max(announce.quorum, majority(min_jury)) if announce.quorum and min_jury else 0,
         judging_slots=min(limits.SLOTS_MAX, judging_slots),
         last_slot=slot + bid.starts_in_ms // slot_ms + validity_slots,
         work_price=MicroCyx(bid.price),

@@ -26,7 +26,7 @@ BUSY_AUCTION_S = 900.0  # how long one auction of such a job lasts while nodes a
 SALE_TURN_S = 20.0  # how long one job's auction and upload may delay the next job of the same identity
 SALE_TURN_WAIT_S = 300.0  # the longest wait for the auctions of other processes
 SALE_TURN_POLL_S = 0.1  # interval between checks whether they have ended
-QUEUE_BIDS_WINDOW_S = (1.0, 5.0)  # time from the first direct bid to the award; the longer one if the job would wait
+QUEUE_BIDS_WINDOW_S = (1.0, 5.0)  # time from the first bid for a queue to the award; the longer if the job would wait
 QUEUE_AWARD_S = 23 * 3_600  # validity of an award for a place in a queue, which covers the upload
 assert QUEUE_AWARD_S < ORDER_KEPT_S, "a contract could start after its buyer has recorded it as unsold"
 UPLOAD_STALLED_S = 90.0  # the winner of such an award is passed over after this long without fetching a byte

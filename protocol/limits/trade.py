@@ -33,12 +33,13 @@ DISTRUSTED_MAX = 1_024
 AUCTION_HEARD_S = 4.0  # how long a node follows an auction after the buyer's latest message
 AUCTIONS_HEARD_MAX = 128
 BIDS_COUNTED_MAX = 64
-BID_MAX_BYTES = 640  # including the envelope
+BID_MAX_BYTES = 896  # including the envelope
+PAUSE_REASON_MAX_CHARS = 100  # in a bid, which must fit BID_MAX_BYTES even at four bytes per character
 ANNOUNCE_MAX_BYTES = 4_096  # including the envelope
 assert BIDS_COUNTED_MAX * BID_MAX_BYTES + ANNOUNCE_MAX_BYTES < GOSSIP_MESSAGE_MAX_BYTES - 2048, (
     "a full award would fit no gossip message"
 )
-BIDS_HEARD_MAX = 512  # bids that a buyer keeps per job: 330 kB
+BIDS_HEARD_MAX = 512  # bids that a buyer keeps per job: 460 kB at most
 CONCURRENT_PURSE_READS = 8  # concurrent reads of escrow accounts, per auction or per pool
 CHAIN_REREAD_S = 1.0  # retry interval for state that is missing on the chain, since an RPC server may lag
 SILENT_WINNER_S = 2.0  # time allowed for a winner to request the order or decline, before the next bid wins
@@ -129,7 +130,6 @@ QUEUED_MB_PER_HOME_MAX = 50_000  # uploaded data of a home's waiting jobs; a blo
 QUEUED_JOBS_MAX = 400
 QUEUE_LISTED_MAX = 500
 assert 2 * QUEUE_LISTED_MAX + 2 <= MAX_ITEMS, "a full list would have more containers than a message may"
-QUEUE_BID_S = 4.0  # time allowed for delivering a bid directly to its buyer
 UNKNOWN_START_MS = 86_400_000  # the wait that a bid states for the end of a pause, if that is unknown
 TURN_RECHECK_S = 2.0  # interval at which a waiting job checks a slot that is free but cannot be used yet
 TURN_BUSY_RECHECK_S = 300.0  # that interval while all slots are taken or paused, since a slot may be added

@@ -24,6 +24,7 @@ from ..limits.trade import (
     BIDS_COUNTED_MAX,
     HINT_MAX_CHARS,
     INSTALMENT_S,
+    PAUSE_REASON_MAX_CHARS,
     SLOTS_MAX,
     UNITS_MAX,
 )
@@ -34,14 +35,11 @@ Number = Annotated[int, Meta(ge=1, le=2**53)]
 Units = Annotated[int, Meta(ge=1, le=UNITS_MAX)]
 
 
-class Announce(Message, frozen=True):
+class Announce(Message, frozen=True, omit_defaults=True):
     """A buyer's call for bids.
 
     The signer and `number` determine the job's id (`statements.job_id`). It is repeated every second, each time
     addressing more nodes, until a bid arrives.
-
-    A repetition that is sent again later reopens the bidding, and its `cost_limit` is the effective cost to beat
-    (`ranking.cost`). Release 0.7.0 takes it for a copy.
     """
 
     number: Number
@@ -66,27 +64,21 @@ class Announce(Message, frozen=True):
     judging_slots: Annotated[int, Meta(ge=1, le=SLOTS_MAX)]  # before the estimated transfers and computing are added
     worth_micro_per_s: Amount  # the buyer's value of time; with 0, the cheapest bid wins however slow it is
     addresses: Addresses
-    tokens: UInt53 = 0  # the maximum billable tokens of an inference job or conversation; else `host_launches`
+    tokens: UInt53 = 0  # the maximum billable tokens of an inference job or conversation
+    host_launches: UInt53 = 0  # the kernels of a training step with experts, which a GPU cannot replay as a CUDA graph
     hub_mb: Count = 0  # the part of data_mb and of judged_mb that any node can fetch from a model hub
     slot_ms: Annotated[int, Meta(ge=SLOT_MS_MIN, lt=SLOT_MS)] | UnsetType = UNSET
     """The slot time that the buyer has measured, by which the award's times become slots. Absent for SLOT_MS."""
     gpus: Annotated[int, Meta(ge=2, le=GPUS_MAX)] | UnsetType = UNSET  # absent for one; `memory_mb` is that of each
     access: Bytes32 | UnsetType = UNSET  # `hub.access_proof`; absent unless the order has gated files
     saved_mb: Count | UnsetType = UNSET  # the total size of intermediate checkpoints; absent for none
-    quorum: Annotated[int, Meta(ge=1, le=3)] | UnsetType = UNSET  # see `Terms.quorum`; absent for a majority
+    cost_to_beat: Amount | None = None
+    """Set when the buyer reopens the bidding. Every node that undercuts this `ranking.cost` should then bid."""
 
     @property
     def ranks(self) -> int:
         """The number of device slots that the job needs together."""
         return self.gpus or 1
-
-    @property
-    def host_launches(self) -> int:
-        """The kernels of a training step that a GPU cannot replay as a CUDA graph, because the model has experts.
-
-        They travel in `tokens`, which earlier releases ignore for training. Those would reject a new field.
-        """
-        return self.tokens if self.kind == "train" else 0
 
 
 @unique
@@ -144,6 +136,7 @@ class NoBid(JobMessage, frozen=True, omit_defaults=True):
     reason: Reason
     hint: Annotated[str, Meta(max_length=HINT_MAX_CHARS)]  # The details for a person. Code never reads them.
     wait_s: Count = 0  # when the node expects to be free; 0 if that is soon or unknown
+    revision: Count = 0  # see `Bid`
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,15 +151,26 @@ class Decline:
         return NoBid(job, self.reason, shortened(self.hint, HINT_MAX_CHARS), min(COUNT_MAX, self.wait_s))
 
 
-class Bid(JobMessage, frozen=True):
-    """An offer to do the whole job. Only a node's first bid for a job counts."""
+class QueuePlace(Message, frozen=True, omit_defaults=True):
+    """The place that a job would get in a provider's queue."""
+
+    position: Count = 0  # 1 if the job would be the next to get a slot; 0 if it would not wait for one
+    starts_at_ms: UInt53 | None = None  # None if it is unknown
+    pause_reason: Annotated[str, Meta(max_length=PAUSE_REASON_MAX_CHARS)] = ""
+
+
+class Bid(JobMessage, frozen=True, omit_defaults=True):
+    """An offer to do the whole job. It counts until its node sends a `NoBid`."""
 
     price: Amount  # excludes the jurors' fees, which `ranking.terms_of` derives from it
-    starts_in_ms: Count  # the delay until the node could start fetching; 0 if it is idle
+    starts_in_ms: Count  # the delay until the node could start, including any wait in its queue
     work_ms: UInt53  # the time for fetching, computing and the last upload
     done: Amount
     failed: Amount  # with `done`, the node's track record, which the buyer checks on the chain before an award
     upload_ms: UInt53 = 0  # the time to upload one claim's states to the jurors and the buyer
+    queue: QueuePlace | None = None  # Set if the contract would start at once, and the job wait for its turn.
+    revision: Count = 0
+    """The number of the node's earlier declines of this job. Gossip can reorder answers, and drops equal ones."""
 
 
 class Award(JobMessage, frozen=True):

@@ -434,13 +434,13 @@ class JobSeller:
         if recorder.job_log.evidence.get("award") != sold.award:  # The winner of an earlier award started.
             recorder.emit(Kept("award", sold.award))
         self._bind(sold.contract)
-        if (bid := sold.queue_bid) is not None:
+        if (place := sold.queue_place) is not None:
             self.promised_delay = Delay(
                 state="queued",
                 heard_at_ms=recorder.clock.unix_ms(),
-                position=bid.position,
-                starts_at_ms=bid.starts_at_ms,
-                reason=bid.reason,
+                position=place.position,
+                starts_at_ms=place.starts_at_ms,
+                reason=place.pause_reason,
             )
         if sold.transaction:
             recorder.emit(Sent("start", sold.transaction))

@@ -1,8 +1,4 @@
-"""Bids for a place in this node's queue, and admits the awarded jobs within their home's limits.
-
-Such a bid goes directly to its buyer. A buyer that does not confirm it gets the gossiped response instead, which
-offers only a slot that no queued job wants.
-"""
+"""Bids for a place in this node's queue, and admits the awarded jobs within their home's limits."""
 
 from __future__ import annotations
 
@@ -12,22 +8,19 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from ...protocol.causes import shortened
 from ...protocol.contract.footprint import computing_ms
 from ...protocol.contract.pools import precision_of
-from ...protocol.envelope.envelope import Signed
-from ...protocol.errors import CyxError
 from ...protocol.evidence.ranking import MB, AwardAudit
 from ...protocol.job_kinds import traits
 from ...protocol.limits import trade as limits
 from ...protocol.messages.fields import COUNT_MAX
-from ...protocol.messages.queue import QueueBid
-from ...protocol.messages.trade import PRICE_REASONS, Announce, Bid, NoBid, Reason
+from ...protocol.messages.trade import PRICE_REASONS, Announce, Bid, NoBid, QueuePlace, Reason
 from ...protocol.slots import DeviceSlot
 from ...protocol.units import JobId, NodeId
-from ..wire.protocols import QUEUE_BID
+from ..wire.wire import Wire
 from .awards.awarded_job import AwardedJob
 from .awards.queued_contracts import QueuedContracts
-from .bidding.bidding import AnnounceState, Bidder
 from .bidding.leaser import SlotLeaser
 from .bidding.leases import slots_needed
 from .bidding.offers import OfferSource
@@ -43,69 +36,45 @@ SLOWER_SLOT_FACTOR = 1.5  # A job also takes a slot that needs this multiple of 
 class QueueBidder:
     """Answers members' announces with an expected start, whether this node is idle, busy or paused."""
 
-    bidder: Bidder
+    wire: Wire
     quoter: Quoter
     offers: OfferSource
     queue: JobQueue
     queued: QueuedContracts
     listing: QueueListing
 
-    async def respond(self, job: JobId, signed: Signed[Announce], state: AnnounceState, repetition: int) -> bool:
-        """Send the buyer a QueueBid, and return False if it needs a gossiped response instead."""
-        wire = self.bidder.party.wire
-        announce = signed.message
-        buyer = signed.sender
-        is_member = wire.policy.queues_jobs and wire.members.admits(buyer)
-        if not is_member or not traits(announce.kind).is_queued or repetition < state.next_queue_repetition:
-            return False
+    def admits(self, buyer: NodeId, announce: Announce) -> bool:
+        return traits(announce.kind).is_queued and self.wire.members.admits(buyer)
+
+    async def quote(self, job: JobId, announce: Announce, buyer: NodeId) -> Bid | NoBid | None:
+        """Return the bid of the slots that would finish first, or else a decline. See `QueueQuotes` for None."""
         responses = await self._quotes(job, announce, buyer)
-        if not responses:
-            return state.accepts_queue
-        if job in self.queued.jobs:
-            return True
-        response, message = self._best_response(job, signed, responses, state.busy_awards)
-        if isinstance(response, NoBid) and (response.reason == state.queue_decline or state.next_repetition):
-            return state.accepts_queue
-        state.has_sent_queue_bid |= isinstance(response, Bid)
-        wire.transport.learn(buyer, announce.addresses)
-        try:
-            await wire.transport.request(buyer, QUEUE_BID, wire.seal(message), timeout_s=limits.QUEUE_BID_S)
-        except CyxError:
-            state.next_queue_repetition = 0 if state.accepts_queue else 2 * repetition + 1
-            return state.accepts_queue
-        state.accepts_queue = True
-        self.bidder.record_response(job, buyer, response, state, repetition)
-        if isinstance(response, NoBid):
-            state.queue_decline = response.reason
-        return True
+        if not responses or job in self.queued.jobs:
+            return None
+        turns = {}
+        for bid in dict.fromkeys(response for response in responses if isinstance(response, Bid)):
+            ticket = self.queue.new_ticket(job, buyer, announce, bid.work_ms - bid.upload_ms)
+            if (turn := self.listing.expected_turns(ticket).get(job)) is not None:
+                turns[bid] = turn
+        if not turns:
+            response = responses[0]
+            return response if isinstance(response, NoBid) else replace(response, queue=QueuePlace())
+        if hint := self._why_full(buyer, announce):
+            return NoBid(job, Reason.BUSY, hint)
+        bid, turn = min(turns.items(), key=lambda item: item[1].end)
+        wait_ms = max(0, turn.start.at_ms - self.wire.clock.unix_ms())
+        place = QueuePlace(
+            position=turn.position if wait_ms else 0,
+            starts_at_ms=turn.start.known_ms,
+            pause_reason=shortened(self.queue.why_paused(), limits.PAUSE_REASON_MAX_CHARS),
+        )
+        return replace(bid, starts_in_ms=min(COUNT_MAX, bid.starts_in_ms + wait_ms), queue=place)
 
     async def _quotes(self, job: JobId, announce: Announce, buyer: NodeId) -> list[Bid | NoBid]:
         """Return the responses of an idle node with an empty queue, so that waiting would not change a decline."""
         queued_mb = _data_mb(entry for entry in self.queued.jobs.values() if entry.blob_sizes is not None)
         offer = partial(self.offers.offer_at_turn, queued_mb=queued_mb)
         return await self.quoter.quotes_at_turn(job, announce, buyer, offer)
-
-    def _best_response(
-        self, job: JobId, signed: Signed[Announce], responses: Sequence[Bid | NoBid], renewals: int
-    ) -> tuple[Bid | NoBid, QueueBid]:
-        """Return the bid of the slots that would finish first or else a decline, and the message that carries it."""
-        wire = self.bidder.party.wire
-        turns = {}
-        for bid in dict.fromkeys(response for response in responses if isinstance(response, Bid)):
-            ticket = self.queue.new_ticket(job, signed.sender, signed.message, bid.work_ms - bid.upload_ms)
-            if (turn := self.listing.expected_turns(ticket).get(job)) is not None:
-                turns[bid] = turn
-        if not turns:
-            return responses[0], QueueBid(job, wire.seal(responses[0]))
-        if hint := self._why_full(signed.sender, signed.message):
-            decline = NoBid(job, Reason.BUSY, hint)
-            return decline, QueueBid(job, wire.seal(decline), is_full=True)
-        bid, turn = min(turns.items(), key=lambda item: item[1].end)
-        wait_ms = max(0, turn.start.at_ms - wire.clock.unix_ms())
-        # An award is recognised by the start in its bid, so a renewed bid must differ.
-        bid = replace(bid, starts_in_ms=min(COUNT_MAX, bid.starts_in_ms + wait_ms + renewals))
-        position = turn.position if wait_ms else 0
-        return bid, QueueBid(job, wire.seal(bid), position, turn.start.known_ms, self.queue.why_paused())
 
     async def check_award(self, award: AwardAudit) -> None:
         """Raise Unfit if this node would no longer bid for an awarded job."""

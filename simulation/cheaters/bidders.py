@@ -234,7 +234,7 @@ def bid_last(world: World, peer: Peer, saving: float = 0.0) -> Callable[[GossipM
                     heard_bids[job] = {}
                     bidder = peer.node.bidder
                     # The node believes that it has bid, so it neither answers nor counterbids.
-                    bidder.announces[job] = AnnounceState(bidder.now_ms(), next_repetition=NEVER, has_gossiped_bid=True)
+                    bidder.announces[job] = AnnounceState(bidder.now_ms(), next_repetition=NEVER, has_bid=True)
                     world.nursery.start_soon(try_bid_late, job, Signed(signed.sender, announce, signed.raw))
                 case Bid() as bid if bid.job in heard_bids:
                     heard_bids[JobId(bid.job)].setdefault(signed.sender, bid)

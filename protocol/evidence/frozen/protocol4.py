@@ -6,10 +6,22 @@ constants; tests/unit/protocol/evidence/test_frozen.py compares the two. After t
 
 from __future__ import annotations
 
-from . import receipt7
+from typing import Literal
+
+from . import protocol1, receipt7
+from .protocol1 import Signed, Unsigned
+
+
+class Announce(receipt7.Announce, frozen=True, kw_only=True):
+    tokens: Unsigned = 0  # fields with their default value are no longer sent
+    quorum: Literal[0] = 0  # no longer announced: a majority always decides
 
 
 class Rules(receipt7.Rules):
     """Ranks bids and derives terms as the last rules of version 3 do."""
 
     version = 4
+
+    def open_announce(self, raw: bytes, genesis: bytes) -> Signed[protocol1.Announce]:
+        opened = self.open(raw, genesis, Announce)
+        return Signed(opened.sender, opened.message)

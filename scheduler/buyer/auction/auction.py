@@ -55,7 +55,6 @@ from ....protocol.errors import CauseCode
 from ....protocol.evidence.ranking import asked, slow_download_ms, slow_upload_ms
 from ....protocol.limits import trade as limits
 from ....protocol.limits.job import BUSY_AUCTION_S, QUEUE_BIDS_WINDOW_S
-from ....protocol.messages.queue import QueueBid
 from ....protocol.messages.trade import BUSY_REASONS, Bid, NoBid, Reason
 from ....protocol.units import JobId, NodeId
 from ...contract.decline_text import PASSED_OVER, decline_detail, decline_text
@@ -124,7 +123,6 @@ class Auction:
     is_standby: bool = False  # Whether the conversation is bought in reserve, so that it needs no last resort.
     judge_only_nodes: frozenset[NodeId] = frozenset()  # They never respond, so the bidding does not wait for them.
     counterbids_ms: int = 0  # How long counterbids take to arrive after the first bid, or 0 if none can come.
-    queue_bids: dict[bytes, QueueBid] = field(default_factory=dict)  # The latest direct bid of each node.
     ignored_bids: dict[NodeId, Signed[Bid]] = field(default_factory=dict)  # The bids of ignored nodes.
     announced: int = 0
     announced_ms: float = -math.inf
@@ -198,12 +196,6 @@ class Auction:
 
     # inputs ---------------------------------------------------------------------------------------------------------
 
-    def on_queue_bid(self, bid: Signed[Bid], queue_bid: QueueBid, now_ms: int) -> None:
-        """Record a bid for a place in a member's queue."""
-        if bid.sender in self.queue_bids or len(self.queue_bids) < limits.BIDS_HEARD_MAX:
-            self.queue_bids[bid.sender] = queue_bid
-            self.on_bid(bid, now_ms)
-
     def on_bid(self, bid: Signed[Bid], now_ms: int) -> None:
         self.reopenings.on_bid(self.bidders.announce, bid)
         if bid.sender in self.ignored and self.bidders.sellers.admit(bid.sender):
@@ -213,14 +205,14 @@ class Auction:
         if self._was_busy(bid.sender):
             self.bidders.remove(bid.sender)
         is_first = self.state in SELLING_STATES - {AuctionState.GATHERING} and not self.has_candidates
-        queue_bid = self.queue_bids.get(bid.sender)
-        is_late = not is_first and queue_bid is None and now_ms > self._first_bid_ms + WINDOW_MS
-        if not self.bidders.add(bid, queue_bid, is_late=is_late):
+        is_queued = bid.message.queue is not None
+        is_late = not is_first and not is_queued and now_ms > self._first_bid_ms + WINDOW_MS
+        if not self.bidders.add(bid, is_late=is_late):
             return
         self.declines.pop(bid.sender, None)
         if is_first:
             self._first_bid_ms = now_ms
-            self._gather(now_ms + (self._window_ms if queue_bid is None else QUEUE_WINDOW_MS))
+            self._gather(now_ms + (QUEUE_WINDOW_MS if is_queued else self._window_ms))
         elif self.state is AuctionState.GATHERING and self.bidders.leader is self.bidders.bids[bid.sender]:
             self._wait_for_counterbids(now_ms)
 
@@ -258,6 +250,8 @@ class Auction:
             return  # Its reason must not end the wait for the named nodes, raise the budget or cause an upload.
         reason = Reason(decline.reason).name
         bidder = self.bidders.bids.get(node)
+        if bidder is not None and decline.revision < bidder.bid.message.revision:
+            return  # The later bid has overtaken it.
         if node in self.declines or node in self.invited or len(self.declines) < limits.BIDS_HEARD_MAX:
             self.declines[node] = decline
         if bidder is None or not bidder.due_ms:
@@ -286,7 +280,7 @@ class Auction:
         if entry is not None and entry.due_ms and not entry.has_order and (entry.timed_out or not entry.is_passed_over):
             entry.due_ms = now_ms + start_within_ms(self.bidders.announce, entry)
             entry.latest_ms = entry.due_ms + slow_upload_ms(self.bidders.announce)
-            if entry.queue_bid is not None:
+            if entry.is_queued:
                 entry.latest_ms = now_ms + longest_upload_ms(self.bidders.announce)
             entry.has_order = True
             entry.is_passed_over = False
@@ -295,13 +289,13 @@ class Auction:
     def record_upload(self, node: NodeId, now_ms: int) -> None:
         """Record that a winner downloaded a chunk. Our upload time extends both its deadline and the auction's."""
         entry = self.bidders.bids.get(node)
-        if entry is not None and entry.has_order and (not entry.is_passed_over or entry.queue_bid is not None):
+        if entry is not None and entry.has_order and (not entry.is_passed_over or entry.is_queued):
             self._extend(entry, min(entry.latest_ms, now_ms + start_within_ms(self.bidders.announce, entry)), now_ms)
 
     @property
     def downloading_winners(self) -> list[NodeId]:
         """The winners that may be downloading from a hub, which they must finish before they start."""
-        entries = (entry for entry in self.awarded if entry.has_order and entry.queue_bid is None)
+        entries = (entry for entry in self.awarded if entry.has_order and not entry.is_queued)
         return [entry.bid.sender for entry in entries if entry.timed_out or not entry.is_passed_over]
 
     def record_download(self, node: NodeId, done_bytes: int, now_ms: int) -> None:
@@ -472,7 +466,7 @@ class Auction:
                 break
             self._reopens_at_ms = None
             award = build_award(self.bidders, rank, self.slot)
-            winner.due_ms = now_ms + (SILENT_MS if winner.queue_bid is None else WAITING_WINDOW_MS)
+            winner.due_ms = now_ms + (WAITING_WINDOW_MS if winner.is_queued else SILENT_MS)
             self.awarded.append(winner)
             self.last_slot = max(self.last_slot, award.terms.last_slot)
             self._effects.append(award)

@@ -30,7 +30,7 @@ def build_award(bid_book: BidBook, rank: int, slot: int) -> PublishAward:
 
 def start_within_ms(announce: Announce, winner: BidEntry) -> int:
     """Return the time from a winner's last download until it must have started the contract."""
-    if winner.queue_bid is None:
+    if not winner.is_queued:
         return trial_ms(announce, winner.bid.message)
     return int(1_000 * (UPLOAD_STALLED_S + (announce.data_mb - announce.hub_mb) / LOAD_MB_PER_S))
 
@@ -45,7 +45,7 @@ def _award_terms(announce: Announce, winner: BidEntry, slot: int) -> Terms:
     """Return the terms of a bid, which stay valid until its node can have downloaded the job."""
     terms = terms_of(announce, winner.bid.message, slot)
     slot_ms = announce.slot_ms or SLOT_MS
-    if winner.queue_bid is not None:
+    if winner.is_queued:
         return replace(terms, last_slot=slot + longest_upload_ms(announce) // slot_ms)
     spare_slots = max(0, slot + 1_000 * QUEUE_AWARD_S // slot_ms - terms.last_slot)
     download_slots = min(spare_slots, slow_download_ms(announce) // slot_ms)

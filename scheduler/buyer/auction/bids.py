@@ -4,7 +4,7 @@ A bid states a track record and requires stake, and both are checked on the chai
 repeated after CHAIN_REREAD_S, because the RPC endpoint may lag. Other bids go first in the meantime.
 
 Gossiped bids are public, so the last bidder could win by one micro-CYX. A late bid therefore gets ahead only of those
-that it beats by COUNTERBID_SAVING_MIN. The ranking in an award stays the one that every release can recompute.
+that it beats by COUNTERBID_SAVING_MIN. The ranking in an award stays the one that anybody can recompute.
 """
 
 from __future__ import annotations
@@ -23,7 +23,6 @@ from ....protocol.evidence.bid_limits import is_acceptable
 from ....protocol.evidence.ranking import cost, rank, terms_of, undercuts
 from ....protocol.job_kinds import traits
 from ....protocol.limits import trade as limits
-from ....protocol.messages.queue import QueueBid
 from ....protocol.messages.trade import Announce, Bid
 from ....protocol.units import JobId, NodeId
 from .sellers import ANYBODY, Sellers
@@ -47,7 +46,11 @@ class BidEntry:
     downloaded_bytes: int = 0  # How much of the hub files the winner has reported.
     is_passed_over: bool = False  # The winner declined or timed out.
     timed_out: bool = False  # The winner missed `due_ms`.
-    queue_bid: QueueBid | None = None  # Set if the node would put the job into its queue.
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether the node would put the job into its queue."""
+        return self.bid.message.queue is not None
 
     @property
     def cost(self) -> int:
@@ -71,21 +74,22 @@ class BidBook:
     precedence: list[BidEntry] = field(default_factory=list)  # The ranking, with late bids moved back.
     reading: set[NodeId] = field(default_factory=set)  # Bidders whose escrow account is being read.
     backlogs_ms: Mapping[NodeId, int] = field(default_factory=dict)  # see `queues.own_backlogs_ms`
+    may_queue: bool = False
     ranks_by_price: bool = True  # see `NetworkPolicy`
 
-    def add(self, bid: Signed[Bid], queue_bid: QueueBid | None = None, *, is_late: bool = False) -> bool:
+    def add(self, bid: Signed[Bid], *, is_late: bool = False) -> bool:
         """Add a node's first valid bid, and return whether it was added. A full book evicts a bid that cannot win."""
         message = bid.message
         if message.job != self.job or bid.sender in self.bids:
             return False
-        if not is_acceptable(self.announce, message, is_queued=queue_bid is not None):
+        if not is_acceptable(self.announce, message, may_queue=self.may_queue):
             return False
         if len(self.bids) >= limits.BIDS_HEARD_MAX:
             evictable = (node for node, entry in self.bids.items() if not entry.due_ms and self._cannot_win(entry))
             if (evicted := next(evictable, None)) is None:
                 return False
             self.remove(evicted)
-        self.bids[bid.sender] = bidder = BidEntry(bid, rank(self.job, self.announce, bid), queue_bid=queue_bid)
+        self.bids[bid.sender] = bidder = BidEntry(bid, rank(self.job, self.announce, bid))
         insort(self.ranking, bidder, key=lambda entry: entry.sort_key)
         beaten = (index for index, entry in enumerate(self.precedence) if bidder.beats(entry, is_late=is_late))
         self.precedence.insert(next(beaten, len(self.precedence)), bidder)
@@ -111,10 +115,10 @@ class BidBook:
     def best_must_wait(self) -> bool:
         """Whether the best remaining bid of the ranking is for a place behind other jobs, or at a paused node."""
         entry = self.leader
-        if entry is None or entry.queue_bid is None:
+        if entry is None or (place := entry.bid.message.queue) is None:
             return False
         is_late = entry.bid.message.starts_in_ms > 1_000 * limits.STARTS_IN_MAX_S
-        return is_late or bool(entry.queue_bid.position or self.backlogs_ms.get(entry.bid.sender))
+        return is_late or bool(place.position or self.backlogs_ms.get(entry.bid.sender))
 
     @property
     def prefers_earliest_end(self) -> bool:
@@ -191,7 +195,7 @@ def _rejection_reason(announce: Announce, entry: BidEntry, purse: Purse | None, 
     true_cost = cost(announce, replace(bid, done=purse.done, failed=purse.failed))
     if true_cost > cost(announce, bid) or (bid.done and not purse.done):
         return "its on-chain job history is worse than its bid states"
-    returning_stake = 0 if entry.queue_bid is None else purse.at_risk  # Open claims are paid by the job's turn.
+    returning_stake = purse.at_risk if entry.is_queued else 0  # Open claims are paid by the job's turn.
     if max(0, purse.free_stake + returning_stake) < min_deposit(announce.kind, terms_of(announce, bid, 0), config):
         return "its free stake does not cover a claim's deposit"
     return ""

@@ -7,8 +7,7 @@ from dataclasses import dataclass, field
 
 from ....protocol.contract.accounts import Contract, Terms
 from ....protocol.envelope.envelope import Signed
-from ....protocol.messages.queue import QueueBid
-from ....protocol.messages.trade import Bid, NoBid, Reason
+from ....protocol.messages.trade import Bid, NoBid, QueuePlace, Reason
 from ....protocol.problems import Problem
 from ....protocol.units import NodeId
 from ...contract.events import Declined, Reached
@@ -61,7 +60,7 @@ class Sold:
     contract: Contract
     award: bytes  # The signed Award, which `ranking.audit` can verify on its own.
     transaction: str = ""  # The start transaction, as reported by the worker.
-    queue_bid: QueueBid | None = None  # Set if the contract has started in the worker's queue.
+    queue_place: QueuePlace | None = None  # Set if the contract has started in the worker's queue.
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,9 +30,9 @@ from ....protocol.job_kinds import traits
 from ....protocol.limits.data import DOWNLOAD_POLL_S
 from ....protocol.limits.deal import CHAIN_BACKOFF_S
 from ....protocol.limits.shared import AMOUNT_MAX, GOSSIP_MESSAGE_MAX_BYTES, SLOT_MS
-from ....protocol.limits.trade import BID_MAX_BYTES, CHAIN_REREAD_S, OPEN_AWARDS_MAX
+from ....protocol.limits.trade import CHAIN_REREAD_S, OPEN_AWARDS_MAX
 from ....protocol.messages.deal import OrderAnswer, OrderRequest, Started
-from ....protocol.messages.queue import QueueBid, QueueEntry
+from ....protocol.messages.queue import QueueEntry
 from ....protocol.messages.scripts import CredentialsRequest, ScriptCredentials
 from ....protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
 from ....protocol.units import JobId, NodeId, base58
@@ -42,9 +42,8 @@ from ...contract.ignore_list import IgnoreList
 from ...contract.market import MarketTopics
 from ...contract.stage_facts import StageFacts
 from ...contract.watcher import backoff
-from ...peers.versions import outdated_text
 from ...wire.party import Party
-from ...wire.protocols import ORDER, QUEUE_BID, SCRIPT_CREDENTIALS, STARTED
+from ...wire.protocols import ORDER, SCRIPT_CREDENTIALS, STARTED
 from ...wire.supervision import plain_nursery, supervised
 from ..queues import ask_queue
 from .auction import Auction, EndCause, initial_invitees
@@ -76,7 +75,6 @@ class Sales:
         self.party.wire.serve(ORDER, OrderRequest, self._serve_order)
         self.party.wire.serve(SCRIPT_CREDENTIALS, CredentialsRequest, self._serve_credentials)
         self.party.wire.serve(STARTED, Started, self._on_started)
-        self.party.wire.serve(QUEUE_BID, QueueBid, self._on_queue_bid)
 
     def is_unanswered(self) -> bool:
         """Return whether any job has been announced several times without a bid or a decline."""
@@ -120,20 +118,6 @@ class Sales:
         if request.message.pauses:
             sale.on_pause_rules(request.message.pauses)
         return sale.credentials
-
-    async def _on_queue_bid(self, signed: Signed[QueueBid]) -> None:
-        """Take a member's direct response. After a refusal, the node responds as it would without a queue."""
-        wire = self.party.wire
-        sale = self.sales.get(JobId(signed.message.job))
-        if sale is None or not sale.may_queue:
-            raise Refusal("this job is not offered for a queue", peer=signed.sender)
-        if mismatch := outdated_text(wire, [signed.sender]):
-            raise Refusal(mismatch, peer=signed.sender)
-        raw = signed.message.response
-        response = wire.opener(raw, wire.genesis)
-        if response.sender != signed.sender or (isinstance(response.message, Bid) and len(raw) > BID_MAX_BYTES):
-            raise Refusal("the response is too large, or not the sender's own", peer=signed.sender)
-        sale.on_response(response, signed.message)
 
     async def _on_started(self, signed: Signed[Started]) -> None:
         """Handle a worker's report that it has started, by reading the chain immediately."""
@@ -216,7 +200,9 @@ class Sale:
         invited_nodes = frozenset(filter(self.sellers.is_wanted, initial_invitees(self.job, registry, slot)))
         invited_nodes = invited_nodes or self.model_nodes & self.sellers.only  # Not every model has a registry.
         invited_nodes = invited_nodes or frozenset(filter(self.sellers.is_wanted, self.known_sellers))
-        bid_book = BidBook(self.job, self.announce, config, self.sellers, backlogs_ms=self.backlogs_ms)
+        bid_book = BidBook(
+            self.job, self.announce, config, self.sellers, backlogs_ms=self.backlogs_ms, may_queue=self.may_queue
+        )
         auction = self._auction = Auction(
             bid_book, slot, self._now_ms(), invited=invited_nodes - {self.party.me}, is_patient=self.is_patient
         )
@@ -250,7 +236,8 @@ class Sale:
         if (award := self._awards.get((outcome.worker, outcome.terms))) is None:
             raise LocalError("another job already used this number", field="number", fix="use the next number")
         ignore_list.record_success(outcome.worker)
-        return Sold(outcome, award, self.started.get(outcome.worker, ""), auction.queue_bids.get(outcome.worker))
+        bid = next(entry.bid for entry in reversed(auction.awarded) if entry.bid.sender == outcome.worker)
+        return Sold(outcome, award, self.started.get(outcome.worker, ""), bid.message.queue)
 
     async def _wait_for_start_report(self, worker: NodeId) -> None:
         """Wait briefly for the worker to report its start transaction, which the receipt includes."""
@@ -278,17 +265,11 @@ class Sale:
     def _now_ms(self) -> int:
         return self.party.wire.clock.monotonic_ms()
 
-    def on_response(self, signed: Signed[msgspec.Struct], queue_bid: QueueBid | None = None) -> None:
-        """Pass a bid or a decline to the auction. It came by gossip, or else inside `queue_bid`."""
+    def on_response(self, signed: Signed[msgspec.Struct]) -> None:
+        """Pass a bid, a decline or another job's award to the auction."""
         message = signed.message
-        if isinstance(message, Bid) and (mismatch := outdated_text(self.sales.party.wire, [signed.sender])):
-            message = NoBid(job=message.job, reason=Reason.ORDER, hint=mismatch)
         if isinstance(message, Bid) and message.job == self.job:
-            bid = Signed(signed.sender, message, signed.raw)
-            if queue_bid is None:
-                self._auction.on_bid(bid, self._now_ms())
-            else:
-                self._auction.on_queue_bid(bid, queue_bid, self._now_ms())
+            self._auction.on_bid(Signed(signed.sender, message, signed.raw), self._now_ms())
         elif isinstance(message, NoBid) and message.job == self.job:
             self._auction.on_decline(signed.sender, message)
         elif isinstance(message, Award) and message.job != self.job:
@@ -389,7 +370,7 @@ class Sale:
         """Publish the latest repetition again with the cost to beat, which invites no further random nodes."""
         wire = self.party.wire
         sent_at_ms = max(wire.clock.unix_ms(), self._latest_announce.sent_at_ms + 1)
-        announce = replace(self._latest_announce, sent_at_ms=sent_at_ms, cost_limit=min(AMOUNT_MAX, cost_to_beat))
+        announce = replace(self._latest_announce, sent_at_ms=sent_at_ms, cost_to_beat=min(AMOUNT_MAX, cost_to_beat))
         await wire.publish(trade_topic(announce.pool), announce)
 
     async def _repeat_awards(self) -> None:
@@ -406,7 +387,7 @@ class Sale:
                 self._auction.voided()
                 self._changed.set()
             self.poll_requested.set()
-            if not (self._auction.queue_bids or slow_download_ms(self.announce)):  # Other awards expire soon.
+            if not (self.may_queue or slow_download_ms(self.announce)):  # Other awards expire soon.
                 return
             await trio.sleep(delay_s)
 

@@ -37,7 +37,7 @@ from ....protocol.evidence.ranking import AwardAudit, audit
 from ....protocol.job_kinds import pool_traits, traits
 from ....protocol.limits.trade import BID_MAX_BYTES, CHAIN_REREAD_S, JOBS_HEARD_MAX, START_RESEND_S, VOID_SLOTS
 from ....protocol.messages.deal import Started
-from ....protocol.messages.trade import BUSY_REASONS, Announce, Award, Bid, Reason
+from ....protocol.messages.trade import BUSY_REASONS, Announce, Award, Bid, Decline, Reason
 from ....protocol.ports.compute import ComputeMode, Order
 from ....protocol.units import JobId, base58
 from ...contract.market import MarketTopics
@@ -81,7 +81,7 @@ class AwardHandler:
     _handled_awards: BoundedDict[tuple[JobId, int | None], None] = field(
         default_factory=lambda: BoundedDict(2 * JOBS_HEARD_MAX)
     )
-    """The awards already handled, by job and by the bid's `starts_in_ms`.
+    """The awards already handled, by job and by the bid's revision.
 
     The key with None blocks all further awards for the job. It is removed if an award was declined because this node
     was busy.
@@ -119,7 +119,7 @@ class AwardHandler:
         genesis = party.wire.genesis
         own_bid = next((raw for raw in award.bids if bytes(party.me) in raw), b"")
         bid = open_as(own_bid, genesis, Bid, max_bytes=BID_MAX_BYTES)
-        attempt = job, bid.message.starts_in_ms
+        attempt = job, bid.message.revision
         is_tried = attempt in self._handled_awards or (job, None) in self._handled_awards
         if job in self.open_jobs:
             return
@@ -134,7 +134,7 @@ class AwardHandler:
         if not traits(audited.announce.kind).is_interactive and precision_of(audited.announce.pool):
             self.leaser.compute.prepare()  # PyTorch loads while the order downloads.
         faults = Faults(job, self.compute_mode)
-        is_queued = self.bidder.has_offered_queue(job) or pool_traits(audited.announce.pool).needs_queue
+        is_queued = audited.bid.queue is not None or pool_traits(audited.announce.pool).needs_queue
         awarded_job = AwardedJob(audited, faults, is_queued, self.bidder.now_ms())
         party.nursery.start_soon(supervised, job, self.serve, awarded_job)
 
@@ -196,7 +196,7 @@ class AwardHandler:
         elif not job.is_queued:
             self.market_jobs.record_decline(job, unfit.reason)
         log.info("award declined", job=base58(award.job), peer=base58(buyer), cause=str(error), blamed=unfit.blamed)
-        decline = bidder.decline_award(award.job, unfit.reason, unfit.hint)
+        decline = bidder.decline_award(award.job, Decline(unfit.reason, unfit.hint, unfit.wait_s))
         bidder.bid_log.answered(award.job, buyer, decline, bidder.party.wire.clock.unix_ms())
         await bidder.party.wire.publish(trade_topic(award.announce.pool), decline)
         if unfit.reason in BUSY_REASONS:

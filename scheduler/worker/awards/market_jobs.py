@@ -175,7 +175,7 @@ class MarketJobs:
         if response is None:
             raise Unfit(Reason.PURSE, "the escrow account no longer exists on the chain")
         if isinstance(response, NoBid):
-            raise Unfit(response.reason, response.hint)
+            raise Unfit(response.reason, response.hint, response.wait_s)
         if response.price > award.bid.price:
             raise Unfit(Reason.BID_EXPIRED, "the bid has expired")
 

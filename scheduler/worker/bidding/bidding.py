@@ -1,8 +1,10 @@
-"""The provider's side of an auction: answers a buyer's announce with a bid, or once with the reason for declining.
+"""The provider's side of an auction: answers a buyer's announce with a bid, or with the reason for declining.
 
 A buyer repeats its announce every second, and each repetition invites more providers (`ranking.asked`). `Bidder`
 decides whether and when to answer, and `quoter.py` supplies the price or the reason. A bid reserves nothing. Gossip may
 lose it, so it is repeated with exponential backoff while the buyer keeps announcing.
+
+A stranger gets a bid only for a slot that is free now. A member gets one for a place in the queue (`queue_bids.py`).
 
 Anybody can announce, so the cost is bounded: a node reads at most CONCURRENT_PURSE_READS buyers' escrow balances
 concurrently, and remembers JOBS_HEARD_MAX job ids (200 KB). An announce that is dropped comes again a second later.
@@ -10,22 +12,22 @@ concurrently, and remembers JOBS_HEARD_MAX job ids (200 KB). An announce that is
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Container
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import Protocol
 
 import msgspec
 import structlog
 
 from ....protocol.bounded_dict import BoundedDict
-from ....protocol.causes import shortened
 from ....protocol.contract.statements import job_id
 from ....protocol.envelope.envelope import Signed
 from ....protocol.envelope.gossip import trade_topic
 from ....protocol.evidence.ranking import asked
 from ....protocol.job_kinds import pool_traits, traits
 from ....protocol.limits import trade as limits
-from ....protocol.messages.trade import BUSY_REASONS, Announce, Bid, NoBid, Reason
+from ....protocol.messages.trade import BUSY_REASONS, Announce, Bid, Decline, NoBid, Reason
 from ....protocol.units import JobId, NodeId, base58
 from ...contract.decline_text import decline_detail, decline_text
 from ...wire.party import Party
@@ -44,15 +46,31 @@ class AnnounceState:
     """Our responses so far to the announces of one job."""
 
     first_ms: int
-    refused: bool = False
+    has_bid: bool = False
     next_repetition: int = 0  # The first repetition of the announce that gets another bid.
-    busy_awards: int = 0  # Awards declined because another job had taken the slot.
-    has_gossiped_bid: bool = False
-    has_sent_queue_bid: bool = False
-    accepts_queue: bool = False  # Whether the buyer has confirmed a QueueBid.
-    next_queue_repetition: int = 0  # When to try again with a buyer that has not.
-    queue_decline: Reason | None = None  # The latest reason that it has received in a QueueBid.
+    decline: NoBid | None = None  # The latest that we have sent.
+    next_decline_repetition: int = 0
     model_prices: dict[bytes, int] = field(default_factory=dict)  # The first price quoted, by pool.
+
+    @property
+    def revision(self) -> int:
+        """The `Bid.revision` of our next answer."""
+        return 0 if self.decline is None else self.decline.revision + 1
+
+    def record_decline(self, decline: NoBid) -> NoBid:
+        """Return a decline with its revision."""
+        self.decline = msgspec.structs.replace(decline, revision=self.revision)
+        return self.decline
+
+
+class QueueQuotes(Protocol):
+    """Quotes places in this node's queue."""
+
+    def admits(self, buyer: NodeId, announce: Announce) -> bool:
+        """Return whether a job would wait for its turn."""
+
+    async def quote(self, job: JobId, announce: Announce, buyer: NodeId) -> Bid | NoBid | None:
+        """Return our response, or None if the buyer has no escrow account or the job is already queued."""
 
 
 @dataclass(slots=True)
@@ -66,8 +84,7 @@ class Bidder:
     quoter: Quoter
     chain: ChainCache
     offer: OfferLookup
-    respond_with_queue: Callable[[JobId, Signed[Announce], AnnounceState, int], Awaitable[bool]] | None = None
-    """Answers an announce directly, and returns False if the job cannot be queued: see `queue_bids.py`."""
+    queue: QueueQuotes | None = None  # None without a member list.
     on_own_bid: Callable[[Bid], None] = lambda bid: None  # Gossip does not return a message to its sender.
     private_pools: dict[bytes, Container[NodeId]] = field(default_factory=dict)
     """The pools of the models that are served on demand, each with the only buyers that may use it."""
@@ -76,15 +93,12 @@ class Bidder:
     _answering: set[JobId] = field(default_factory=set)
     _burst_until_ms: float = 0.0
 
-    def decline_award(self, job: JobId, reason: Reason, hint: str) -> NoBid:
+    def decline_award(self, job: JobId, decline: Decline) -> NoBid:
         """Return the NoBid that declines an award. If the node was busy, it bids again as soon as a slot is free."""
         state = self.announces.setdefault(job, AnnounceState(self.now_ms()))
-        if state.refused or state.busy_awards:  # gossip would drop an answer that equals an earlier one
-            hint = shortened(f"{hint} (at award {state.busy_awards + 1})", limits.HINT_MAX_CHARS)
-        if reason in BUSY_REASONS:
+        if decline.reason in BUSY_REASONS:
             state.next_repetition = 1
-            state.busy_awards += 1
-        return NoBid(job=job, reason=reason, hint=hint)
+        return state.record_decline(decline.for_job(job))
 
     def now_ms(self) -> int:
         return self.party.wire.clock.monotonic_ms()
@@ -117,77 +131,61 @@ class Bidder:
     async def _publish_response(
         self, job: JobId, signed: Signed[Announce], state: AnnounceState, repetition: int
     ) -> None:
-        party = self.party
         announce = signed.message
+        buyer = signed.sender
         _, registry = await self.chain.registry(announce.pool)
-        if not asked(job, party.me, repetition, len(registry.places)):
+        if not asked(job, self.party.me, repetition, len(registry.places)):
             return
-        if self.respond_with_queue is not None and await self.respond_with_queue(job, signed, state, repetition):
+        if self.queue is not None and self.queue.admits(buyer, announce):
+            response = await self.queue.quote(job, announce, buyer)
+            # A member's job waits for a busy or paused node only if it has heard why that node does not bid.
+            is_decline_repeated = True
+        elif pool_traits(announce.pool).needs_queue:
             return
-        if pool_traits(announce.pool).needs_queue:  # A bid by gossip would promise to start it at once.
-            return
-        response = await self.quote(job, announce, signed.sender)
-        if response is None:
-            log.info(
-                "no answer", job=base58(job), peer=base58(signed.sender), cause="it has no escrow account on the chain"
-            )
-            return
+        else:
+            response = await self.quote(job, announce, buyer)
+            is_decline_repeated = False
         if isinstance(response, Bid):
-            return await self.publish_bid(job, signed, response, repetition)
-        is_wanted = asked(job, party.me, limits.REASONS_REPETITION, len(registry.places))
-        if self.record_response(job, signed.sender, response, state, repetition) and is_wanted:
-            await party.wire.publish(trade_topic(announce.pool), response)
+            await self.publish_bid(job, signed, response, repetition)
+        elif response is not None and not state.next_repetition:  # After a bid, it would read as declining an award.
+            self.bid_log.answered(job, buyer, response, self.party.wire.clock.unix_ms())
+            decline = self._due_decline(buyer, response, state, repetition, is_repeated=is_decline_repeated)
+            if decline is not None and asked(job, self.party.me, limits.REASONS_REPETITION, len(registry.places)):
+                await self.party.wire.publish(trade_topic(announce.pool), decline)
+
+    def _due_decline(
+        self, buyer: NodeId, decline: NoBid, state: AnnounceState, repetition: int, *, is_repeated: bool
+    ) -> NoBid | None:
+        """Return the decline to send now. Only a repeated one is sent again: with backoff, or for a new reason."""
+        if state.decline is None or (is_repeated and decline.reason != state.decline.reason):
+            state.record_decline(decline)
+            fix = decline_text(decline.reason.name).owner.format(name="NAME")
+            write_log = log.warning if decline.reason in (*OPERATOR_REASONS, Reason.STAKE_IN_USE) else log.info
+            write_log("no bid", job=base58(decline.job), peer=base58(buyer), cause=decline_detail(decline), fix=fix)
+        elif not is_repeated or repetition < state.next_decline_repetition:
+            return None
+        state.next_decline_repetition = 2 * (repetition + 1)
+        return state.decline
 
     async def publish_bid(self, job: JobId, signed: Signed[Announce], bid: Bid, repetition: int = 0) -> None:
+        wire = self.party.wire
         state = self.announces.setdefault(job, AnnounceState(self.now_ms()))
-        # Gossip drops a message that it has seen, so a renewed bid differs by a millisecond.
-        bid = msgspec.structs.replace(bid, starts_in_ms=bid.starts_in_ms + state.busy_awards)
-        state.has_gossiped_bid = True
-        self.record_response(job, signed.sender, bid, state, repetition)
+        bid = msgspec.structs.replace(bid, revision=state.revision)
+        state.has_bid = True
+        state.next_repetition = 2 * (repetition + 1)
+        self.bid_log.answered(job, signed.sender, bid, wire.clock.unix_ms())
+        buyer = base58(signed.sender)
+        log.info("bid", job=base58(job), peer=buyer, price=bid.price, work_ms=bid.work_ms, repetition=repetition)
         self.on_own_bid(bid)
         pool = signed.message.pool
         is_burst = self.now_ms() < self._burst_until_ms and self.chain.known_pool_size(pool) > limits.FIRST_ASKED
         self._burst_until_ms = self.now_ms() + 1_000 * limits.BID_BURST_S
-        wire = self.party.wire
         await wire.post(trade_topic(pool), wire.seal(bid), window_s=limits.BID_BATCH_S if is_burst else 0.0)
 
     def may_bid_first(self, job: JobId) -> bool:
         """Return whether we have heard of a job, have not bid for it, and are not answering its announce."""
         state = self.announces.get(job)
-        return state is not None and not state.has_gossiped_bid and job not in self._answering
-
-    def record_response(
-        self, job: JobId, buyer: NodeId, response: Bid | NoBid, state: AnnounceState, repetition: int
-    ) -> bool:
-        """Log a response, and return whether it tells the buyer something new."""
-        if isinstance(response, Bid) or not state.next_repetition:
-            self.bid_log.answered(job, buyer, response, self.party.wire.clock.unix_ms())
-        if isinstance(response, Bid):
-            state.next_repetition = 2 * (repetition + 1)
-            log.info(
-                "bid",
-                job=base58(job),
-                peer=base58(buyer),
-                price=response.price,
-                work_ms=response.work_ms,
-                repetition=repetition,
-            )
-        elif state.refused or state.next_repetition:  # After a bid, a NoBid would be read as declining an award.
-            return False
-        else:
-            state.refused = True
-            fix = decline_text(response.reason.name).owner.format(name="NAME")
-            write_log = log.warning if response.reason in (*OPERATOR_REASONS, Reason.STAKE_IN_USE) else log.info
-            write_log("no bid", job=base58(job), peer=base58(buyer), cause=decline_detail(response), fix=fix)
-        return True
-
-    def has_offered_queue(self, job: JobId) -> bool:
-        """Return whether an award for this job answers a bid for a place in the queue.
-
-        Such a bid may have arrived although its confirmation has not.
-        """
-        state = self.announces.get(job)
-        return state is not None and (state.accepts_queue or (state.has_sent_queue_bid and not state.has_gossiped_bid))
+        return state is not None and not state.has_bid and job not in self._answering
 
     async def draft(self, job: JobId, announce: Announce, buyer: NodeId) -> Bid | None:
         """Return our probable bid, at the model price that the job's auction has fixed."""

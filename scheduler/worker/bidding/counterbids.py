@@ -18,7 +18,7 @@ from ....protocol.errors import CyxError
 from ....protocol.evidence.ranking import cost, counterbid_delay_ms, takes_counterbids, undercuts
 from ....protocol.limits import trade as limits
 from ....protocol.messages.deal import OrderRequest
-from ....protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
+from ....protocol.messages.trade import Announce, Award, Bid, Decline, NoBid, Reason
 from ....protocol.units import JobId, NodeId
 from ...wire.protocols import ORDER
 from ...wire.supervision import supervised
@@ -27,7 +27,7 @@ from .distrust import Distrust
 from .leaser import SlotLeaser
 from .open_auctions import Leader, OpenAuction, OpenAuctions
 
-TAKEN = "this node accepted another job first"
+TAKEN = Decline(Reason.BUSY, "this node accepted another job first")
 
 
 @dataclass(slots=True)
@@ -132,7 +132,7 @@ class Counterbidder:
             is_open = auction.winner is None and job not in self.leaser.active_leases
             if is_large and is_open and party.me in auction.bids:
                 auction.remove_bid(party.me)
-                declines[pool].append(party.wire.seal(self.bidder.decline_award(job, Reason.BUSY, TAKEN)))
+                declines[pool].append(party.wire.seal(self.bidder.decline_award(job, TAKEN)))
         for pool, records in declines.items():
             await party.wire.post(trade_topic(pool), *records)
 

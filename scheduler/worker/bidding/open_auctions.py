@@ -24,9 +24,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.envelope.envelope import Signed
@@ -86,37 +83,28 @@ class Leader:
     node: NodeId
 
 
-class _Round(NamedTuple):
-    repetition: int
-    sent_at_ms: int
-    cost_limit: int  # as it was before any reopening
-
-
 @dataclass(slots=True)
 class OpenAuctions:
     """The auctions whose buyers have been heard within AUCTION_HEARD_S."""
 
     by_job: BoundedDict[JobId, OpenAuction] = field(default_factory=lambda: BoundedDict(limits.AUCTIONS_HEARD_MAX))
-    _rounds: BoundedDict[JobId, _Round] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
-    """Each job's latest announce. A winner can stall for longer than we follow its job."""
+    _latest: BoundedDict[JobId, tuple[int, int]] = field(default_factory=lambda: BoundedDict(limits.JOBS_HEARD_MAX))
+    """The repetition and time of each job's latest announce. A winner can stall for longer than we follow its job."""
 
     def on_announce(self, job: JobId, announce: Signed[Announce], now_ms: int) -> None:
         """Record an announce. A repetition means that the buyer has no valid bid, whatever we have heard."""
         message = announce.message
-        previous = self._rounds.get(job)
-        if previous is not None and (message.repetition, message.sent_at_ms) <= previous[:2]:
+        previous = self._latest.get(job)
+        if previous is not None and (message.repetition, message.sent_at_ms) <= previous:
             return
-        if previous is None or message.repetition > previous.repetition:
-            self._rounds[job] = _Round(message.repetition, message.sent_at_ms, message.cost_limit)
+        self._latest[job] = message.repetition, message.sent_at_ms
+        if message.cost_to_beat is None:
             self.by_job[job] = OpenAuction(announce, now_ms, opened_at_ms=None if previous is None else now_ms)
             return
-        self._rounds[job] = previous._replace(sent_at_ms=message.sent_at_ms)
-        if (auction := self.by_job.get(job)) is None:
-            terms = replace(message, cost_limit=previous.cost_limit)
-            auction = self.by_job[job] = OpenAuction(Signed(announce.sender, terms, announce.raw), now_ms)
+        auction = self.by_job.setdefault(job, OpenAuction(announce, now_ms))
         auction.heard_at_ms = auction.opened_at_ms = now_ms
         auction.winner = None
-        auction.cost_to_beat = message.cost_limit
+        auction.cost_to_beat = message.cost_to_beat
 
     def on_bid(self, node: NodeId, bid: Bid, now_ms: int) -> None:
         if (auction := self._responded_to(JobId(bid.job), now_ms)) and len(auction.bids) < limits.BIDS_HEARD_MAX:

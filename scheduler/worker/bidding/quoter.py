@@ -8,6 +8,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 
+import structlog
+
 from ....protocol.contract.accounts import Config, JurorRegistry, Purse, Terms
 from ....protocol.contract.money import largest_deposit
 from ....protocol.envelope.envelope import Signed
@@ -17,7 +19,7 @@ from ....protocol.limits import trade as limits
 from ....protocol.limits.deal import LEAVING_S
 from ....protocol.limits.shared import AMOUNT_MAX, SLOT_MS
 from ....protocol.messages.trade import BUSY_REASONS, MEMORY_REASONS, Announce, Award, Bid, Decline, NoBid, Reason
-from ....protocol.units import JobId, JobKind, MicroCyx, NodeId, format_cyx
+from ....protocol.units import JobId, JobKind, MicroCyx, NodeId, base58, format_cyx
 from ...contract.ignore_list import IgnoreList
 from ...contract.stake import FreeStake, fixed_stake
 from ...peers.versions import outdated_jurors_text
@@ -31,6 +33,7 @@ from .rule_pricing import RulePricer
 
 OPERATOR_REASONS = (Reason.DISK, Reason.STAKE)  # Only the node's operator can fix these.
 OfferLookup = Callable[[bytes, Group], Offer]  # Returns what a group of slots sells in a pool.
+log = structlog.get_logger()
 
 
 def _response_rank(response: Bid | NoBid) -> int:
@@ -143,6 +146,7 @@ class Quoter:
         reserved_stake = stake_of_earlier_jobs()
         purse = await self.chain.purse(buyer)
         if purse is None:
+            log.info("no answer", job=base58(job), peer=base58(buyer), cause="it has no escrow account on the chain")
             return []
         own_purse = await self.chain.purse(self.party.me)
         is_placed = is_queued or job in self._leases.by_job

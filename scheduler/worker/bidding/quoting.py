@@ -88,8 +88,9 @@ class Situation:
 class Unfit(CyxError):
     """This node declines an award. `blamed` means that the buyer lied or withheld data."""
 
-    def __init__(self, reason: Reason, hint: str, *, blamed: bool = False) -> None:
+    def __init__(self, reason: Reason, hint: str, wait_s: int = 0, *, blamed: bool = False) -> None:
         self.reason = reason
+        self.wait_s = wait_s
         self.hint = shortened(hint, HINT_MAX_CHARS)
         self.blamed = blamed
         super().__init__(hint)
@@ -195,22 +196,11 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
             f"a claim for this buyer was refused, so this node takes none of its verified jobs for another "
             f"{-(-situation.cooldown_s // 3_600)} h, unless it runs with --allow-buyer {base58(situation.buyer.owner)}",
         ),
-        (
-            bool(announce.quorum),
-            Reason.ORDER,
-            "mismatch of releases: the buyer's 0.4.0 signs a quorum, and a majority must decide now; "
-            "update cyxnode, or submit again when more jurors are online",
-        ),
         (announce.kind not in offer.kinds, Reason.JOB_KIND, f"this node does not accept {announce.kind} jobs"),
-        (
-            announce.kind == "infer" and offer.model is not None and not offer.model.judged,
-            Reason.ORDER,
-            "this node sells the model only in conversations, because jurors cannot verify it",
-        ),
         (
             announce.kind == "infer" and offer.model is not None and announce.pool != offer.model.job_pool,
             Reason.ORDER,
-            "mismatch of releases: the job is for the inference engine of 0.4.0; update cyxnode, and submit it again",
+            "this node sells only conversations in this pool, because jurors could not verify a job",
         ),
         (announce.region not in ("", offer.region), Reason.REGION, f"this node is in {offer.region or 'no region'}"),
         (announce.device not in ("", offer.device), Reason.DEVICE, f"this node computes on {offer.device}"),

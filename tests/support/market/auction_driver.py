@@ -50,13 +50,15 @@ class AuctionDriver:
     Escrow reads complete immediately unless `delays_purse_reads` is set.
     """
 
-    def __init__(self, *ignored: int, invitees: tuple[int, ...] = (), sellers: Sellers = ANYBODY) -> None:
+    def __init__(
+        self, *ignored: int, invitees: tuple[int, ...] = (), sellers: Sellers = ANYBODY, among_members: bool = False
+    ) -> None:
         self.effects: list[Effect] = []
         self.purses: dict[int, Purse | None] = {}
         self.now_ms = 0
         self.delays_purse_reads = False
         nodes = (frozenset(map(node, some)) for some in (ignored, invitees))
-        self.state = Auction(BidBook(JOB, announce(), CONFIG, sellers), 1_000, 0, *nodes)
+        self.state = Auction(BidBook(JOB, announce(), CONFIG, sellers, may_queue=among_members), 1_000, 0, *nodes)
         self.tell()
 
     def tell(self, change: Callable[..., None] = lambda: None, *arguments: object) -> None:

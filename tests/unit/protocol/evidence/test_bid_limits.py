@@ -8,8 +8,13 @@ import pytest
 from cyxnode.protocol.contract.accounts import Purse
 from cyxnode.protocol.contract.money import instalment_slots
 from cyxnode.protocol.contract.pools import pool_for
+from cyxnode.protocol.envelope.envelope import open_as, seal
+from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.evidence.ranking import longest_ms, terms_of
-from cyxnode.protocol.messages.trade import Bid, Reason
+from cyxnode.protocol.limits.shared import AMOUNT_MAX
+from cyxnode.protocol.limits.trade import BID_MAX_BYTES, PAUSE_REASON_MAX_CHARS
+from cyxnode.protocol.messages.fields import COUNT_MAX
+from cyxnode.protocol.messages.trade import Bid, QueuePlace, Reason
 from cyxnode.scheduler.buyer.auction.bids import BidBook
 from cyxnode.scheduler.worker.bidding.quoting import Offer, quote
 from cyxnode.simulation.workloads import GPU_WORKLOADS
@@ -67,3 +72,10 @@ def test_a_small_state_allows_only_a_short_upload_and_the_worker_says_so():
     assert [is_admitted(job, Bid(JOB, 1, 0, 10**7, 0, 0, ms)) for ms in (1_220_000, 1_220_001)] == [True, False]
     decline = quote(JOB, job, replace(GPU, uplink_bytes_per_s=50_000), situation(RICH, RICH))
     assert decline.reason == Reason.SLOW_UPLINK and "the limit is 1220 s" in decline.hint
+
+
+def test_the_largest_bid_fits_into_an_award() -> None:
+    place = QueuePlace(COUNT_MAX, 2**53, "\N{VIDEO GAME}" * PAUSE_REASON_MAX_CHARS)
+    bid = Bid(bytes(32), AMOUNT_MAX, COUNT_MAX, 2**53, AMOUNT_MAX, AMOUNT_MAX, 2**53, place, COUNT_MAX)
+    envelope = seal(KeyPair(bytes(32)), bytes(32), bid)
+    assert open_as(envelope, bytes(32), Bid, max_bytes=BID_MAX_BYTES).message == bid

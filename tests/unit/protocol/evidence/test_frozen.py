@@ -44,7 +44,6 @@ def test_the_newest_receipt_format_holds_evidence_of_every_protocol_version():
 OWN_RANGES = {
     "saved_mb": st.just(UNSET) | NUMBERS,
     "min_jury": st.integers(0, 7),
-    "quorum": st.just(UNSET) | st.integers(1, 3),
     "instalment_s": st.integers(1, 1_800),
     "judging_slots": st.integers(1, 6_480_000),
 }

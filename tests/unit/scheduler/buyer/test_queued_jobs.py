@@ -16,8 +16,7 @@ from cyxnode.executor.inprocess.simulated import SimulatedWork
 from cyxnode.protocol.contract.accounts import JurorRegistry, Registration
 from cyxnode.protocol.errors import LocalError, RpcRefused
 from cyxnode.protocol.evidence.ranking import audit
-from cyxnode.protocol.messages.queue import QueueBid
-from cyxnode.protocol.messages.trade import Bid, Reason
+from cyxnode.protocol.messages.trade import Bid, QueuePlace, Reason
 from cyxnode.scheduler.buyer import replacement
 from cyxnode.scheduler.buyer.capacity import NoNodeFits
 from cyxnode.scheduler.buyer.job import Job
@@ -104,7 +103,7 @@ async def test_a_node_that_always_bids_an_immediate_start_does_not_get_the_sweep
         liar = laptop.world.peers[0].node_id
 
         def seal_with_lies(wire, message):
-            lies = {Bid: {"starts_in_ms": 0}, QueueBid: {"position": 0}}.get(type(message), {})
+            lies = {"starts_in_ms": 0, "queue": QueuePlace()} if isinstance(message, Bid) else {}
             return seal(wire, structs.replace(message, **lies) if wire.me == liar else message)
 
         monkeypatch.setattr(Wire, "seal", seal_with_lies)

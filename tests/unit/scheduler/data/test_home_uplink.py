@@ -107,7 +107,7 @@ async def test_a_job_whose_slot_was_sold_during_the_upload_runs_afterwards(autoj
             nursery.start_soon(take_the_slot)
             result = await slow.service.submit(job_with(8))
         assert result.phase is JobPhase.SETTLED, result.reason
-        assert any(announcement.busy_awards for announcement in seller.bidder.announces.values())
+        assert any(announcement.revision for announcement in seller.bidder.announces.values())
 
 
 @pytest.mark.slow

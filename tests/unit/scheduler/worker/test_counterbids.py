@@ -255,7 +255,7 @@ def test_a_reopening_is_recognized_after_a_winner_has_stalled_and_a_copy_is_not_
     auctions.on_announce(JOB_1, Signed(BUYER, announce(), b""), 100)
     assert auctions.by_job[JOB_1].cost_to_beat is None
     auctions.forget_ended(60_000)
-    auctions.on_announce(JOB_1, Signed(BUYER, announce(sent_at_ms=60_000, cost_limit=77), b""), 60_000)
+    auctions.on_announce(JOB_1, Signed(BUYER, announce(sent_at_ms=60_000, cost_to_beat=77), b""), 60_000)
     assert auctions.by_job[JOB_1].cost_to_beat == 77
 
 
@@ -292,7 +292,7 @@ def test_a_second_reopening_counts_although_a_stalled_winner_has_outlasted_the_b
     auctions.on_announce(job, Signed(BUYER, terms, b""), 0)
     assert auctions.forget_ended(60_000)
     for now_ms, cost_to_beat in ((60_000, 200), (61_000, 900)):
-        reopening = structs.replace(terms, sent_at_ms=terms.sent_at_ms + now_ms, cost_limit=cost_to_beat)
+        reopening = structs.replace(terms, sent_at_ms=terms.sent_at_ms + now_ms, cost_to_beat=cost_to_beat)
         auctions.on_announce(job, Signed(BUYER, reopening, b""), now_ms)
     assert auctions.by_job[job].cost_to_beat == 900
 

@@ -10,12 +10,15 @@ import trio
 
 from cyxnode.executor.inprocess.simulated import simulated_order
 from cyxnode.protocol.contract.instructions import Notice
+from cyxnode.protocol.envelope.envelope import open_any
 from cyxnode.protocol.errors import DeviceFailed, OrderAtFault, Refusal
 from cyxnode.protocol.hub import HubFile, HubTensor
 from cyxnode.protocol.limits import trade as limits
 from cyxnode.protocol.messages.deal import Cancel
+from cyxnode.protocol.messages.trade import Bid, NoBid
 from cyxnode.scheduler.data import service as data_service
 from cyxnode.scheduler.wire.protocols import CANCEL
+from cyxnode.scheduler.wire.wire import Wire
 from cyxnode.simulation.world.world import BALANCE
 from support.market.node_world import add_nodes, sample_request
 from support.market.queue_world import GAME, shared_machine
@@ -205,20 +208,38 @@ async def test_a_job_waits_for_the_memory_of_a_game_but_not_for_more_than_the_sl
         assert machine.turns == [small_job, large_job]
 
 
-async def test_neither_small_jobs_nor_a_buyer_without_a_queue_pass_a_job_that_needs_two_slots(
-    autojump_clock, monkeypatch
-):
+async def test_small_jobs_do_not_pass_a_job_that_needs_two_slots(autojump_clock):
     async with shared_machine(2) as machine:
         ada = await machine.buyer("ada")
         bob = await machine.buyer("bob")
-        monkeypatch.setattr("cyxnode.scheduler.buyer.auction.sale.QUEUE_BID", "/cyx/1/unused")  # As in release 0.4.0.
-        old_buyer = await machine.buyer("old")
         running_job = await machine.submit(ada, sample_request(20 * STEPS_PER_S))
         wide_job = await machine.submit(bob, request_with(gpus=2, accumulation=2))
         small_job = await machine.submit(ada)
-        old_job = await machine.submit(old_buyer)
-        assert await machine.finish() == 4
-        assert machine.turns == [running_job, wide_job, small_job, old_job]
+        assert await machine.finish() == 3
+        assert machine.turns == [running_job, wide_job, small_job]
+
+
+@pytest.mark.parametrize("lost_kind", [Bid, NoBid])
+async def test_an_answer_that_gossip_has_lost_is_repeated(autojump_clock, monkeypatch, lost_kind):
+    post = Wire.post
+    lost_records = []
+
+    async def lose_first_answer(wire, topic, *records, **options):
+        if not lost_records and isinstance(open_any(records[0], wire.genesis).message, lost_kind):
+            return lost_records.extend(records)
+        await post(wire, topic, *records, **options)
+
+    monkeypatch.setattr(Wire, "post", lose_first_answer)
+    async with shared_machine(ram_mb=2_000, ram_capacity_mb=8_000) as machine:
+        ada = await machine.buyer("ada")
+        began_s = trio.current_time()
+        if lost_kind is Bid:
+            await machine.submit(ada)
+            assert await machine.finish() == 1
+        else:
+            result = await machine.detach(ada, sample_request(20).with_size(memory_mb=8_001))
+            assert "short of memory" in result.reason and trio.current_time() - began_s < 10
+        assert lost_records
 
 
 async def test_a_free_gpu_goes_to_a_waiting_juror_first_but_not_for_ever(autojump_clock, monkeypatch):

@@ -80,7 +80,6 @@ def test_inference_is_priced_at_the_models_token_price() -> None:
         (Reason.DRAINING, {}, {"away": "this node is shutting down"}, {}),
         (Reason.IGNORED_BUYER, {}, {}, {"ignored_s": 9}),
         (Reason.REFUSED_CLAIM, {}, {}, {"cooldown_s": 9}),
-        (Reason.ORDER, {"quorum": 2}, {}, {}),
         (Reason.BUSY, {}, {}, {"busy": True}),
         (Reason.JOB_KIND, {"kind": "infer"}, {}, {}),
         (Reason.REGION, {"region": "us"}, {}, {}),

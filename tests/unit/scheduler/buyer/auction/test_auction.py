@@ -13,8 +13,7 @@ from cyxnode.protocol.contract.accounts import Contract, Purse
 from cyxnode.protocol.envelope.envelope import Signed
 from cyxnode.protocol.evidence.ranking import trial_ms
 from cyxnode.protocol.limits.trade import BIDS_HEARD_MAX, CONCURRENT_PURSE_READS, OPEN_AWARDS_MAX, VOID_SLOTS
-from cyxnode.protocol.messages.queue import QueueBid
-from cyxnode.protocol.messages.trade import Bid, Reason
+from cyxnode.protocol.messages.trade import Bid, NoBid, QueuePlace, Reason
 from cyxnode.scheduler.buyer.auction.effects import PublishAnnounce, PublishAward, ReadPurse, Unsold, VoidAwards
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.contract.events import Declined
@@ -349,14 +348,32 @@ def test_awards_whose_cancellation_is_not_confirmed_are_waited_for():
 
 
 def bid_for_queue(auction: AuctionDriver, number: int, price: int, starts_in_ms: int) -> None:
-    message = structs.replace(bid(number, price).message, starts_in_ms=starts_in_ms)
-    queue_bid = QueueBid(job=JOB, response=b"", position=int(starts_in_ms > 0))
-    auction.tell(auction.state.on_queue_bid, Signed(node(number), message, b""), queue_bid, auction.now_ms)
+    place = QueuePlace(position=int(starts_in_ms > 0))
+    message = structs.replace(bid(number, price).message, starts_in_ms=starts_in_ms, queue=place)
+    auction.bid(Signed(node(number), message, b""))
+
+
+@pytest.mark.parametrize("starts_in_ms", [0, 3_600_000])
+def test_a_strangers_bid_for_a_place_in_its_queue_does_not_count(starts_in_ms: int) -> None:
+    auction = AuctionDriver()
+    bid_for_queue(auction, 1, 100, starts_in_ms)
+    auction.bid(bid(2, 200))
+    auction.until(1_000)
+    assert auction.awarded() == [2]
+
+
+@pytest.mark.parametrize(("decline_revision", "winners"), [(0, [1]), (1, [])])
+def test_only_a_decline_that_was_sent_after_a_bid_withdraws_it(decline_revision: int, winners: list[int]) -> None:
+    auction = AuctionDriver()
+    auction.bid(Signed(node(1), structs.replace(bid(1, 100).message, revision=1), b""))
+    auction.tell(auction.state.on_decline, node(1), NoBid(JOB, Reason.BUSY, "", revision=decline_revision))
+    auction.until(1_000)
+    assert auction.awarded() == winners
 
 
 @pytest.mark.parametrize(("value_of_time", "winner"), [(0, 2), (1, 1)])
 def test_a_late_bid_of_a_free_node_beats_a_cheaper_queue_unless_time_is_priced(value_of_time, winner) -> None:
-    auction = AuctionDriver(invitees=(1, 2))
+    auction = AuctionDriver(invitees=(1, 2), among_members=True)
     auction.state.bidders.announce = announce(worth_micro_per_s=value_of_time)
     bid_for_queue(auction, 1, 100, 3_600_000)
     auction.until(3_000)
@@ -365,7 +382,7 @@ def test_a_late_bid_of_a_free_node_beats_a_cheaper_queue_unless_time_is_priced(v
 
 
 def test_an_upload_to_a_queue_lasts_until_it_stalls() -> None:
-    auction = AuctionDriver(invitees=(1,))
+    auction = AuctionDriver(invitees=(1,), among_members=True)
     auction.state.bidders.announce = announce(data_mb=100)
     bid_for_queue(auction, 1, 100, 86_400_000)
     auction.tell(auction.state.on_order_fetched, node(1), 0)
@@ -379,7 +396,7 @@ def test_an_upload_to_a_queue_lasts_until_it_stalls() -> None:
 
 
 def test_an_auction_that_64_later_jobs_have_overtaken_ends_without_a_transaction() -> None:
-    auction = AuctionDriver(invitees=(1,))
+    auction = AuctionDriver(invitees=(1,), among_members=True)
     bid_for_queue(auction, 1, 100, 0)
     auction.look(newest=64)
     assert auction.state.outcome is None

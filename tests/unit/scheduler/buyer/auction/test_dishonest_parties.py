@@ -22,7 +22,7 @@ from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.errors import ChainRejected, RemoteError
 from cyxnode.protocol.evidence.ranking import asked, audit, terms_of
 from cyxnode.protocol.limits.trade import CONCURRENT_PURSE_READS, IGNORED_S, JOBS_HEARD_MAX, REASONS_REPETITION
-from cyxnode.protocol.messages.trade import Announce, Award, Bid, NoBid, Reason
+from cyxnode.protocol.messages.trade import Announce, Award, Bid, Decline, NoBid, Reason
 from cyxnode.protocol.order import TrainOrder, encode_order
 from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.buyer.auction.effects import Sold, Unsold
@@ -446,7 +446,8 @@ async def test_a_worker_that_starts_with_the_earlier_of_two_awards_cannot_spoil_
 
         async def decline_and_start():
             first = await awards(1)
-            await seller.party.wire.publish(trade_topic(POOL), seller.bidder.decline_award(first.job, Reason.BUSY, ""))
+            decline = seller.bidder.decline_award(first.job, Decline(Reason.BUSY, ""))
+            await seller.party.wire.publish(trade_topic(POOL), decline)
             await awards(2)
             await seller.party.ledger.submit(Start(first.requester, first.terms, first.award.signature))
 
