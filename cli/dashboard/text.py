@@ -11,9 +11,9 @@ from functools import reduce
 from operator import add
 
 from ...client.record.states import JobState
-from ...common.text import aligned, duration_text, plain
+from ...common.text import aligned, duration_text, plain, size_text
 from ...node.status.extension import scripts_text
-from ...node.status.status import Amounts, Earnings, IdentityStatus, JobRow, SlotRow, Status
+from ...node.status.status import Amounts, Earnings, IdentityStatus, JobRow, KeptResultsReport, SlotRow, Status
 from ...protocol.evidence.verification import NOT_VERIFIED
 from ...protocol.job_kinds import traits
 from ...protocol.loss_curve import metric_text
@@ -48,12 +48,24 @@ def _node_lines(identity: IdentityStatus, shows_prices: bool) -> Iterator[str]:
         rate = f", asks {format_cyx(live.rate_micro_cyx_per_s)} CYX/s" if shows_prices else ""
         yield f"{heading}: {live.state}, {live.peers} peer{'s' * (live.peers != 1)}{rate}"
         yield from _table([_slot_row(slot) for slot in live.slots])
+        yield from kept_result_lines(live.kept_results)
     if identity.scripts_from:
         yield f"  {scripts_text(identity.scripts_from)}"
     for finding in identity.findings:
         yield f"  ! {finding.text}"
         if finding.fix:
             yield f"    {finding.fix}"
+
+
+def kept_result_lines(kept: KeptResultsReport) -> Iterator[str]:
+    if not kept.count:
+        return
+    yield f"  Results kept until their buyers fetch them: {kept.count}, with {size_text(kept.size_bytes)}"
+    rows = [
+        (row.job_id[:ID_WIDTH], row.home or row.buyer[:ID_WIDTH], size_text(row.size_bytes)) for row in kept.largest
+    ]
+    yield from (f"  {line}" for line in _table([("job", "buyer", "size"), *rows]))
+    yield "    `cyxnode evict JOB` or `cyxnode evict --results-of BUYER` frees their space."
 
 
 def _slot_row(slot: SlotRow) -> tuple[str, ...]:

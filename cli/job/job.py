@@ -9,6 +9,7 @@ from .audit import audit
 from .cancel import cancel
 from .checkpoint import checkpoint
 from .decide import accept, retry
+from .discard import discard
 from .look import explain, list_jobs, status, trace
 from .metrics import metrics
 from .rerun import rerun
@@ -36,6 +37,7 @@ for command in (
     checkpoint,
     adapter,
     cancel,
+    discard,
     accept,
     retry,
     watch,

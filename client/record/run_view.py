@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 from ...common.text import clock_text, duration_text, plain
 from ...protocol.contract.accounts import Contract
 from ...protocol.job_kinds import traits
-from ...protocol.limits.deal import RESULTS_KEPT_S
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import INSTALMENT_S
 from ...protocol.units import base58
@@ -106,13 +105,10 @@ def needs_report(job_log: JobLog) -> bool:
     return not _is_complete(contract, job_log.placed.kind) and "left" not in job_log.details
 
 
-def contract_activity(contract: Contract, kind: str, started_ms: int, now_ms: int) -> JobActivity | None:
+def contract_activity(contract: Contract, kind: str) -> JobActivity | None:
     """Return a detached job's activity if its contract alone shows that it is ready or has stopped."""
     if _is_complete(contract, kind):
-        kept_until_ms = started_ms + int(1_000 * RESULTS_KEPT_S)
-        detail = "kept unless its worker needs the disk space"
-        if kept_until_ms > now_ms:
-            detail = f"kept at least until {clock_text(kept_until_ms, now_ms)}"
+        detail = "kept by its worker until you fetch it"
         if traits(kind).counts_seconds:
             detail += f"; {_script_end_text(contract)}"
         return JobActivity(JobState.READY, detail, progress=1.0)
@@ -193,7 +189,7 @@ def _detached_activity(job_log: JobLog, now_ms: int, report: JobActivity | None)
         record = job_log.costs.contracts.get(job_log.job)
         if job_log.bound is None or (record is not None and record.status in ("unsold", "unknown")):
             return _with_reason(detached_activity("no worker has it"), job_log.interruption)
-    elif closed_activity := contract_activity(contract, job_log.kind, job_log.since_ms, now_ms):
+    elif closed_activity := contract_activity(contract, job_log.kind):
         if closed_activity.state != JobState.STOPPED:
             return closed_activity
         is_reported = report is not None and report.state == JobState.STOPPED

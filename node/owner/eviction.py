@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 REQUEST_SUFFIX = ".evict"
 ANSWER_SUFFIX = ".evicted"
+_BUYER_MARK = "buyer-"  # begins the name of a request for all results of a buyer
 POLL_INTERVAL_S = 0.5
 ANSWER_POLLS = 60
 
@@ -32,24 +33,41 @@ class EvictionAnswer(msgspec.Struct, frozen=True):
     matches: tuple[str, ...]
     has_begun: bool = False
     is_script: bool = False
-    has_ended: bool = False  # It is a script whose files the node has kept for its buyer.
+    has_ended: bool = False  # The node has only kept its result for its buyer.
 
 
 def evict_by_prefix(node: Node, prefix: str) -> EvictionAnswer:
-    """Evict the job whose id begins with `prefix`, unless there are several. An ended script loses its files."""
+    """Evict the job whose id begins with `prefix`, unless there are several. An ended job loses its kept result."""
     open_jobs = {*node.records.open_jobs(), *node.worker.runs, *node.queued.jobs}
-    keepers = {job: service for service in node.kind_services.values() for job in service.undelivered_jobs()}
-    jobs = [job for job in sorted({*open_jobs, *keepers}) if prefix and base58(job).startswith(prefix)]
+    kept_jobs = [result.job for result in node.records.kept.results()]
+    jobs = [job for job in sorted({*open_jobs, *kept_jobs}) if prefix and base58(job).startswith(prefix)]
     matches = tuple(map(base58, jobs))
     if len(jobs) != 1:
         return EvictionAnswer(matches)
     if jobs[0] not in open_jobs:
-        keepers[jobs[0]].release(jobs[0])
-        return EvictionAnswer(matches, has_begun=True, is_script=True, has_ended=True)
+        node.records.kept.release(jobs[0])
+        return EvictionAnswer(matches, has_begun=True, has_ended=True)
     run = node.worker.runs.get(jobs[0])
     is_script = run is not None and run.traits.runs_buyers_code
     node.worker.evict(jobs[0])
     return EvictionAnswer(matches, has_begun=jobs[0] not in node.queued.jobs, is_script=is_script)
+
+
+def evict_results_of(node: Node, buyer: str) -> EvictionAnswer:
+    """Release all results that are kept for one buyer, given by a prefix of its id or by the name of its home.
+
+    The answer names the jobs. It names none if several keys have the prefix.
+    """
+    home_of = node.party.wire.members.home_of
+    kept = node.records.kept.results()
+    results = [result for result in kept if home_of(result.buyer) == buyer]
+    if not results:
+        results = [result for result in kept if buyer and base58(result.buyer).startswith(buyer)]
+        if len({result.buyer for result in results}) > 1:
+            return EvictionAnswer(())
+    for result in results:
+        node.records.kept.release(result.job)
+    return EvictionAnswer(tuple(base58(result.job) for result in results), has_begun=True, has_ended=True)
 
 
 async def serve_evictions(node: Node, folder: Path) -> None:
@@ -59,9 +77,10 @@ async def serve_evictions(node: Node, folder: Path) -> None:
         await next_tick(POLL_INTERVAL_S)
         for path in _requests_in(run_folder):
             with suppress(OSError, DiskFull):  # The command may have withdrawn its request.
-                prefix = path.read_text(errors="replace")
+                name = path.read_text(errors="replace")
                 path.unlink()
-                write_atomically(path.with_suffix(ANSWER_SUFFIX), msgspec.json.encode(evict_by_prefix(node, prefix)))
+                evict = evict_results_of if path.name.startswith(_BUYER_MARK) else evict_by_prefix
+                write_atomically(path.with_suffix(ANSWER_SUFFIX), msgspec.json.encode(evict(node, name)))
 
 
 def _requests_in(folder: Path) -> list[Path]:
@@ -72,12 +91,12 @@ def _requests_in(folder: Path) -> list[Path]:
     return [folder / name for name in names if name.endswith(REQUEST_SUFFIX)]
 
 
-def request_eviction(folder: Path, prefix: str) -> EvictionAnswer:
-    """Ask the node that runs in an identity's folder to evict a job. Raise LocalError if it does not answer."""
-    request_path = folder / RUN_FOLDER / f"{secrets.token_hex(8)}{REQUEST_SUFFIX}"
+def request_eviction(folder: Path, name: str, *, is_buyer: bool = False) -> EvictionAnswer:
+    """Ask the node in an identity's folder to evict a job, or a buyer's results. Raise LocalError if it is silent."""
+    request_path = folder / RUN_FOLDER / f"{_BUYER_MARK if is_buyer else ''}{secrets.token_hex(8)}{REQUEST_SUFFIX}"
     answer_path = request_path.with_suffix(ANSWER_SUFFIX)
     try:
-        write_atomically(request_path, prefix.encode(errors="replace"))
+        write_atomically(request_path, name.encode(errors="replace"))
         for _ in range(ANSWER_POLLS):
             time.sleep(POLL_INTERVAL_S)
             if answer_path.exists():
@@ -89,5 +108,4 @@ def request_eviction(folder: Path, prefix: str) -> EvictionAnswer:
         for path in (request_path, answer_path):
             with suppress(OSError):
                 path.unlink()
-    fix = "wait until it is ready, or restart it if it was started with a release before 0.5.0"
-    raise LocalError("the node does not answer", field="name", fix=fix)
+    raise LocalError("the node does not answer", field="name", fix="wait until it is ready")

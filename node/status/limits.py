@@ -37,3 +37,4 @@ JOBS_SHOWN_MAX = 320
 NODE_TIMEOUT_S = 3.0  # for a running node to report its state
 NODE_REPORT_MAX_BYTES = 4 * 1024**2
 RECENT_MS = 3_600_000  # older announcements are not used to explain why there is no work
+KEPT_RESULTS_SHOWN = 10  # the largest of the results that a node keeps for their buyers

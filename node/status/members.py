@@ -75,7 +75,7 @@ def _short_ids(ids: Sequence[str]) -> dict[str, str]:
     return prefixes
 
 
-def with_activity(job: JobRow, contract: Contract | None, queues: Sequence[ProviderQueue], now_ms: int) -> JobRow:
+def with_activity(job: JobRow, contract: Contract | None, queues: Sequence[ProviderQueue]) -> JobRow:
     """Add what the chain and the queues say about a detached job, or about one that the home's node works on."""
     activities = (entry.activity for queue in queues for entry in queue.jobs if entry.job_id == job.job_id)
     if job.role == "worked" and job.active:
@@ -83,7 +83,7 @@ def with_activity(job: JobRow, contract: Contract | None, queues: Sequence[Provi
         return replace(job, activity=activity, job_state=None if activity is None else activity.state)
     if job.status != "detached" or traits(job.kind).is_interactive:
         return job
-    activity = None if contract is None else contract_activity(contract, job.kind, job.started_at_ms, now_ms)
+    activity = None if contract is None else contract_activity(contract, job.kind)
     activity = activity or next(activities, job.activity)
     if activity is None and any(queue.node == job.peer and queue.state == "offline" for queue in queues):
         activity = JobActivity(JobState.WORKER_OFFLINE, f"its worker does not answer: {SILENCE_CAUSES}")

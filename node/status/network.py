@@ -117,8 +117,7 @@ class NetworkWatcher:
     def with_activities(self, jobs: Sequence[JobRow]) -> tuple[JobRow, ...]:
         """Return the rows with what the last survey has found out about their jobs."""
         contracts = {base58(job): contract for job, contract in self._contracts.items()}
-        now_ms = self._clock.unix_ms()
-        return tuple(with_activity(job, contracts.get(job.job_id), self._queues, now_ms) for job in jobs)
+        return tuple(with_activity(job, contracts.get(job.job_id), self._queues) for job in jobs)
 
     @property
     def is_fresh(self) -> bool:

@@ -31,6 +31,7 @@ from .limits import (
     IDLE_AFTER_START_S,
     IDLE_FULL_SYNC_INTERVAL_S,
     IDLE_SYNC_INTERVAL_S,
+    KEPT_RESULTS_SHOWN,
     LOCAL_SYNC_INTERVAL_S,
     SAMPLE_S,
     SAMPLES_KEPT,
@@ -40,7 +41,7 @@ from .limits import (
     WATCHED_SYNC_WAIT_S,
 )
 from .slots import slot_rows
-from .status import Balances, Diagnosis, Earnings, NodeReport, SlotRow
+from .status import Balances, Diagnosis, Earnings, KeptResultRow, KeptResultsReport, NodeReport, SlotRow
 from .worked import WorkedJobs
 
 if TYPE_CHECKING:
@@ -56,6 +57,20 @@ async def registered_jurors(node: Node) -> set[NodeId] | None:
         registry = await node.party.ledger.roll(node.compute.pools[0])
         return capable_jurors(registry, slot + 1, 1, node.party.me)
     return None
+
+
+def kept_results_report(node: Node) -> KeptResultsReport:
+    results = node.records.kept.results()
+    rows = tuple(
+        KeptResultRow(
+            job_id=base58(result.job),
+            buyer=base58(result.buyer),
+            home=node.party.wire.members.home_of(result.buyer) or "",
+            size_bytes=result.size_bytes,
+        )
+        for result in results[:KEPT_RESULTS_SHOWN]
+    )
+    return KeptResultsReport(len(results), sum(result.size_bytes for result in results), rows)
 
 
 def _node_state(*, working: bool, paused: bool, judging: bool) -> Literal["working", "idle", "paused", "judging"]:
@@ -170,6 +185,7 @@ class NodeObserver:
             history_step_s=SAMPLE_S,
             open_jobs=tuple(base58(job) for job in node.worker.runs),
             contracts=self._jobs.open_contracts(),
+            kept_results=kept_results_report(node),
             judging=judging,
             bids=dict(node.bidder.bid_log.counts),
             findings=self.findings(slots),

@@ -179,6 +179,23 @@ class Diagnosis(Struct, frozen=True):
     fix: str = ""
 
 
+class KeptResultRow(Struct, frozen=True, kw_only=True):
+    """A paid result that its buyer has yet to fetch. `home` is the buyer's name in the member list, if it has one."""
+
+    job_id: str
+    buyer: str
+    home: str = ""
+    size_bytes: int
+
+
+class KeptResultsReport(Struct, frozen=True):
+    """The results that a node keeps for their buyers. `largest` lists only some if there are many."""
+
+    count: int = 0
+    size_bytes: int = 0
+    largest: tuple[KeptResultRow, ...] = ()
+
+
 class NodeReport(Struct, frozen=True, kw_only=True):
     """The live state that a running node reports about itself."""
 
@@ -194,6 +211,7 @@ class NodeReport(Struct, frozen=True, kw_only=True):
     history_step_s: float = 0.0
     open_jobs: tuple[str, ...] = ()
     contracts: dict[str, OpenContract] = {}  # of those jobs, by id
+    kept_results: KeptResultsReport = KeptResultsReport()
     judging: int = 0
     bids: dict[str, int] = {}  # announcements since the start, by what became of them
     findings: tuple[Diagnosis, ...] = ()

@@ -9,7 +9,7 @@ import structlog
 from ...protocol.envelope.cid import LEAF_BYTES, chunks_in, is_cid
 from ...protocol.errors import DiskFull, LocalError
 from ...protocol.hub import HubFile
-from ...protocol.limits.data import INDEFINITELY_MS, STORED_MAX_BYTES
+from ...protocol.limits.data import STORED_MAX_BYTES
 from ...protocol.limits.shared import MICRO
 from ...protocol.ports.machine import Clock
 from ..limits.transport import DISK_SPARE_BYTES, SPACE_ALLOWANCE_DIVISOR, SPACE_COUNTED_BLOBS_MAX, SPACE_RECOUNT_MS
@@ -112,7 +112,7 @@ class BlobInventory:
         return max(0, free - (length_of(free) - free)) if free > 0 else 0
 
     def _evictable(self) -> list[str]:
-        """Return the blobs that may be evicted, least recently used first. Unfetched results come last."""
+        """Return the blobs that may be evicted, least recently used first."""
         now_ms = self._clock.unix_ms()
         pinned_keys = set(map(self.key_of, self.pinned_files)).union(*self.pins.values())
         expired_cids = [
@@ -120,9 +120,7 @@ class BlobInventory:
             for cid, blob in self.blobs.items()
             if blob.until_ms <= now_ms and not blob.active_downloads and cid not in pinned_keys
         ]
-        return sorted(
-            expired_cids, key=lambda cid: (self.blobs[cid].spare_ms == INDEFINITELY_MS, self.blobs[cid].until_ms)
-        )
+        return sorted(expired_cids, key=lambda cid: self.blobs[cid].until_ms)
 
     def _evictable_bytes(self) -> int:
         return sum(self.blobs[cid].bytes - self.blobs[cid].missing_bytes for cid in self._evictable())
@@ -169,9 +167,9 @@ class BlobInventory:
             self._set_expiry(cid, blob, blob.until_ms, 0)
 
     def expire(self, cid: str, at_ms: int) -> None:
-        """Bring a blob's expiry forward to `at_ms`, unless it is cached indefinitely."""
+        """Bring a blob's expiry forward to `at_ms`."""
         blob = self.blobs.get(cid)
-        if blob is not None and blob.until_ms > at_ms and blob.spare_ms != INDEFINITELY_MS:
+        if blob is not None and blob.until_ms > at_ms:
             self._set_expiry(cid, blob, at_ms, blob.spare_ms)
 
     def _set_expiry(self, cid: str, blob: StoredBlob, until_ms: int, spare_ms: int) -> None:
@@ -205,11 +203,11 @@ class BlobInventory:
         else:
             self._renew_allowance(free)
 
-    def evict(self, count: int, *, keeps_unfetched: bool = False) -> int:
+    def evict(self, count: int) -> int:
         """Evict blobs until they add up to `count` bytes, as far as that is possible. Return their size."""
         freed_bytes = 0
         for cid in self._evictable():
-            if freed_bytes >= count or (keeps_unfetched and self.blobs[cid].spare_ms == INDEFINITELY_MS):
+            if freed_bytes >= count:
                 break
             freed_bytes += self.blobs[cid].bytes - self.blobs[cid].missing_bytes
             self.drop(cid)

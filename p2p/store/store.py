@@ -68,7 +68,7 @@ class BlobStore:
         return self._inventory.free_bytes()
 
     def evict(self, count: int) -> int:
-        return self._inventory.evict(count, keeps_unfetched=True)
+        return self._inventory.evict(count)
 
     def excess_bytes(self) -> int:
         return self._inventory.excess_bytes()

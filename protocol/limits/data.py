@@ -7,7 +7,7 @@ from .trade import DATA_MIN_BYTES_PER_S
 STORED_MAX_BYTES = 64 * 1024**3  # size of one blob, enough for the frozen weights of a large model
 FETCHED_KEPT_S = 3_600.0  # retention of a fetched blob that no contract needs yet
 PARTIAL_KEPT_S = 3 * 24 * 3_600.0  # further retention of an interrupted download, while there is disk space
-INDEFINITELY_MS = 2**63  # a Unix time that never comes: a blob spared until then stays until its space is needed
+INDEFINITELY_MS = 2**63  # a Unix time that never comes
 FROZEN_KEPT_S = 30 * 24 * 3_600.0  # retention of frozen weights for later jobs, while there is disk space
 HUB_BYTES_PER_MEMORY_BYTE = 8
 """The maximum ratio of an order's hub files to its announced memory. Float32 is 7.1 times as large as NF4."""

@@ -16,7 +16,9 @@ HISTORY_MAX_BYTES = 16 * 1024**2  # total size of a contract's earlier claims an
 PROOF_MAX = 32  # hashes that lead from a leaf to the root
 assert 2**PROOF_MAX > UNITS_MAX, "no proof would reach the root"
 RESTORE_CHECK_S = 5.0  # interval at which a node checks whether its ledger client has seen a restore of the chain
-RESULTS_KEPT_S = 7 * 24 * 3_600  # retention of results for a buyer that is offline
+RESULTS_KEPT_S = 7 * 24 * 3_600  # how long a juror keeps a result, and a worker caches one that was fetched
+RECEIVED_TIMEOUT_S = 2.0  # how long a buyer tries to tell a connected worker that it has the result
+UNFETCHED_KEPT_MS = 365 * 86_400_000  # how long a buyer keeps the record and the account of an unfetched job
 
 # reading the chain
 CONTRACT_READ_S = (2.0, 30.0)  # poll interval of a contract: shortly after a change, and otherwise

@@ -51,6 +51,9 @@ class Roster:
     def admits(self, node: NodeId) -> bool:
         return node in self._homes or node in self._vouched or node == self.signer
 
+    def was_removed(self, node: NodeId) -> bool:
+        return self.standing(node) == "removed"
+
     def home_of(self, node: NodeId) -> str | None:
         home = self._homes.get(self._vouched.get(node, node))
         return None if home is None else home.name

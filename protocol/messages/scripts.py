@@ -62,9 +62,9 @@ class Snapshot(JobMessage, frozen=True):
 
 
 class FilesReceived(JobMessage, frozen=True):
-    """Tells a worker that the buyer has a script's files, or gives them up. It has no answer."""
+    """Tells a worker that the buyer has a job's result, or gives it up. It has no answer."""
 
-    keeps_checkpoints: bool = False  # The folders `checkpoint-N` are not downloaded, and must stay.
+    keeps_checkpoints: bool = False  # A script's folders `checkpoint-N` are not downloaded, and must stay.
     keeps_folder: bool = False  # So must what the result lacks.
 
 

@@ -155,7 +155,7 @@ class Store(Blobs, Protocol):
         """Return the number of bytes that can be stored without evicting anything."""
 
     def evict(self, count: int) -> int:
-        """Delete cached blobs, but no unfetched result, until they add up to `count` bytes. Return their size."""
+        """Delete cached blobs until they add up to `count` bytes. Return their size."""
 
     def excess_bytes(self) -> int:
         """Delete cached blobs while the quota is exceeded, and return by how much the others still exceed it."""

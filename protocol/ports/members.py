@@ -30,6 +30,9 @@ class Members(Protocol):
     def admits(self, node: NodeId) -> bool:
         """Return whether `node` may take part."""
 
+    def was_removed(self, node: NodeId) -> bool:
+        """Return whether `node` is a listed key of a home that the founder has removed."""
+
     def home_of(self, node: NodeId) -> str | None:
         """Return the unique name of the home to which `node` belongs, or None if it is unknown."""
 
@@ -50,6 +53,9 @@ class PublicNetwork:
 
     def admits(self, node: NodeId) -> bool:
         return True
+
+    def was_removed(self, node: NodeId) -> bool:
+        return False
 
     def home_of(self, node: NodeId) -> str | None:
         return None

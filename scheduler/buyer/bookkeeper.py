@@ -23,7 +23,7 @@ from ...protocol.contract.restores import restore_that_lost
 from ...protocol.errors import ChainRejected, CyxError
 from ...protocol.job_kinds import traits
 from ...protocol.limits import job as limits
-from ...protocol.limits.deal import LATENESS_FACTOR, RESULTS_KEPT_S
+from ...protocol.limits.deal import LATENESS_FACTOR, RESULTS_KEPT_S, UNFETCHED_KEPT_MS
 from ...protocol.messages.deal import Progress
 from ...protocol.messages.trade import Announce
 from ...protocol.network_policy import NetworkPolicy
@@ -32,7 +32,6 @@ from ...protocol.ports.machine import Clock, Journal
 from ...protocol.ports.members import PUBLIC, Members
 from ...protocol.units import JobId, NodeId, base58
 from ..contract.events import JobEvent, Paid, Sent
-from ..contract.retention import UNFETCHED_KEPT_MS
 from .log.costs import ContractRecord, JurorFees, pending_numbers, set_pending, write_contract, write_fee
 from .log.job_log import JobLog, number_of, read_job_log
 from .log.settlement import count_juror_fees, settlement

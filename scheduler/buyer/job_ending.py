@@ -11,6 +11,7 @@ import trio
 from ...protocol.contract.accounts import Contract
 from ...protocol.errors import CauseCode, ContractUndone, CyxError, TransientError, fix_of
 from ...protocol.job_kinds import traits
+from ...protocol.limits.deal import RECEIVED_TIMEOUT_S, UNFETCHED_KEPT_MS
 from ...protocol.limits.job import CLOSING_TIMEOUT_S
 from ...protocol.limits.shared import STATE_MAX_BYTES
 from ...protocol.messages.trade import Reason
@@ -19,7 +20,6 @@ from ...protocol.problems import Problem
 from ...protocol.units import Buffer, parse_id
 from ..contract.events import Kept, Reached
 from ..contract.instalments import read_claim
-from ..contract.retention import UNFETCHED_KEPT_MS
 from ..contract.stage_facts import StageFacts, problem_facts, stage_detail
 from .auction.effects import Unsold
 from .funds import Funds
@@ -34,6 +34,7 @@ from .quote import Quote
 from .receipts import ReceiptLog, record_payment
 from .recorder import JobRecorder
 from .request import JobResult
+from .result_release import release_result
 
 UNVERIFIABLE_FIX = 'order it with precision="float32" or a lower learning rate'
 
@@ -124,7 +125,16 @@ class JobEnding:
         self._keep_for_summary(work, job_result.receipt)
         if purchase.contract.closed:
             await self.release(purchase.contract)
+            if not (traits(order.kind).runs_buyers_code or (saved and saved.missing)):  # A script's files come later.
+                await self._report_received(purchase.contract)
         return await self.funds.accounted(recorder, job_result)
+
+    async def _report_received(self, contract: Contract) -> None:
+        """Tell a connected worker that it need not keep the result. Any other learns it from the chain."""
+        wire = self.purchases.chain.party.wire
+        if contract.worker in wire.transport.connected():
+            with trio.move_on_after(RECEIVED_TIMEOUT_S), suppress(CyxError):
+                await release_result(wire, contract.worker, contract.job)
 
     async def _gather_saved(self, order: AnyOrder, last: PaidClaims | None = None) -> SavedStates | None:
         """Collect the saved checkpoints of the contracts before `order`, and of the `last` contract, which ran it."""

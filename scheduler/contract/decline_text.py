@@ -71,7 +71,7 @@ DECLINES: Mapping[Reason, DeclineText] = {
     Reason.DISK: DeclineText(
         "short of disk space",
         "send less data or save fewer checkpoints, or ask the node's owner to free disk space",
-        "Free some disk space, or raise --max-disk if it is set.",
+        "Free some disk space, raise --max-disk if it is set, or evict results that `cyxnode status` lists as kept.",
     ),
     Reason.PURSE: DeclineText(
         "asking more than the escrow balance", "add to your escrow balance with `cyxnode wallet deposit`"

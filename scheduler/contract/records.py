@@ -2,7 +2,7 @@
 
 Jurors can fetch the order from either party, so neither can block verification. Once the chain has paid a claim, the
 buyer can fetch it and its result from the worker or from a juror that approved it. A provider stores each buyer's blobs
-in a separate namespace, and `retention.py` decides how long they stay.
+in a separate namespace, and `retention.py` and `kept_results.py` decide how long they stay.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import DamagedRecord, LocalError, NotReady, Refusal, RemoteError
 from ...protocol.hub import GATED, HubFile
-from ...protocol.limits.data import FETCHED_KEPT_S, INDEFINITELY_MS
-from ...protocol.limits.deal import CONTRACTS_KNOWN_MAX, RESULTS_KEPT_S
+from ...protocol.limits.data import FETCHED_KEPT_S
+from ...protocol.limits.deal import CONTRACTS_KNOWN_MAX, RESULTS_KEPT_S, UNFETCHED_KEPT_MS
 from ...protocol.limits.scripts import SNAPSHOTS_MAX
 from ...protocol.messages.deal import (
     Approval,
@@ -37,22 +37,23 @@ from ...protocol.messages.deal import (
     OrderAnswer,
     OrderRequest,
 )
+from ...protocol.messages.scripts import FilesReceived
 from ...protocol.order import TrainOrder, decode_order
 from ...protocol.ports.compute import ComputeMode
 from ...protocol.ports.machine import Blobs, Journal
 from ...protocol.tree import PartHashes
 from ...protocol.units import Buffer, JobId, NodeId, base58
 from ..data.service import DataService
-from ..wire.protocols import CLAIM_FILE, COMPUTED, JUDGED_ORDER
+from ..wire.protocols import CLAIM_FILE, COMPUTED, JUDGED_ORDER, SCRIPT_RECEIVED
 from .instalments import digest_of, read_claim
+from .kept_results import KeptResults
 from .record_keys import CONTRACTS_PREFIX
-from .stored_script import StoredScript, Undelivered
+from .stored_script import StoredScript
 from .watcher import ContractWatcher, log
 
 PREFIX = CONTRACTS_PREFIX
 _DAMAGED = b"damaged/"
 HOLDS_INPUTS = b"inputs/"  # Marks the jobs whose inputs this worker has not released yet.
-UNDELIVERED = b"undelivered/"  # The blobs of each script's result that its buyer has yet to fetch.
 IN_USE_S = 5 * 86_400.0
 """How long a record counts as in use after an access, in running time."""
 
@@ -108,6 +109,7 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
     saved: tuple[str, ...] = ()
     """The checkpoints of all claims so far, or a script's result with its files. No later claim supersedes them."""
     script: StoredScript | None = None  # Worker only.
+    is_result_handled: bool = False  # Worker only: whether `KeptResults` has kept the result, or decided not to.
     # Worker only: the latest instalment's validation results (see `ClaimFile`).
     evaluations: tuple[tuple[int, ...], ...] = ()
     fingerprint: bytes = b""  # Worker only: the hardware fingerprint of the job's device slot.
@@ -138,11 +140,6 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
     def script_result(self) -> str:
         """The CID of a script's result, or an empty string until its files are collected."""
         return "" if self.script is None else self.script.result
-
-    @property
-    def confirms_delivery(self) -> bool:
-        """Whether the buyer says when it has `saved`. Its `KindService` then decides how long it stays."""
-        return self.script is not None and self.script.confirms_delivery
 
     @property
     def newest_claim(self) -> StoredClaim | None:
@@ -214,6 +211,10 @@ class ContractStore:
     _needed_blobs: BoundedDict[JobId, frozenset[str]] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
     _delivered: BoundedDict[tuple[JobId, str], None] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
     """The outputs that were not in the store before their own job delivered them."""
+    kept: KeptResults = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.kept = KeptResults(self)
 
     def start(self) -> None:
         """Start serving orders, claims and blobs, including those stored before a restart."""
@@ -225,6 +226,7 @@ class ContractStore:
         wire = self.chain.party.wire
         wire.serve(JUDGED_ORDER, OrderRequest, self._serve_order)
         wire.serve(CLAIM_FILE, ClaimRequest, self._serve_claim)
+        wire.serve(SCRIPT_RECEIVED, FilesReceived, self.kept.handle_received)
         wire.serve(COMPUTED, ComputedRequest, self._serve_computed)
 
     def _reserve_weights(self) -> None:
@@ -243,18 +245,7 @@ class ContractStore:
             with suppress(DamagedRecord, RemoteError):  # The contract's own task reports a damaged record.
                 if (record := self.get(job)) is not None:
                     self.data_for(record).blobs.pin(job, record.needed_blobs)
-        for job, (record, cids) in self.undelivered_results().items():  # also on a node that no longer runs scripts
-            self.data_for(record).blobs.pin(UNDELIVERED + job, cids)
-
-    def undelivered_results(self) -> dict[JobId, tuple[StoredContract, tuple[str, ...]]]:
-        """Return the record of each script whose buyer has yet to fetch some blobs, with these."""
-        results = {}
-        for key, value in self.journal.items(UNDELIVERED):
-            job = JobId(key.removeprefix(UNDELIVERED))
-            with suppress(DamagedRecord):
-                if (record := self.get(job)) is not None:
-                    results[job] = record, stored.decode(value, Undelivered, "an undelivered result").cids
-        return results
+        self.kept.restore_pins()
 
     def kept_until_ms(self) -> int:
         """Return the expiry time for data that is stored now, one week ahead."""
@@ -308,6 +299,11 @@ class ContractStore:
         """Change fields of a record durably. Raise LocalError if the disk is full."""
         self.journal.put(PREFIX + job, stored.encode(replace(self.of(job), **fields)))
 
+    def mark_result_handled(self, job: JobId) -> None:
+        """Set `is_result_handled`, without marking the record as in use. Raise LocalError if the disk is full."""
+        if (record := self.get(job)) is not None and not record.is_result_handled:
+            self.journal.put(PREFIX + job, stored.encode(replace(record, is_result_handled=True)))
+
     def hold(self, job: JobId, stored_claim: StoredClaim) -> None:
         """Add a claim, or replace the one with the same file, and keep everything for another week."""
         record = self.of(job)
@@ -334,7 +330,7 @@ class ContractStore:
 
     def _drop_unneeded(self, record: StoredContract) -> None:
         blobs = self.data_for(record).blobs
-        for cid in record.needed_blobs:
+        for cid in record.needed_blobs - self.kept.kept_among(record.requester, record.needed_blobs):
             if not any(other.requester == record.requester for _, other in self._recent_users(cid)):
                 blobs.drop(cid)
 
@@ -353,11 +349,11 @@ class ContractStore:
             data.blobs.pin(job, self._needed_blobs[job])
         for cid in self._needed_blobs[job]:
             self.data.revoke(cid, job)  # The auction's other winners no longer need access.
-        for cid in self._needed_blobs[job].difference(record.saved if record.confirms_delivery else ()):
+        for cid in self._needed_blobs[job].difference(record.saved if record.script else ()):
             data.keep(cid, until_ms)
-        if record.requester != self.chain.party.me and not record.confirms_delivery:
-            for cid in record.result_blobs:
-                data.blobs.spare(cid, INDEFINITELY_MS)
+        if record.requester != self.chain.party.me and record.script is None:
+            for cid in record.result_blobs:  # Deleting the record ends this.
+                data.blobs.spare(cid, until_ms + UNFETCHED_KEPT_MS)
 
     def prune(self) -> None:
         """Start removing expired records in the background, at most once an hour."""

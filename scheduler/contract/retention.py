@@ -1,8 +1,7 @@
 """Removes old contract records and their results, in the background.
 
-A provider keeps a result for a week, and after that until its buyer has fetched it or the disk is needed. A buyer
-releases a contract's account once it has saved the result, so the chain shows which results are still unfetched. It
-does not show that for a script's files, so a script's record stays as long as any of them does.
+A worker keeps a paid result until its buyer has it (`kept_results.py`). A juror keeps its copy for a week, and then
+caches it until the buyer has released the contract's account. A record stays as long as its result does.
 
 Nothing of a contract expires while it is open at its worker, however long it is queued, paused or switched off.
 
@@ -17,11 +16,11 @@ import structlog
 import trio
 
 from ...protocol.errors import DamagedRecord, LocalError, RemoteError
-from ...protocol.limits.data import INDEFINITELY_MS
+from ...protocol.limits.deal import UNFETCHED_KEPT_MS
 from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId
 from ..wire.supervision import supervised
-from .records import PREFIX, UNDELIVERED, ContractStore, StoredContract
+from .records import PREFIX, ContractStore, StoredContract
 from .watcher import NO_JOB
 
 RECORDS = PREFIX
@@ -29,7 +28,6 @@ METRICS_PAGES = b"metrics/"  # A worker's metrics log, by job and page number.
 LAST_PRUNED = b"pruned-at"
 FORMER_OPINIONS = b"juror/", b"pruning/"  # Jurors of older releases used these keys to avoid signing twice.
 PRUNE_INTERVAL_MS = 3_600_000
-UNFETCHED_KEPT_MS = 365 * 86_400_000  # How long a buyer keeps the record of a job that it has not fetched.
 log = structlog.get_logger()
 
 
@@ -67,7 +65,7 @@ async def _prune(records: ContractStore) -> None:
     The work is split by the first byte of the job id. Ids are hashes, so the 256 batches are about equal in size.
     """
     journal = records.chain.party.journal
-    results = _ResultSweep(records)
+    me = records.chain.party.me
     try:
         for id_prefix in (bytes([first_byte]) for first_byte in range(256)):
             batch = list(journal.items(RECORDS + id_prefix))
@@ -75,8 +73,10 @@ async def _prune(records: ContractStore) -> None:
                 job = JobId(key.removeprefix(RECORDS))
                 try:
                     record = records.decode(job, value)
-                    is_deleted = await _has_expired(records, job, record) and _delete(journal, job, value)
-                    results.add(record, is_deleted=is_deleted)
+                    if record.worker == me and not records.holds_inputs(job):
+                        await records.kept.review(job, record)
+                    if await _has_expired(records, job, record) and _delete(journal, job, value):
+                        _stop_caching(records, record)
                 except (DamagedRecord, RemoteError) as error:
                     log.warning("a stored record is corrupted", cause=str(error))
             opinion_keys = [key for prefix in FORMER_OPINIONS for key, _ in journal.items(prefix + id_prefix)]
@@ -84,36 +84,14 @@ async def _prune(records: ContractStore) -> None:
                 journal.note(key, b"")
             if batch or opinion_keys:
                 await trio.lowlevel.checkpoint()
-        results.release_unneeded()
     finally:
         records.data.store.pause_expiry(paused=False)
 
 
-class _ResultSweep:
-    """Finds the results that only deleted records refer to. Identical jobs of one buyer share their blobs."""
-
-    def __init__(self, records: ContractStore) -> None:
-        self._records = records
-        self._deleted_records: list[StoredContract] = []
-        self._needed: set[tuple[bytes, str]] = set()
-
-    def add(self, record: StoredContract, *, is_deleted: bool) -> None:
-        is_own = record.requester == self._records.chain.party.me
-        if is_own or record.confirms_delivery or not (cids := record.result_blobs):
-            return
-        if is_deleted:
-            self._deleted_records.append(record)
-            return
-        blobs = self._records.data_for(record).blobs
-        for cid in cids:
-            self._needed.add((record.requester, cid))
-            blobs.spare(cid, INDEFINITELY_MS)  # Releases before 0.5.0 did not spare their results.
-
-    def release_unneeded(self) -> None:
-        for record in self._deleted_records:
-            for cid in record.result_blobs:
-                if (record.requester, cid) not in self._needed:
-                    self._records.data_for(record).blobs.unspare(cid)
+def _stop_caching(records: ContractStore, record: StoredContract) -> None:
+    if record.requester != records.chain.party.me and record.script is None:
+        for cid in record.result_blobs:
+            records.data_for(record).blobs.unspare(cid)
 
 
 async def _has_expired(records: ContractStore, job: JobId, record: StoredContract) -> bool:
@@ -126,7 +104,7 @@ async def _has_expired(records: ContractStore, job: JobId, record: StoredContrac
     is_buyer = record.requester == chain.party.me
     if is_buyer and not record.closed:
         return record.until_ms + UNFETCHED_KEPT_MS < now_ms
-    if record.until_ms >= now_ms or records.is_in_use(job) or records.holds_inputs(job):
+    if record.until_ms >= now_ms or records.is_in_use(job) or records.holds_inputs(job) or records.kept.is_kept(job):
         return False
     if record.worker == chain.party.me and (contract := await chain.recent(job)) and not contract.closed:
         records.hold_inputs(job)
@@ -137,7 +115,7 @@ async def _has_expired(records: ContractStore, job: JobId, record: StoredContrac
     has_blobs = any(blobs.size(cid) is not None for cid in record.result_blobs)
     if record.script is not None:
         is_uncollected = record.script.starts and not record.script.result
-        return not (has_blobs or is_uncollected or records.journal.get(UNDELIVERED + job))
+        return not (has_blobs or is_uncollected)
     if not has_blobs:
         return True
     contract = await chain.recent(job)

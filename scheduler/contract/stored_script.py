@@ -17,12 +17,5 @@ class StoredScript(msgspec.Struct, frozen=True, kw_only=True):
     is_running: bool = False  # If a new session finds this set, the node has crashed under the script.
     exit: ScriptExit | None = None  # Once it is set, the script is never started again.
     result: str = ""  # The CID of the `ScriptResult`, once the files are collected.
-    confirms_delivery: bool = False  # The buyer sends `FilesReceived`, which one of release 0.7.0 does not.
     earlier_result: str = ""  # The CID of the `ScriptResult` whose files the job starts with.
     keeps_folder: bool = False  # The result lacks files, which `job sync` can still read from the folder.
-
-
-class Undelivered(msgspec.Struct, frozen=True):
-    """The blobs of a script's result that its buyer has yet to fetch."""
-
-    cids: tuple[str, ...]

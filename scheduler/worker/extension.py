@@ -71,12 +71,6 @@ class KindService(Protocol):
     def suspend(self, slot: str, is_suspended: bool) -> None:
         """Freeze or thaw the job that runs on a slot, if there is one."""
 
-    def undelivered_jobs(self) -> Sequence[JobId]:
-        """Return the ended jobs whose results are kept until their buyers fetch them."""
-
-    def release(self, job: JobId) -> None:
-        """Give up the result of such a job."""
-
 
 class KindHost(Protocol):
     """The resources of a machine for one job kind, which are opened before its node starts."""

@@ -278,11 +278,12 @@ class Worker:
             run.stop(ending.reason if ending else NOTICE, immediately=bool(run.computed_units))
 
     def _keep_only_result(self, run: ContractRun) -> None:
-        """Keep a closed contract's result for a week from now, and let its inputs expire."""
+        """Keep a closed contract's result for its buyer, and let its inputs expire."""
         run.backlog.drop_superseded()
         self.records.open(run.job, run.contract.requester, run.contract.worker)
         if self.queue.policy.guards_worker:
             self.records.drop_unpaid_outputs(run.contract)
+        self.records.kept.keep_paid(run.contract)
         self.records.release_inputs(lambda job: job == run.job)
 
     def shortage(self) -> str:

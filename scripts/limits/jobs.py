@@ -95,7 +95,10 @@ TABLES: dict[str, dict[str, str]] = {
             f"{duration(data.FROZEN_KEPT_S)} after their last use, unless the disk is needed"
         ),
         "An adapter, on the node that serves your chat": f"{duration(hosting.HOSTED_IDLE_S)} after its last use",
-        "A paid result, and saved checkpoints with their model, on worker and approving jurors": (
+        "A paid result, and saved checkpoints with their model, on the worker": (
+            f"Until they are fetched, discarded or evicted, and then up to {duration(deal.RESULTS_KEPT_S)}"
+        ),
+        "The same on approving jurors": (
             f"{duration(deal.RESULTS_KEPT_S)}, and then until you have fetched them or the disk is needed"
         ),
         "Settings, claims and metrics on the worker, and claims on jurors": (

@@ -24,9 +24,10 @@ from ....protocol.limits.data import RESULT_MIN_BYTES_PER_S, SERVED_PER_PEER_MAX
 from ....protocol.limits.scripts import DISK_RESERVE_BYTES
 from ....protocol.scripts import FileEntry, ScriptExit, ScriptResult
 from ....protocol.units import JobId, NodeId
+from ....scheduler.buyer.result_release import release_result
 from ....scheduler.data.service import DataService
 from ....scheduler.wire.supervision import plain_nursery
-from .output import fetch_script_result, fetch_snapshot, release_files
+from .output import fetch_script_result, fetch_snapshot
 from .selection import DOWNLOAD_MARKER
 
 log = structlog.get_logger()
@@ -106,13 +107,11 @@ class FileDownload:
         with file_errors(path, field="output", fix=DISK_FIX):
             await self._download(cid, [(path, size, UNSET)], path)
 
-    async def confirm(self, result: ScriptResult, *, keeps_checkpoints: bool) -> None:
+    async def confirm(self, *, keeps_checkpoints: bool) -> None:
         """Tell the worker that the files have arrived. If it does not hear that, it only keeps them longer."""
-        if result.left_out is UNSET:  # A node of release 0.7.0 expects no word.
-            return
         try:
             wire = self.data.wire
-            await release_files(wire, self.worker, self.job, keeps_checkpoints=keeps_checkpoints, keeps_folder=True)
+            await release_result(wire, self.worker, self.job, keeps_checkpoints=keeps_checkpoints, keeps_folder=True)
         except CyxError as error:
             log.warning("a worker keeps downloaded files until `cyxnode job discard`", cause=error.message)
 
@@ -182,7 +181,7 @@ async def download_result(
         outcome = result.exit.failure or "the script has succeeded"
         raise TransientError(f"{outcome}, but not all its files are here: {error.message}", fix=fix) from None
     if has_changed or checkpoints:  # The latter is what a full node advises, if an earlier word was lost.
-        await download.confirm(result, keeps_checkpoints=bool(missing_checkpoints(result, str(script.folder))))
+        await download.confirm(keeps_checkpoints=bool(missing_checkpoints(result, str(script.folder))))
 
 
 async def _download_log(download: FileDownload, script: StoredScript, result: ScriptResult) -> None:
@@ -221,7 +220,7 @@ async def download_current_files(download: FileDownload, scratch: Path, folder: 
         mark_download_folder(folder)
         await trio.to_thread.run_sync(_move_files, scratch / "files", folder, files)
     if result is not None:
-        await download.confirm(result, keeps_checkpoints=False)
+        await download.confirm(keeps_checkpoints=False)
     return CurrentFiles(
         sum(not entry.marks_empty_folder for entry in files),
         sum(entry.size for entry in files),

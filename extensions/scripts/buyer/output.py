@@ -11,7 +11,6 @@ from ....protocol.limits.shared import REQUEST_TIMEOUT_S
 from ....protocol.messages.scripts import (
     FilePiece,
     FilePieceRequest,
-    FilesReceived,
     Listing,
     ListingRequest,
     OutputRequest,
@@ -22,7 +21,7 @@ from ....protocol.messages.scripts import (
 from ....protocol.scripts import Manifest, ScriptResult, read_manifest, read_script_result
 from ....protocol.units import JobId, NodeId, base58
 from ....scheduler.data.service import DataService
-from ....scheduler.wire.protocols import SCRIPT_FILE, SCRIPT_LISTING, SCRIPT_OUTPUT, SCRIPT_RECEIVED, SCRIPT_SNAPSHOT
+from ....scheduler.wire.protocols import SCRIPT_FILE, SCRIPT_LISTING, SCRIPT_OUTPUT, SCRIPT_SNAPSHOT
 from ....scheduler.wire.wire import Wire
 
 FILE_TIMEOUT_S = 120.0  # for a worker to list a folder of many files, or to hash a large one
@@ -82,11 +81,3 @@ async def ask_file_piece(
     """Return a piece of a listed file. Raises TransientError or RemoteError."""
     request = FilePieceRequest(job, path, offset, wants_digest)
     return (await wire.ask(worker, SCRIPT_FILE, request, FilePiece, within_s=FILE_TIMEOUT_S)).message
-
-
-async def release_files(
-    wire: Wire, worker: NodeId, job: JobId, *, keeps_checkpoints: bool = False, keeps_folder: bool = False
-) -> None:
-    """Tell the worker that it need not keep a script's files any longer. Raises CyxError."""
-    message = FilesReceived(job, keeps_checkpoints, keeps_folder)
-    await wire.deliver(worker, SCRIPT_RECEIVED, wire.seal(message))

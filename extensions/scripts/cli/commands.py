@@ -14,9 +14,8 @@ class ScriptCommands(CommandExtension):
 
             command.add_command(submit_script)
         if name == "job" and isinstance(command, click.Group):
-            from .discard import discard
             from .logs import logs
             from .sync import sync
 
-            for subcommand in (logs, sync, discard):
+            for subcommand in (logs, sync):
                 command.add_command(subcommand)

@@ -1,11 +1,10 @@
-"""What `job result` and `job checkpoint` do for a script job, and how they and `job logs` reach its worker."""
+"""What `job result` and `job checkpoint` do for a script job."""
 
 from __future__ import annotations
 
 import json
 import sys
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
@@ -14,34 +13,17 @@ import click
 import trio
 
 from ....cli.job.accounts import account_for, show_session, wait_for_chain
+from ....cli.job.wire import open_wire
 from ....cli.options.display import current_display
 from ....client.account import Account
 from ....client.profile import Profile
 from ....client.seeds import SeedSources
 from ....common.text import plain, size_text
-from ....protocol.errors import ChainUnreachable, LocalError, RpcRefused
+from ....protocol.errors import LocalError
 
 if TYPE_CHECKING:
     from ....client.requester.script_results import StoredScript
     from ....scheduler.buyer.log.job_log import JobLog
-    from ....scheduler.wire.wire import Wire
-
-
-@asynccontextmanager
-async def open_wire(account: Account) -> AsyncIterator[Wire]:
-    """Join the network, or while a group's chain is off, connect to its members without it."""
-    from ....client.network.outage import joined_policy, open_without_chain
-    from ....client.requester.session import open_session
-
-    profile = account.profile
-    async with AsyncExitStack() as stack:
-        try:
-            wire = (await stack.enter_async_context(open_session(account))).service.party.wire
-        except ChainUnreachable as error:
-            if isinstance(error, RpcRefused) or not joined_policy(profile.home, profile.rpc).is_group:
-                raise
-            wire = (await stack.enter_async_context(open_without_chain(profile.home))).wire
-        yield wire
 
 
 def script_result(

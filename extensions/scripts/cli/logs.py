@@ -10,6 +10,7 @@ import click
 import trio
 
 from ....cli.job.accounts import account_for
+from ....cli.job.wire import open_wire
 from ....cli.options.seeding import IN_HOME, seed_options
 from ....cli.options.settings import profile_options
 from ....client.limits import ID_SHOWN
@@ -18,7 +19,6 @@ from ....client.seeds import SeedSources
 from ....common.screen import print_notes
 from ....common.text import plain
 from ....protocol.errors import LocalError
-from .files import open_wire
 
 if TYPE_CHECKING:
     from ....client.requester.job_index import JobIndex

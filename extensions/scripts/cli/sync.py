@@ -9,6 +9,7 @@ import click
 import trio
 
 from ....cli.job.accounts import account_for
+from ....cli.job.wire import open_wire
 from ....cli.options.seeding import IN_HOME, seed_options
 from ....cli.options.settings import profile_options
 from ....client.limits import SYNC_POLL_S
@@ -19,7 +20,6 @@ from ....common.screen import print_notes
 from ....common.text import plain, size_text
 from ....protocol.errors import LocalError, TransientError
 from ....protocol.limits.scripts import SYNCED_FILES_MAX
-from .files import open_wire
 
 if TYPE_CHECKING:
     from ..buyer.sync import FolderSync

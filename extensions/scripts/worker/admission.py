@@ -65,7 +65,6 @@ class ScriptAdmission:
             raise Unfit(Reason.ORDER, str(error)) from None
         script = StoredScript(
             voucher=self._credentials.voucher,
-            confirms_delivery=details is not None,
             earlier_result=earlier_cids[0] if earlier_cids else "",
         )
         records.open(job, buyer, records.chain.party.me, script=script, blobs=earlier_cids)

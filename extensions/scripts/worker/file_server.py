@@ -1,4 +1,4 @@
-"""Serves chosen files of a script piece by piece, for `job sync`, and takes the buyer's word that it has the result."""
+"""Serves chosen files of a script piece by piece, for `job sync`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ from ....protocol.limits import scripts as limits
 from ....protocol.messages.scripts import (
     FilePiece,
     FilePieceRequest,
-    FilesReceived,
     ListedFile,
     Listing,
     ListingRequest,
@@ -24,9 +23,9 @@ from ....protocol.scripts import FileEntry, is_selected, path_regex, read_script
 from ....protocol.units import JobId
 from ....scheduler.contract.records import ContractStore
 from ....scheduler.wire.party import Party
-from ....scheduler.wire.protocols import SCRIPT_FILE, SCRIPT_LISTING, SCRIPT_RECEIVED
+from ....scheduler.wire.protocols import SCRIPT_FILE, SCRIPT_LISTING
 from ..ports import ScriptSandbox
-from .delivery import Delivery
+from .kept_folders import KeptFolders
 from .output import record_for
 
 ReadRange = Callable[[int, int], Awaitable[bytes | None]]
@@ -40,27 +39,18 @@ class FileServer:
     party: Party
     records: ContractStore
     sandbox: ScriptSandbox
-    delivery: Delivery
+    folders: KeptFolders
     _listing_lock: trio.Lock = field(default_factory=trio.Lock)  # Each listing starts a process.
 
     def start(self) -> None:
         wire = self.party.wire
-        wire.serve(SCRIPT_RECEIVED, FilesReceived, self._handle_received)
         wire.serve(SCRIPT_LISTING, ListingRequest, self._serve_listing)
         wire.serve(SCRIPT_FILE, FilePieceRequest, self._serve_piece)
-
-    async def _handle_received(self, signed: Signed[FilesReceived]) -> None:
-        if not record_for(self.records, signed).script_result:
-            raise Refusal("the script has not ended, or has never run", peer=signed.sender)
-        message = signed.message
-        await self.delivery.confirm(
-            JobId(message.job), keeps_checkpoints=message.keeps_checkpoints, keeps_folder=message.keeps_folder
-        )
 
     async def _result_files(self, job: JobId) -> tuple[FileEntry, ...] | None:
         """Return the files of a job's result, or None as long as its folder has them."""
         record = self.records.get(job)
-        if record is None or not record.script_result or self.delivery.needs_folder(job):
+        if record is None or not record.script_result or self.folders.is_needed(job):
             return None
         if (encoded := await self.records.data_for(record).blobs.read(record.script_result)) is None:
             raise Refusal(_GONE)
@@ -69,7 +59,7 @@ class FileServer:
     async def _serve_listing(self, signed: Signed[ListingRequest]) -> Listing:
         job = JobId(signed.message.job)
         record = record_for(self.records, signed)
-        is_final = bool(record.script_result) or not self.delivery.needs_folder(job)  # before the list is taken
+        is_final = bool(record.script_result) or not self.folders.is_needed(job)  # before the list is taken
         try:
             async with self._listing_lock:
                 with trio.fail_after(limits.LISTING_MAX_S):

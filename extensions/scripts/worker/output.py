@@ -5,8 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 import trio
-from msgspec import UNSET
-from msgspec.structs import replace
 
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.envelope import codec
@@ -113,8 +111,6 @@ class OutputServer:
         until_ms = self.party.wire.clock.unix_ms() + round(1_000 * FETCHED_KEPT_S)
         try:
             files = await self.sandbox.snapshot(job, blobs, until_ms=until_ms)
-            if not record.confirms_delivery:
-                files = tuple(replace(entry, modified_ns=UNSET) for entry in files)
             collection.manifest = await blobs.put(codec.encode(Manifest(files=files)), until_ms=until_ms)
             self.records.snapshots[job] = frozenset((collection.manifest, *(entry.cid for entry in files)))
         except CyxError as error:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -30,8 +30,8 @@ from ....scheduler.wire.supervision import supervised
 from ....scheduler.worker.extension import KindContext
 from ..ports import ScriptConsent, ScriptSandbox
 from .admission import ScriptAdmission
-from .delivery import Delivery
 from .file_server import FileServer
+from .kept_folders import KeptFolders
 from .output import OutputServer
 from .session import ScriptSession
 
@@ -52,7 +52,7 @@ class ScriptService:
     context: KindContext
     party: Party = field(init=False)
     records: ContractStore = field(init=False)
-    delivery: Delivery = field(init=False)
+    folders: KeptFolders = field(init=False)
     _output: OutputServer = field(init=False)
     _open_jobs: dict[JobId, tuple[NodeId, StoredScript]] = field(default_factory=dict)
     _sessions: dict[JobId, ScriptSession] = field(default_factory=dict)
@@ -60,13 +60,14 @@ class ScriptService:
     def __post_init__(self) -> None:
         self.party = self.context.party
         self.records = self.context.records
-        self.delivery = Delivery(self.records, self.sandbox)
+        self.folders = KeptFolders(self.records, self.sandbox)
         self._output = OutputServer(self.party, self.records, self.sandbox)
 
     def start(self) -> None:
         """Begin to serve, and deal with the folders of the jobs that ended before a restart."""
+        self.records.kept.listeners.append(self.folders.discard)
         self._output.start()
-        FileServer(self.party, self.records, self.sandbox, self.delivery).start()
+        FileServer(self.party, self.records, self.sandbox, self.folders).start()
         for job in self.records.open_jobs():
             if (record := self.records.get(job)) is not None and record.script is not None:
                 self.watch(job, NodeId(record.requester), record.script)
@@ -81,7 +82,7 @@ class ScriptService:
         """
         consent = self.consent
         if not self.party.policy.runs_scripts:
-            return Decline(Reason.CONSENT, "scripts run only on a network with a closed member list")
+            return Decline(Reason.CONSENT, "scripts run only on a network with a member list")
         if announce.min_jury:
             return Decline(Reason.CONSENT, "no juror can verify a script")
         if refusal := consent.why_refused(buyer):
@@ -92,17 +93,11 @@ class ScriptService:
             limit = duration_text(consent.time_limit_s)
             return Decline(Reason.SCRIPT_TIME_LIMIT, f"its owner limits a script to {limit}")
         needed_mb = disk_mb(announce.kind, announce.data_mb, 0, announce.units)
-        shortage = self.delivery.why_no_room(MICRO * needed_mb, MICRO * announce.data_mb)
+        shortage = self.folders.why_no_room(MICRO * needed_mb, MICRO * announce.data_mb)
         return Decline(Reason.UNFETCHED_RESULTS, shortage) if shortage else None
 
     def admission(self, award: AwardAudit) -> ScriptAdmission:
         return ScriptAdmission(award, self.consent, self.sandbox, self.context, self.watch)
-
-    def undelivered_jobs(self) -> Sequence[JobId]:
-        return self.delivery.jobs()
-
-    def release(self, job: JobId) -> None:
-        self.delivery.release(job)
 
     def watch(self, job: JobId, buyer: NodeId, script: StoredScript) -> None:
         """Keep an open job under the owner's consent until it ends."""
@@ -127,7 +122,7 @@ class ScriptService:
         for delay_s in backoff(SHORTAGE_BACKOFF_S):
             try:
                 await self._collect_unclaimed(job)
-                return self.delivery.discard_folder(job)
+                return self.folders.discard(job)
             except DiskFull:
                 await trio.sleep(delay_s)
 
@@ -159,7 +154,7 @@ class ScriptService:
             self.consent,
             self.sandbox,
             self.records,
-            self.delivery,
+            self.folders,
             partial(self.context.stop_request, job),
             partial(self.context.make_room, names),
             partial(self._output.announce_end, job),

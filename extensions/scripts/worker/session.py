@@ -5,7 +5,7 @@
       └──────────┘ a pause or a crash, if the order has `restart`
 
 A session continues from wherever the contract's record stands. So a script that has ended never runs twice, even if
-the node crashes, or its disk is full, while the files are collected. `delivery.py` keeps them afterwards.
+the node crashes, or its disk is full, while the files are collected. `KeptResults` keeps them afterwards.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ from ....scheduler.wire.supervision import plain_nursery
 from ....scheduler.worker.extension import RESTART_FIX, StopRequest
 from ....scheduler.worker.training.faults import when_disk_has_room
 from ..ports import CollectedFiles, ScriptConsent, ScriptLaunch, ScriptSandbox
-from .delivery import Delivery
 from .inputs import read_earlier_result, read_upload
+from .kept_folders import KeptFolders
 
 TERMINATED = 128 + 15  # the exit code after SIGTERM
 CRASH = "the node has crashed or was switched off"
@@ -65,7 +65,7 @@ class ScriptSession:
     consent: ScriptConsent
     sandbox: ScriptSandbox
     records: ContractStore
-    delivery: Delivery
+    folders: KeptFolders
     stop_request: Callable[[], StopRequest]
     make_room: Callable[[], Awaitable[None]]  # Unloads the language models from the job's slots.
     on_result: Callable[[], None]
@@ -116,7 +116,7 @@ class ScriptSession:
     async def _run(self, emit: Callable[[BatchDone], Awaitable[None]]) -> None:
         """Start the script once, and store how it has ended."""
         sandbox = self.sandbox
-        if not self._stored.starts and (obstacle := self.delivery.why_no_room()):
+        if not self._stored.starts and (obstacle := self.folders.why_no_room()):
             raise DiskFull(obstacle)
         with trio.CancelScope() as preparation:
             async with plain_nursery() as nursery:
@@ -214,7 +214,7 @@ class ScriptSession:
         if not self._stored.result:
             await self._collect()
             self.on_result()
-        self.delivery.discard_folder(self.job)
+        self.folders.discard(self.job)
         if (encoded := await self._blobs.read(self._stored.result)) is None:
             raise RemoteError("the script's result is no longer on this node's disk")
         return encoded
@@ -228,19 +228,18 @@ class ScriptSession:
         log_bytes = self.sandbox.log_bytes(self.job)
         result = ScriptResult(
             exit=_exit_with(stored.exit, collected.lacking),
-            files=tuple(replace(entry, modified_ns=UNSET) for entry in collected.files),
+            files=collected.files,
             log=await blobs.put_result(self._log_pieces(log_bytes), until_ms=until_ms),
             log_bytes=log_bytes,
             seconds=self._charged(stored.seconds),
             restarts=stored.starts - 1,
+            left_out=collected.left_out,
+            archive=collected.archive or UNSET,
+            links=collected.links or UNSET,
         )
-        if stored.confirms_delivery:
-            extras = {"archive": collected.archive or UNSET, "links": collected.links or UNSET}
-            result = replace(result, files=collected.files, left_out=collected.left_out, **extras)
         cid = await blobs.put_result([codec.encode(result)], until_ms=until_ms)
         record = self.records.of(self.job)
-        if stored.confirms_delivery:
-            self.delivery.hold(self.job, record, (cid, *result.blobs))
+        self.records.kept.keep(self.job, record, (cid, *result.blobs))
         parties = NodeId(record.requester), NodeId(record.worker)
         script = replace(stored, result=cid, keeps_folder=bool(collected.lacking))
         self.records.open(self.job, *parties, saved=(cid, *result.blobs), script=script)

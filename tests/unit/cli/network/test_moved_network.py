@@ -15,6 +15,7 @@ from cyxnode.client.account import find_account
 from cyxnode.client.network.address_record import NetworkAddresses, sign_record
 from cyxnode.client.network.following import ADDRESSES_PROTOCOL, RecordExchange
 from cyxnode.client.network.joining import join_network
+from cyxnode.client.network.member_file import MEMBERS_FILE
 from cyxnode.client.network.roster import KnownMember, remember
 from cyxnode.client.world import SystemClock, SystemRandomness
 from cyxnode.ledger.client import locators, routes
@@ -24,6 +25,7 @@ from cyxnode.ledger.local_chain import serve_chain
 from cyxnode.p2p.peer_id import peer_id_text
 from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.errors import ChainUnreachable
+from cyxnode.protocol.members.member_list import Home, MemberList, sign_list
 from cyxnode.protocol.units import base58, parse_id
 from cyxnode.scheduler.peers.known import KnownPeers
 from support.harness.patience import HANG_S
@@ -75,6 +77,8 @@ def outdated(network, home, tmp_path, monkeypatch):
     monkeypatch.setattr(routes, "_moved", {})
     monkeypatch.setattr(locators, "_locators", {})
     join_network(home, write_invite(tmp_path / "a.invite", network.invite, **network.former), verify=False)
+    members = MemberList(closed=True, homes=(Home(name="member", key=MEMBER.node_id),))
+    (home / MEMBERS_FILE).write_bytes(sign_list(members, network.genesis, AUTHORITY).raw)
     network.asked.clear()
     return home
 

@@ -120,7 +120,7 @@ def test_down_returns_the_unlocked_funds(up, command, url, home):
 
     up()
     on_chain(url, home, stake_and_crash)
-    output = command("down").out
+    output = command("--prices", "down").out
     assert "200 CYX can be withdrawn now" in output and "100 CYX of juror registrations unlock in 3 days" in output
     stake = json.loads(command("down", "--unstake", "--json").out)["stake"]
     assert (stake["withdrawn_micro_cyx"], stake["stake_micro_cyx"]) == (200_000_000, 100_000_000)

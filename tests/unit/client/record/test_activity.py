@@ -80,11 +80,9 @@ def test_an_old_report_is_not_shown_as_current():
     assert job_activity(job_log, EVENING_MS + DAY_MS, running=True).detail == "second, start time unknown"
 
 
-def test_short_completions_are_ready_and_no_past_date_is_promised():
+def test_short_completions_are_ready():
     contract = replace(CONTRACT, paid_units=5, closed=True)
-    activity = contract_activity(contract, "infer", EVENING_MS, EVENING_MS)
-    assert str(activity) == "ready, kept at least until 21:00 on Fri 22 Jan"
-    assert "until" not in contract_activity(contract, "infer", EVENING_MS, EVENING_MS + 8 * DAY_MS).detail
+    assert str(contract_activity(contract, "infer")) == "ready, kept by its worker until you fetch it"
 
 
 def test_the_time_in_the_queue_does_not_count_as_work():

@@ -61,7 +61,7 @@ async def test_every_view_follows_detached_jobs_through_the_queue(autojump_clock
         async with aclosing(follow_blockers(ben.service.party.wire, stored_contract(last_job))) as stages:
             assert (await anext(stages)).delay.position == 2
         row = JobRow(job_id=last_job.name, role="bought", status="detached")
-        assert with_activity(row, None, queue.providers, queue.at_ms).activity.position == 2
+        assert with_activity(row, None, queue.providers).activity.position == 2
         guest = VisibleJobs(ada, SimpleNamespace(jobs=lambda key: [last_job.name]), SimpleNamespace(sees_all=False))
         guest_jobs = (await show_queue(guest)).providers[0].jobs
         assert [job.job_id + job.member + job.name for job in guest_jobs[:2]] == ["", ""]

@@ -82,7 +82,13 @@ def test_flags_replace_the_terms_of_a_job_file(tmp_path):
     order = read_packed(tmp_path / "packed")
     assert order.size.memory_mb == 3_000
     assert order.terms == JobTerms(
-        max_cost=2_500_000, region="eu", worth_micro_per_s=500_000, device="cpu", patience=2, min_jurors=2
+        max_cost=2_500_000,
+        region="eu",
+        worth_micro_per_s=500_000,
+        device="cpu",
+        patience=2,
+        min_jurors=2,
+        min_memory_mb=3_000,
     )
 
 

@@ -13,10 +13,10 @@ from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.protocol.contract.instructions import Claim, Close, Start
 from cyxnode.protocol.contract.statements import award_message, job_id
 from cyxnode.protocol.envelope.identity import KeyPair
+from cyxnode.protocol.limits.deal import UNFETCHED_KEPT_MS
 from cyxnode.scheduler.buyer.bookkeeper import Bookkeeper, abandoned_from
 from cyxnode.scheduler.buyer.log.job_log import read_job_log
 from cyxnode.scheduler.contract.events import Named, Reached
-from cyxnode.scheduler.contract.retention import UNFETCHED_KEPT_MS
 from cyxnode.simulation.world.clock import VirtualClock
 from support.market.chronicles import BOUND, PLACED, TERMS, tell, write
 

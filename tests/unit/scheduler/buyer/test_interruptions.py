@@ -10,6 +10,7 @@ from msgspec.structs import replace as altered
 
 from cyxnode.executor.inprocess.hash_chain import states
 from cyxnode.protocol.evidence.receipt import verify_receipt
+from cyxnode.protocol.limits.deal import UNFETCHED_KEPT_MS
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
@@ -19,7 +20,6 @@ from cyxnode.scheduler.buyer.log.phases import JobPhase
 from cyxnode.scheduler.buyer.purchase.awake import AwakeClock
 from cyxnode.scheduler.buyer.purchase.checkpoints import ResultUnavailable
 from cyxnode.scheduler.contract.records import PREFIX
-from cyxnode.scheduler.contract.retention import UNFETCHED_KEPT_MS
 from cyxnode.simulation.workloads import CPU_WORKLOADS, workload_request
 from cyxnode.simulation.world.clock import VirtualClock
 from support.market.laptop_world import MACHINE, PRICE_PER_STEP, open_laptop

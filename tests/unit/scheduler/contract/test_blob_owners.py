@@ -7,7 +7,6 @@ import trio
 from msgspec.structs import replace
 
 from cyxnode.executor.inprocess.simulated import SimulatedCompute
-from cyxnode.p2p.store.store import BlobStore
 from cyxnode.protocol import stored
 from cyxnode.protocol.contract.instructions import Close, Release
 from cyxnode.protocol.envelope.cid import cid_of
@@ -18,48 +17,13 @@ from cyxnode.protocol.ports.hub import HubFailed
 from cyxnode.scheduler.contract.retention import RECORDS
 from cyxnode.scheduler.data.service import gather_order
 from cyxnode.scheduler.data.source import NotFetched
-from support.market.deal_world import DISK_BYTES, VirtualClock, is_seated, open_deals, sample_order
-
-ROWS = b"private rows"
-HOUR_MS = 3_600_000
-DAY_MS = 24 * HOUR_MS
-
-
-@pytest.fixture
-def skip_ms(monkeypatch):
-    """Return a function that sets the clocks of all machines forward."""
-
-    def skip(duration_ms):
-        unix_ms = VirtualClock.unix_ms
-        monkeypatch.setattr(VirtualClock, "unix_ms", lambda clock: unix_ms(clock) + duration_ms)
-
-    return skip
-
-
-async def finished_deal(world, *, follow=False):
-    deal = await world.start(sample_order(train=ROWS), follow=follow)
-    await deal.closed()
-    await trio.sleep(5)
-    return deal
+from support.market.deal_world import is_seated, open_deals, sample_order
+from support.market.stored_blobs import DAY_MS, HOUR_MS, ROWS, finished_deal, holds, reboot
 
 
 def order_naming(**cids):
     order = sample_order(seed=9)
     return Order(encode_order(replace(decode_order(order.encoded), **cids)), order.blobs)
-
-
-def holds(machine, content):
-    machine.store.room()  # A running node calls this for each of its heartbeats.
-    return any(name.startswith(cid_of(content)) for name in machine.store._storage.lengths())
-
-
-async def reboot(world, name):
-    machine = world[name]
-    world.kill(name)
-    machine.store = BlobStore(machine.store._storage, DISK_BYTES, VirtualClock())
-    await world.restart(name)
-    machine.store.room()
-    await trio.sleep(1)
 
 
 @pytest.mark.slow
@@ -169,13 +133,3 @@ async def test_a_fetched_result_is_deleted_after_a_week(autojump_clock, skip_ms)
             for name in holders:
                 await reboot(world, name)
                 assert holds(world[name], weights) == is_kept
-
-
-async def test_an_unfetched_result_gives_up_its_space_only_after_a_week(autojump_clock, skip_ms):
-    async with open_deals() as world:
-        await finished_deal(world)
-        empty_room = (await world.add("newcomer")).store.room()
-        skip_ms(6 * DAY_MS)
-        assert world["worker"].store.room() < empty_room
-        skip_ms(2 * DAY_MS)
-        assert world["worker"].store.room() == empty_room

@@ -229,5 +229,5 @@ def test_the_summary_explains_a_clean_exit_after_a_stop(tmp_path, cause, code, i
 @pytest.mark.parametrize(("seconds", "text"), [(60, "ran until its time limit"), (7, "ended after 7 s")])
 def test_a_ready_script_says_how_long_it_has_run(seconds, text):
     contract = SimpleNamespace(paid_units=seconds, terms=SimpleNamespace(units=60))
-    activity = contract_activity(contract, "script", 0, 0)
+    activity = contract_activity(contract, "script")
     assert activity.state == JobState.READY and text in activity.detail

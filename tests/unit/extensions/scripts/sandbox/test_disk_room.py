@@ -13,7 +13,6 @@ from cyxnode.extensions.scripts.sandbox.storage import Storage
 from cyxnode.p2p.store.inventory import SPACE_COUNTED_BLOBS_MAX, BlobInventory
 from cyxnode.p2p.store.store import memory_store
 from cyxnode.protocol.errors import DiskFull
-from cyxnode.protocol.limits.data import INDEFINITELY_MS
 from support.processes.script_sandbox import FOREVER_MS, HOME, ScriptNode, needs_bubblewrap
 
 pytestmark = [needs_bubblewrap, pytest.mark.slow]
@@ -72,7 +71,7 @@ async def test_a_trainings_unfetched_result_outlasts_an_idle_cache_and_an_upload
     await node.output(writing(5, "/cache/model"))
     cache = node.folder / "caches" / HOME.hex()
     result = await node.blobs.put(os.urandom(5 * MB), until_ms=0)  # Its week is over.
-    node.blobs.spare(result, INDEFINITELY_MS)
+    node.blobs.pin(b"kept", [result])
 
     def free_bytes(_: Storage) -> int:
         return 11 * MB - (node.blobs.size(result) or 0) - 5 * MB * cache.exists()

@@ -4,9 +4,8 @@ import os
 
 import pytest
 import trio
-from msgspec import UNSET
 
-from cyxnode.extensions.scripts.buyer.output import fetch_script_result, release_files
+from cyxnode.extensions.scripts.buyer.output import fetch_script_result
 from cyxnode.node.owner.eviction import evict_by_prefix
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import ExecutionFailed, Refusal
@@ -14,6 +13,7 @@ from cyxnode.protocol.messages.scripts import FilesReceived
 from cyxnode.protocol.scripts import Continuation, ScriptExit, UploadDetails, read_script_result
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.log.phases import Outcome
+from cyxnode.scheduler.buyer.result_release import release_result
 from cyxnode.scheduler.wire.protocols import SCRIPT_RECEIVED
 from support.market.group_world import until
 from support.market.node_world import MACHINE
@@ -57,7 +57,7 @@ async def run_script(group, request):
 
 async def release(group, job, **options):
     async with group.command() as (service, _):
-        await release_files(service.party.wire, job.worker.node_id, job.id, **options)
+        await release_result(service.party.wire, job.worker.node_id, job.id, **options)
 
 
 async def disturb(group, peer, job, event):
@@ -161,17 +161,6 @@ async def test_a_full_node_starts_no_script_until_a_result_goes(autojump_clock, 
         else:
             assert evict_by_prefix(peer.node, base58(first_job.id)[:10]).has_ended
         assert read_script_result((await queued_job.result()).result).exit.has_succeeded
-
-
-async def test_a_buyer_of_release_0_7_0_gets_no_new_field_and_keeps_its_files_while_there_is_room(autojump_clock):
-    async with open_script_group() as (group, peer):
-        job = await group.detach(sleeping_script(5))
-        result = read_script_result((await job.result()).result)
-        assert result.left_out is UNSET and result.files[0].modified_ns is UNSET
-        await let_days_pass(group, peer, 30)
-        assert is_stored(peer, group, OUTPUT) and peer.node.records.get(job.id) is not None
-        evict_all_that_may_go(peer)
-        assert not is_stored(peer, group, OUTPUT)
 
 
 async def test_a_result_that_lacks_files_is_no_success_and_its_folder_stays(autojump_clock):
