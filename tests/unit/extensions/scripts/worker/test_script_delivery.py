@@ -204,7 +204,7 @@ async def test_only_the_buyers_home_can_give_up_a_result(autojump_clock):
     async with open_script_group(MACHINE, MACHINE) as (group, *peers):
         job = await run_script(group, sleeping_script(5, details=DETAILS))
         wire = next(peer.node for peer in peers if peer is not job.worker).party.wire
-        with pytest.raises(Refusal, match="no such script job of yours"):
+        with pytest.raises(Refusal, match="no such job of yours"):
             await wire.deliver(job.worker.node_id, SCRIPT_RECEIVED, wire.seal(FilesReceived(job.id)))
 
 
