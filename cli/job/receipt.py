@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,8 @@ from ...client.config import load_config
 from ...client.profile import DEFAULT_RPC
 from ...common.text import plain
 from ...protocol.causes import shortened
-from ...protocol.errors import LocalError, file_errors
+from ...protocol.errors import CyxError, LocalError, file_errors
+from ...protocol.evidence.bill import receipt_bill
 from ...protocol.evidence.receipt import (
     RECEIPT_MAX_BYTES,
     is_version_1,
@@ -89,11 +91,16 @@ def verify(
     assessment = assess(document, on_chain=rpc is not None, failures=failures)
     verification = assessment.verification
     not_checked = [*result_check.not_checked, *assessment.not_checked]
+    bill = receipt_bill(document)
     if as_json:
         fields = {"valid": True, "checked": checks, **asdict(assessment), "not_checked": not_checked}
+        if bill is not None:
+            fields |= {"work_micro_cyx": bill.split.work, "verification_micro_cyx": bill.split.verification}
+            fields["minimum_claims"] = bill.minimum_claims
         click.echo(json.dumps(fields | {"on_chain": rpc is not None, "result_checked": bool(result_check.checked)}))
         return
     lines = [f"ok  {line}" for line in checks]
+    lines += [f"paid for  {bill}"] if bill is not None and str(bill) else []
     lines += [f"failed claim  {_failure_text(failure)}" for failure in verification.failed_claims]
     lines += [f"not checked  {line}" for line in not_checked]
     is_script = "precision" in document and document["precision"] is None
@@ -150,6 +157,10 @@ def _receipt_lines(fields: dict[str, Any]) -> Iterator[str]:
         yield f"{name:16} {fields[name]}"
     yield f"{'precision':16} {fields.get('precision', 'float32')}"
     yield f"{'price':16} {format_cyx(int(fields['price_micro_cyx']))} CYX"
+    with suppress(CyxError):  # Evidence that does not hold gives no split, and `verify` says why.
+        verify_receipt(fields)
+        if (bill := receipt_bill(fields)) is not None and str(bill):
+            yield f"{'paid for':16} {bill}"
     for name in ("paid", "result", "metrics", "transactions", "timeline_ms"):
         yield from (f"{name + '.' + key:32} {value}" for key, value in fields[name].items())
     yield f"{'verified_by':16} {', '.join(fields['verified_by'])}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from ...common.text import duration_text, plain_name
+from ...protocol.contract.money import split_price
 from ...protocol.errors import LocalError, with_fix
 from ...protocol.job_kinds import traits
 from ...protocol.messages.presence import Capability
@@ -24,10 +25,10 @@ NO_PROVIDER = with_fix("no provider is online", _NO_PROVIDER_FIX)
 class Estimate:
     """The range of prices and times over the live nodes that fit a job. Without such a node, `reason` says why."""
 
-    price_low_micro_cyx: int = 0  # prices exclude jurors' fees
+    price_low_micro_cyx: int = 0  # prices are for the work
     price_high_micro_cyx: int = 0
-    fees_micro_cyx: int = 0  # the most that jurors' fees add to one of these prices
-    cost_low_micro_cyx: int = 0  # costs include jurors' fees
+    fees_micro_cyx: int = 0  # the most that verification adds to one of these prices; it is always charged
+    cost_low_micro_cyx: int = 0  # costs are for work and verification
     cost_high_micro_cyx: int = 0
     budget_micro_cyx: int = 0  # the job's budget, or the default budget
     starts_in_s: int | None = None  # time until the job's turn at the first suitable node; durations exclude it
@@ -42,6 +43,7 @@ class Estimate:
     fix: str = ""  # what to do about `reason`
     needs_consent: bool = False  # only a bid shows whether a node's owner allows the buyer's scripts
     is_start_unknown: bool = False  # the job waits for others whose end nobody knows, such as scripts
+    fees_low_micro_cyx: int = 0  # the least that verification adds; a higher price already covers more of it
 
     def __str__(self) -> str:
         if self.reason:
@@ -63,10 +65,15 @@ class Estimate:
         return text if self.shows_prices else f"{text}; verified"
 
     def _price_text(self) -> str:
-        low, high, fees = map(format_cyx, (self.price_low_micro_cyx, self.price_high_micro_cyx, self.fees_micro_cyx))
-        prices = low if low == high else f"{low} to {high}"
+        prices = _range_text(self.price_low_micro_cyx, self.price_high_micro_cyx)
         text = f"live prices{f' of all {self.jobs} jobs' * (self.jobs > 1)}: {prices} CYX"
-        return text if self.not_verified else f"{text}, and up to {fees} for jurors"
+        if not self.fees_micro_cyx:
+            return text
+        return f"{text} for work, plus {_range_text(self.fees_low_micro_cyx, self.fees_micro_cyx)} for verification"
+
+
+def _range_text(low: int, high: int) -> str:
+    return " to ".join(dict.fromkeys(map(format_cyx, (low, high))))
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,10 +117,11 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
         return Estimate(reason=str(refusal), fix=refusal.fix)
     prices = [request.price_at(offer) for offer in offers]
     costs = [request.cost_at(offer) for offer in offers]
-    fees = max(cost - price for price, cost in zip(prices, costs, strict=True))
+    fees = [split_price(cost, price).verification for price, cost in zip(prices, costs, strict=True)]
     budget = within_limits(service.quoted(request)).job_budget
-    estimate = Estimate(min(prices), max(prices), fees, min(costs), max(costs), budget, service.starts_in_s(request))
-    estimate = replace(estimate, is_start_unknown=estimate.starts_in_s is None)
+    starts_in_s = service.starts_in_s(request)
+    estimate = Estimate(min(prices), max(prices), max(fees), min(costs), max(costs), budget, starts_in_s)
+    estimate = replace(estimate, fees_low_micro_cyx=min(fees), is_start_unknown=starts_in_s is None)
     display = Display(service.party.wire.policy).for_terms(request.terms)
     if display.policy.is_group:
         providers = {

@@ -4,12 +4,37 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from ..job_kinds import traits
-from ..units import MicroCyx, NodeId
+from ..units import MicroCyx, NodeId, format_cyx
 from .accounts import Config, Contract, Terms, Waits
 from .draw import SIGNERS_MAX
+
+
+@dataclass(frozen=True, slots=True)
+class PriceSplit:
+    """What a buyer pays, split as every quote, bill and receipt shows it. The two parts add up to the cost."""
+
+    work: int = 0
+    verification: int = 0
+
+    def __add__(self, other: PriceSplit) -> PriceSplit:
+        return PriceSplit(self.work + other.work, self.verification + other.verification)
+
+    def __str__(self) -> str:
+        parts = {"work": self.work, "verification": self.verification}
+        return ", ".join(f"{name} {format_cyx(amount)}" for name, amount in parts.items() if amount)
+
+
+def split_price(cost: int, bid: int, paid_units: int = 1, units: int = 1) -> PriceSplit:
+    """Split the `cost` of `paid_units`. Work is their share of the `bid` for all `units`, and verification is the rest.
+
+    The split ignores who gets the money. A price covers four jurors for each claim, and the worker keeps the fees of
+    those who do not sign.
+    """
+    work = min(cost, bid * paid_units // units)
+    return PriceSplit(work, cost - work)
 
 
 def earned(terms: Terms, units: int) -> MicroCyx:

@@ -14,6 +14,7 @@ from ...protocol.contract.accounts import Contract
 from ...protocol.contract.draw import SIGNERS_MAX
 from ...protocol.envelope.identity import KeyPair, verify
 from ...protocol.errors import CyxError, LocalError, RemoteError
+from ...protocol.evidence.bill import has_minimum_claim
 from ...protocol.evidence.frozen import receipt5, receipt6
 from ...protocol.evidence.frozen.protocol1 import Answered, AuditedAward
 from ...protocol.evidence.frozen.receipt2 import Evidence, Network, Settled
@@ -29,7 +30,7 @@ from ...protocol.units import Buffer, JobId, NodeId
 from ..contract.events import PAYMENT, Sent
 from ..contract.instalments import read_claim
 from ..legacy.receipts import encode_former_stage, former_receipt, prove_former_stage
-from .log.costs import JurorFees, write_juror_fees
+from .log.costs import JurorFees, write_claims
 from .log.job_log import JobLog
 from .plan import read_stages, write_stage
 from .purchase.saved_states import PaidClaims
@@ -123,7 +124,8 @@ class ReceiptLog:
             approvals = sum(len(claim.approvals) for claim in claims)
             fees = JurorFees(approvals * audited.terms.fee, paid_units, claims[-1].number)
             with suppress(LocalError):  # A full disk leaves the fees unknown, but must not withhold the result.
-                write_juror_fees(self.recorder.journal, job_log.number, audited.job, fees)
+                is_minimum = has_minimum_claim(settled)
+                write_claims(self.recorder.journal, job_log.number, audited.job, fees, has_minimum_claim=is_minimum)
             job_log.read_costs()
             return ProvenStage(settled, work.order)
         except RemoteError as error:

@@ -27,7 +27,7 @@ def check_max_cost(max_cost: int, cheapest: int, needed: int) -> None:
     if 0 < max_cost < needed:
         raise LocalError(
             f"{format_cyx(max_cost)} CYX is too little: the job costs at least {format_cyx(needed)} CYX, which is "
-            f"{format_cyx(cheapest)} for the lowest price and {format_cyx(needed - cheapest)} for jurors' fees",
+            f"{format_cyx(cheapest)} for work at the lowest price and {format_cyx(needed - cheapest)} for verification",
             field="max_cost",
             fix=f"allow at least {format_cyx(needed)} CYX, or submit a smaller job",
         ).caused_by(CauseCode.SPENDING_LIMIT)

@@ -10,10 +10,11 @@ from dataclasses import dataclass, fields, replace
 from typing import Any
 
 from ....protocol.contract.draw import SIGNERS_MAX
-from ....protocol.contract.money import earned
+from ....protocol.contract.money import PriceSplit, earned
+from ....protocol.evidence.bill import Bill
 from ....protocol.units import base58, format_cyx, format_sol
 from .costs import ContractRecord
-from .settlement import work_paid
+from .settlement import paid_split
 
 FORMER_FEES_LOCKED = 5
 """The number of juror fees that a contract locked on top of its price before release 0.4.0."""
@@ -39,13 +40,14 @@ class ContractMoney:
 class Money:
     """The cost of a job to its buyer.
 
-    An unknown amount is None, never 0. `cost` is the amount spent for good, and equals `prices + juror_fees +
-    bonds_lost`. `locked` is held in open contracts, and will be paid or refunded. The final cost will be between
-    `at_least` and `at_most`. `lamports` is the SOL spent on transactions.
+    An unknown amount is None, never 0. `cost` is the amount spent for good, and equals `work + verification +
+    bonds_lost`: see `split_price`. `locked` is held in open contracts, and will be paid or refunded. The final cost
+    will be between `at_least` and `at_most`. `lamports` is the SOL spent on transactions.
 
-    `juror_fees` is what jurors got, and `prices` is what workers and the treasury got. Both are unknown if several
-    claims were paid while the buyer was away, until it fetches the result. `bids` is the part of the cost that counts
-    against the job's `budget`.
+    `prices` and `juror_fees` split the same cost by recipient: workers and the treasury, and jurors. Both are unknown
+    if several claims were paid while the buyer was away, until it fetches the result. `bids` is the part of the cost
+    that counts against the job's `budget`, which is the work. `minimum_claims` counts the claims that billed more units
+    than were computed.
     """
 
     cost_micro_cyx: int | None = 0
@@ -59,11 +61,14 @@ class Money:
     lamports: int | None = 0
     contracts: tuple[ContractMoney, ...] = ()
     bids_micro_cyx: int | None = 0
+    work_micro_cyx: int | None = 0
+    verification_micro_cyx: int | None = 0
+    minimum_claims: int = 0
 
     @classmethod
     def of_sum(cls, cost: int, *contracts: ContractMoney) -> Money:
         """Return a Money whose total cost is known but whose breakdown is not."""
-        return cls(cost, None, None, None, None, 0, cost, cost, None, contracts, None)
+        return cls(cost, None, None, None, None, 0, cost, cost, None, contracts, None, None, None)
 
     def __add__(self, other: Money) -> Money:
         names = (spec.name for spec in fields(self) if spec.name != "contracts")
@@ -82,12 +87,9 @@ class Money:
     @property
     def parts_text(self) -> str:
         """The formatted breakdown of the cost, or an empty string if it is unknown."""
-        parts = {
-            "work": self.prices_micro_cyx,
-            "verification": self.juror_fees_micro_cyx,
-            "lost bonds": self.bonds_lost_micro_cyx,
-        }
-        return ", ".join(f"{name} {format_cyx(amount)}" for name, amount in parts.items() if amount)
+        bill = Bill(PriceSplit(self.work_micro_cyx or 0, self.verification_micro_cyx or 0), self.minimum_claims)
+        bonds = f"lost bonds {format_cyx(self.bonds_lost_micro_cyx)}" if self.bonds_lost_micro_cyx else ""
+        return ", ".join(filter(None, (str(bill), bonds)))
 
     def __str__(self) -> str:
         locked = f", and {format_cyx(self.locked_micro_cyx)} CYX still locked" if self.locked_micro_cyx else ""
@@ -122,7 +124,7 @@ class Money:
         return f"{format_sol(self.lamports)} SOL" if self.lamports else ""
 
 
-UNKNOWN = Money(None, None, None, None, None, 0, 0, None, None, (), None)
+UNKNOWN = Money(None, None, None, None, None, 0, 0, None, None, (), None, None, None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,9 +211,15 @@ def _bounds(record: ContractRecord) -> tuple[int, int]:
 
 
 def _money(record: ContractRecord) -> Money:
-    """Return a contract's cost by recipient. Its price covers four jurors, so fewer leave the worker more."""
+    """Return a contract's cost, split by purpose and by recipient. Fewer than four jurors leave the worker more."""
     money = _money_as_priced(record)
-    money = replace(money, bids_micro_cyx=money.prices_micro_cyx)
+    money = replace(
+        money,
+        bids_micro_cyx=money.prices_micro_cyx,
+        work_micro_cyx=money.prices_micro_cyx,
+        verification_micro_cyx=money.juror_fees_micro_cyx,
+        minimum_claims=int(record.has_minimum_claim),
+    )
     fees = record.juror_fees
     if fees is None or record.contract is None or money.cost_micro_cyx is None:
         return money
@@ -222,6 +230,7 @@ def _money(record: ContractRecord) -> Money:
 
 
 def _money_as_priced(record: ContractRecord) -> Money:
+    """Return a contract's cost as if its jurors had got all that it charged for verification."""
     contract = record.contract
     settlement = record.settlement
     name = base58(record.job)
@@ -234,7 +243,7 @@ def _money_as_priced(record: ContractRecord) -> Money:
         parts = settlement.price, settlement.fees, settlement.bond, settlement.returned
         return Money(cost, *parts, 0, cost, cost, settlement.lamports, (contract_money,))
     max_cost = _bounds(record)[1] if contract is not None or record.fee else None  # an earlier release recorded no fee
-    spent, price = (0, 0) if contract is None else (contract.spent, work_paid(contract))
+    spent, price = (0, 0) if contract is None else (contract.spent, paid_split(contract).work)
     if record.status == "unknown":
         contract_money = ContractMoney(name, worker, "unknown", None, 0, max_cost)
         return Money(None, None, None, None, None, 0, spent, max_cost, None, (contract_money,))

@@ -77,6 +77,7 @@ class ContractRecord(msgspec.Struct, frozen=True, kw_only=True):
     gone_ms: int = 0  # When a contract with an unknown outcome was first found missing.
     settlement: Settlement | None = None
     juror_fees: JurorFees | None = None  # None for a contract from before release 0.5.0.
+    has_minimum_claim: bool = False  # Known once its claims are fetched: see `evidence.bill.has_minimum_claim`.
 
     @property
     def worker(self) -> bytes:
@@ -122,11 +123,12 @@ def write_contract(journal: Journal, number: int, record: ContractRecord) -> Non
     journal.note(_prefix(number) + CONTRACT + record.job, stored.encode(record))
 
 
-def write_juror_fees(journal: Journal, number: int, job: bytes, fees: JurorFees) -> None:
-    """Record the fees that a contract's evidence shows, which includes payments made while the buyer was away."""
+def write_claims(journal: Journal, number: int, job: bytes, fees: JurorFees, *, has_minimum_claim: bool) -> None:
+    """Record what a contract's claims show, which includes payments made while the buyer was away."""
     record = read_costs(journal, number).contracts.get(job)
     if record is not None and record.juror_fees is not None:
-        write_contract(journal, number, msgspec.structs.replace(record, juror_fees=fees))
+        record = msgspec.structs.replace(record, juror_fees=fees, has_minimum_claim=has_minimum_claim)
+        write_contract(journal, number, record)
 
 
 def write_fee(journal: Journal, number: int, signature: str, lamports: int | None) -> None:

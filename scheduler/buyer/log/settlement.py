@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from ....protocol.contract.accounts import Contract
+from ....protocol.contract.money import PriceSplit, split_price
 from ....protocol.limits.job import FORMER_WORKER_LAMPORTS
 from ...contract.events import ending
 from .costs import JurorFees, Settlement
 
 
-def work_paid(contract: Contract) -> int:
-    """Return the part of a contract's spending that its bid asked for. The remainder was added for jurors' fees."""
-    return min(contract.spent, contract.terms.work_price * contract.paid_units // contract.terms.units)
+def paid_split(contract: Contract) -> PriceSplit:
+    """Return what a contract has paid so far, for work and for verification."""
+    return split_price(contract.spent, contract.terms.work_price, contract.paid_units, contract.terms.units)
 
 
 def count_juror_fees(fees: JurorFees | None, contract: Contract) -> JurorFees | None:
@@ -32,12 +33,12 @@ def count_juror_fees(fees: JurorFees | None, contract: Contract) -> JurorFees | 
 
 def settlement(contract: Contract) -> Settlement:
     """Return the cost breakdown of a closed contract."""
-    price = work_paid(contract)
+    split = paid_split(contract)
     return Settlement(
         ending=ending(contract).ending,
         cost=contract.spent,
-        price=price,
-        fees=contract.spent - price,
+        price=split.work,
+        fees=split.verification,
         returned=contract.terms.price - contract.spent,
         lamports=FORMER_WORKER_LAMPORTS if contract.paid_units and _is_former(contract) else 0,
     )

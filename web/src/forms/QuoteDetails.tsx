@@ -23,6 +23,8 @@ function rangeText(bounds: (number | null)[], format: (value: number) => string)
   return [...new Set(bounds.filter((bound) => bound !== null).map((bound) => format(bound)))].join(" – ");
 }
 
+const cyxRange = (low: number, high: number) => `${rangeText([low, high], formatCyxAmount)} CYX`;
+
 function roughDuration(seconds: number): string {
   const minutes = Math.round(seconds / 60);
   return minutes >= 2 && minutes < 60 ? `${minutes} min` : formatDuration(seconds);
@@ -44,6 +46,12 @@ export function QuoteDetails({ quote, showsPrices }: { quote: ReadyQuote; showsP
           ["Starts", startText(estimate.starts_in_s, estimate.is_paused)],
           ...(showsPrices ? [["Takes about", duration]] : []),
         ]),
+    ...(showsPrices && estimate.fees_micro_cyx
+      ? [
+          ["Work", cyxRange(estimate.price_low_micro_cyx, estimate.price_high_micro_cyx)],
+          ["Verification", cyxRange(estimate.fees_low_micro_cyx, estimate.fees_micro_cyx)],
+        ]
+      : []),
     ["Steps", formatCount(quote.steps)],
     ...(estimate.jobs > 1 ? [["Split into", `${estimate.jobs} jobs, each as below`]] : []),
     ["Memory", `${memory}, ${quote.precision}`],
@@ -90,9 +98,6 @@ export function QuoteDetails({ quote, showsPrices }: { quote: ReadyQuote; showsP
               {estimate.not_verified
                 ? `${capitalized(estimate.not_verified)}, so nobody checks the work.`
                 : "Other nodes (jurors) recompute random steps."}
-              {!estimate.not_verified &&
-                showsPrices &&
-                ` The price includes up to ${formatCyx(estimate.fees_micro_cyx)} for them.`}
               {!estimate.not_verified && quote.precision === "bf16" && " The check is weaker in bf16 than in float32."}
             </span>
           </div>

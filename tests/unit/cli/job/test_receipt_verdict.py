@@ -145,6 +145,11 @@ def test_the_receipts_of_every_release_get_a_verdict_and_match_their_weights(rel
         expected = "approved by jurors" if document["verified_by"] else "not verified"
         assert report["verification"]["verdict"] == (expected if document["paid"]["worker"] else "nothing paid")
         hashed_results += report["result_checked"]
+        if document["version"] > 1:
+            paid = document.get("total", document["paid"])
+            cost = paid["worker"] + paid["jurors"] + paid["treasury"]
+            assert report["work_micro_cyx"] + report["verification_micro_cyx"] == cost
+            assert bool(report["work_micro_cyx"]) == bool(paid["worker"])
     delivered_files = [path for path in tmp_path.glob("*.safetensors") if ".combined" not in path.name]
     delivered_files += tmp_path.glob("*.manifest")  # A script's result is the list of its files.
     if release in ("23177151", "c2572b63", "6433ccb1"):  # These save completions with the hashed token ids.

@@ -19,7 +19,8 @@ def ended(phase: JobPhase, reason: str, receipt: dict[str, object] | None) -> Re
 
 def test_the_summary_lists_files_timing_and_cost() -> None:
     result = ended(JobPhase.SETTLED, "", {"completed_in_ms": 1_500, "paid": {"worker": 2_000_000, "returned": 9}})
-    result = replace(result, money=Money(5_000_000, 4_900_000, 100_000, locked_micro_cyx=3_000_000, lamports=65_000))
+    result = replace(result, money=Money(5_000_000, work_micro_cyx=4_900_000, verification_micro_cyx=100_000))
+    result = replace(result, money=replace(result.money, locked_micro_cyx=3_000_000, lamports=65_000))
     result = replace(result, verification=Verification("not verified", "a cause"))
     files = {"weights": "w.safetensors", "receipt": "r.json"}
     lines = last_lines(replace(result, files=files, validation_metrics={"loss": 0.25, "accuracy": 0.5}))
