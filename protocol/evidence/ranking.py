@@ -26,7 +26,6 @@ from ..limits.data import HUB_MIN_BYTES_PER_S, LOAD_MB_PER_S, LOADED_AT_ONCE_MB,
 from ..limits.shared import GOSSIP_MESSAGE_MAX_BYTES, MICRO, SLOT_MS
 from ..messages.fields import COUNT_MAX
 from ..messages.trade import Announce, Award, Bid
-from ..network_policy import NetworkPolicy
 from ..units import JobId, MicroCyx, NodeId
 
 TRUST_HALF_MICRO_CYX = 1_000 * MICRO  # this much paid work without a failure halves a newcomer's surcharge
@@ -45,14 +44,6 @@ def asked(job: JobId, node: NodeId, repetition: int, pool_size: int) -> bool:
     answer all at once.
     """
     return _random_score(job, node) * pool_size < limits.FIRST_ASKED << 64 + 2 * repetition
-
-
-def takes_counterbids(policy: NetworkPolicy, announce: Announce) -> bool:
-    """Return whether nodes that were not asked may outbid the others.
-
-    In a queue, the price alone does not choose the winner. A person waits for a conversation to begin.
-    """
-    return not policy.queues_jobs and not traits(announce.kind).is_interactive
 
 
 def _turn_ms(position: int) -> int:

@@ -30,13 +30,14 @@ from ..wire.party import Party
 from ..wire.supervision import plain_nursery
 from .auction.declines import QUEUEING_REASONS
 from .auction.effects import Sold, Unsold
+from .auction.patience import ChatPatience, JobPatience
 from .auction.sale import Sale, Sales
 from .extension import KindSelling
 from .funds import Funds
 from .job import CannotResume, Job
 from .job_ending import ask_buyer, jury_blocker
 from .jury import JuryChoice
-from .log.blocker import Actor, Blocker, BlockerCause, chain_blocker
+from .log.blocker import Actor, Blocker, BlockerCause
 from .log.delays import Delay, delay_of
 from .log.phases import JobPhase, Outcome
 from .pricing import Pricing
@@ -46,7 +47,7 @@ from .quote import Quote
 from .request import Stage
 from .sale_turns import SaleTurns
 from .upload_meter import UploadMeter
-from .waiting import is_outage, is_patient
+from .waiting import is_outage
 
 _ENDED_BY_AWARD = (BlockerCause.NO_PROVIDER, BlockerCause.BUSY, BlockerCause.AWAITING_JURY)
 _JUROR_AWAY = Blocker.of(
@@ -101,7 +102,7 @@ class JobSeller:
 
     async def _attempt(self) -> Contract | Unsold | _Retry:
         job = self.job
-        policy = self.party.policy
+        network = self.sales.network
         try:
             quote = job.quote
             with job.unless_stopped():
@@ -124,7 +125,7 @@ class JobSeller:
                 return await self._retry_after(outcome, quote, trio.current_time() - began_s) or outcome
             return outcome
         except CyxError as error:
-            if isinstance(error, FaucetEmpty) and self._waits_for_faucet:
+            if isinstance(error, FaucetEmpty) and network.waits_for_faucet(job.request.terms):
                 return _Retry(
                     Blocker.of(BlockerCause.FAUCET, f"for the network's faucet: {error}"), limits.FAUCET_RETRY_S
                 )
@@ -132,8 +133,9 @@ class JobSeller:
                 return Unsold("cancelled")
             if is_outage(error) and self._waits_for_chain:
                 cause = error.cause if isinstance(error, NetworkReplaced) else error
-                job.recorder.warn(f"{policy.chain_outage}: {cause}")
-                return _Retry(chain_blocker(policy), limits.PROVIDER_POLL_S)
+                blocker = network.chain_blocker()
+                job.recorder.warn(f"{blocker.detail}: {cause}")
+                return _Retry(blocker, limits.PROVIDER_POLL_S)
             if not job.log.jobs:
                 facts = problem_facts(Problem.of(error).after("refused before it was announced"))
                 job.recorder.emit(Reached.of("cancelled", facts, outcome=Outcome.FAILED))
@@ -146,24 +148,16 @@ class JobSeller:
     def _is_patient(self) -> bool:
         """Whether the job waits for providers that are busy or away. One that a worker has left does not."""
         job = self.job
-        return job.is_resumable and not job.plan.cause and is_patient(job.request.terms, self.party.policy)
-
-    @property
-    def _waits_for_faucet(self) -> bool:
-        terms = self.job.request.terms
-        policy = self.party.policy
-        return policy.is_group and is_patient(terms, policy) and not terms.is_script
+        return job.is_resumable and not job.plan.cause and self.sales.network.is_patient(job.request.terms)
 
     @property
     def _waits_for_chain(self) -> bool:
         job = self.job
-        return (job.is_resumable and job.log.was_awarded) or is_patient(job.request.terms, self.party.policy)
+        return (job.is_resumable and job.log.was_awarded) or self.sales.network.is_patient(job.request.terms)
 
     @property
     def _can_queue(self) -> bool:
-        request = self.job.request
-        policy = self.party.policy
-        return policy.queues_jobs and traits(request.kind).is_queued
+        return self.sales.network.queues(self.job.request.kind)
 
     async def _missing_provider(self) -> Blocker | None:
         try:
@@ -317,7 +311,7 @@ class JobSeller:
             except CyxError as error:
                 if is_outage(error):
                     self._has_met_outage = True
-                    recorder.set_blocker(chain_blocker(self.party.policy))
+                    recorder.set_blocker(self.sales.network.chain_blocker())
             else:
                 self._clear_chain_blocker()
                 if self._is_patient and self.sale is not None and (blocker := await self._auction_blocker(self.sale)):
@@ -347,10 +341,9 @@ class JobSeller:
         providers = self.pricing.providers
         request = quote.request
         is_interactive = traits(request.kind).is_interactive
-        may_queue = self._can_queue
         backlogs_ms: Mapping[NodeId, int] = {}
         with self.job.unless_stopped():
-            backlogs_ms = await self.purchases.chain.ask(providers.backlogs_ms) if may_queue else {}
+            backlogs_ms = await self.purchases.chain.ask(providers.backlogs_ms) if self._can_queue else {}
         self.promised_delay = None
         number = await self.sales.next_number()
         encoded = encode_order(request.order)
@@ -371,12 +364,12 @@ class JobSeller:
         if quote.jury is not None and quote.jury.min_jury and quote.jury.obstacle:
             recorder.warn(quote.jury.obstacle)
         upload = UploadMeter(recorder, request.data_bytes - request.hub_bytes)
-        sale = Sale(
-            self.sales, announce, encoded, recorder.emit, sellers, upload.add, may_queue, self._is_patient, backlogs_ms
-        )
+        patience = JobPatience(self._is_patient)
+        if quote.model_nodes:
+            patience = ChatPatience(self._is_patient, model_nodes=quote.model_nodes, is_standby=quote.is_standby)
+        sale = Sale(self.sales, announce, encoded, recorder.emit, sellers, upload.add, patience, backlogs_ms)
         sale.is_cancelled = lambda: self.job.stop is not None
-        sale.model_nodes = quote.model_nodes
-        sale.is_standby = quote.is_standby
+        sale.known_sellers = quote.model_nodes & sellers.only  # Not every model has a registry.
         if (selling := part_for_kind(KindSelling, request.kind)) is not None:
             selling.prepare(sale, job, request, providers, recorder)
         sale.judge_only_nodes = providers.judge_only_nodes()

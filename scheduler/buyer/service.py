@@ -36,6 +36,7 @@ from .funds import Funds
 from .job_run import JobRun
 from .jury import JuryFinder
 from .log.job_log import JobLog
+from .network_kinds import network_kind
 from .pricing import Pricing
 from .providers import Providers
 from .purchase.checkpoints import PaidWork, Save, fetch_paid_work
@@ -211,7 +212,10 @@ async def open_requester(
         presence = PresenceService(party.wire, party.randomness, bootstrap, None, read_registry, known_peers)
         await nursery.start(presence.run)
         purchases = Purchases(chain, records, party.journal)
-        sales = Sales(party, MarketTopics(party), chain.send, release_mismatch=presence.exchange.release_mismatch)
+        network = network_kind(party.policy)
+        sales = Sales(
+            party, MarketTopics(party), chain.send, network, release_mismatch=presence.exchange.release_mismatch
+        )
         records.data.on_sent = sales.record_upload
         presence.connections.is_waiting_for_nodes = sales.is_unanswered
         for service in (records.data, records, purchases, sales):

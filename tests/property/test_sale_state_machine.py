@@ -22,9 +22,11 @@ from cyxnode.protocol.evidence.ranking import ranked, terms_of
 from cyxnode.protocol.limits.trade import CONCURRENT_PURSE_READS, OPEN_AWARDS_MAX, VOID_SLOTS
 from cyxnode.protocol.messages.trade import Bid, NoBid, Reason
 from cyxnode.protocol.units import MicroCyx, NodeId
-from cyxnode.scheduler.buyer.auction.auction import Auction
+from cyxnode.scheduler.buyer.auction.auction import Auction, AuctionState
+from cyxnode.scheduler.buyer.auction.bidding import Bidding
 from cyxnode.scheduler.buyer.auction.bids import BidBook
 from cyxnode.scheduler.buyer.auction.effects import Effect, PublishAward, ReadPurse, Unsold
+from cyxnode.scheduler.buyer.auction.patience import JobPatience
 from support.market.sale_world import announce
 
 ME = NodeId(b"B" * 32)
@@ -43,7 +45,7 @@ class SaleMachine(RuleBasedStateMachine):
         self.awards: list[PublishAward] = []
         self.reading: list[NodeId] = []
         self.purses: dict[NodeId, Purse | None] = {}
-        self.state = Auction(BidBook(JOB, announce(), CONFIG), 1_000, 0)
+        self.state = Auction(BidBook(JOB, announce(), CONFIG), Bidding(), JobPatience(), 1_000)
         self.tell()
 
     @property
@@ -73,7 +75,7 @@ class SaleMachine(RuleBasedStateMachine):
 
     def check_award(self, award: PublishAward) -> None:
         assert award.worker not in [earlier.worker for earlier in self.awards]
-        assert self.state.end_cause is None and self.state.open_awards <= OPEN_AWARDS_MAX
+        assert self.state.state is AuctionState.AWARDING and self.state.winners.open_count <= OPEN_AWARDS_MAX
         order = ranked(JOB, announce(), award.bids)
         assert tuple(order) == award.bids and order[award.turn].sender == award.worker
         bid = order[award.turn].message
@@ -106,7 +108,7 @@ class SaleMachine(RuleBasedStateMachine):
 
     @rule(node=NODES)
     def asks_for_the_order(self, node: NodeId) -> None:
-        self.tell(self.state.on_order_fetched, node, self.now_ms)
+        self.tell(self.state.winners.on_order_fetched, node, self.now_ms)
 
     @rule(data=st.data())
     def starts(self, data: st.DataObject) -> None:

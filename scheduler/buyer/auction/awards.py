@@ -57,8 +57,8 @@ def _explanation(bid_book: BidBook, rank: int, terms: Terms) -> str:
     ranking = bid_book.ranking
     sellers = bid_book.sellers
     selection = "chosen by the buyer" if sellers.only or sellers.has_preference else "the best remaining"
-    if bid_book.prefers_earliest_end and not (sellers.has_preference or len(sellers.only) == 1):
-        selection = "the first to finish"
+    if not (sellers.has_preference or len(sellers.only) == 1):
+        selection = bid_book.winner_rule(bid_book).merit or selection
     rank_text = f"number {rank + 1}, and {selection}," if rank else "the best"
     price_text = f"{format_cyx(terms.price)} CYX for {ranking[rank].bid.message.work_ms / 1_000:.0f} s of work"
     if traits(bid_book.announce.kind).counts_seconds:

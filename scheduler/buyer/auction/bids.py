@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import math
 from bisect import insort
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -21,7 +22,6 @@ from ....protocol.contract.money import min_deposit
 from ....protocol.envelope.envelope import Signed
 from ....protocol.evidence.bid_limits import is_acceptable
 from ....protocol.evidence.ranking import cost, rank, terms_of, undercuts
-from ....protocol.job_kinds import traits
 from ....protocol.limits import trade as limits
 from ....protocol.messages.trade import Announce, Bid
 from ....protocol.units import JobId, NodeId
@@ -44,8 +44,12 @@ class BidEntry:
     has_order: bool = False
     latest_ms: int = 0  # The limit to which a slow upload may extend `due_ms`.
     downloaded_bytes: int = 0  # How much of the hub files the winner has reported.
-    is_passed_over: bool = False  # The winner declined or timed out.
+    has_declined: bool = False  # The winner declined its award.
     timed_out: bool = False  # The winner missed `due_ms`.
+
+    @property
+    def is_passed_over(self) -> bool:
+        return self.has_declined or self.timed_out
 
     @property
     def is_queued(self) -> bool:
@@ -61,6 +65,33 @@ class BidEntry:
         return undercuts(self.cost, earlier.cost) if is_late else self.sort_key < earlier.sort_key
 
 
+class AwardOrder(NamedTuple):
+    """The bids in the order in which they get awards."""
+
+    entries: Sequence[BidEntry]
+    merit: str = ""  # What the first one has, for the user, unless that is the lowest cost.
+
+
+WinnerRule = Callable[["BidBook"], AwardOrder]
+
+
+def lowest_cost(book: BidBook) -> AwardOrder:
+    return AwardOrder(book.precedence)
+
+
+def earliest_end(book: BidBook) -> AwardOrder:
+    def ends_in_ms(entry: BidEntry) -> int:
+        bid = entry.bid.message
+        return max(bid.starts_in_ms, book.backlogs_ms.get(entry.bid.sender, 0)) + bid.work_ms
+
+    return AwardOrder(sorted(book.ranking, key=ends_in_ms), "the first to finish")
+
+
+def lowest_cost_unless_it_waits(book: BidBook) -> AwardOrder:
+    """Order by the end if the cheapest node is not free, since a whole sweep would otherwise queue there."""
+    return earliest_end(book) if book.best_must_wait else lowest_cost(book)
+
+
 @dataclass(slots=True)
 class BidBook:
     """The ranked bids of one auction: one per node, and at most BIDS_HEARD_MAX."""
@@ -69,13 +100,32 @@ class BidBook:
     announce: Announce
     config: Config
     sellers: Sellers = ANYBODY
+    winner_rule: WinnerRule = lowest_cost
+    may_queue: bool = False  # Whether bids for a place in a queue count.
+    backlogs_ms: Mapping[NodeId, int] = field(default_factory=dict)  # see `queues.own_backlogs_ms`
+    opened_ms: int = 0
     bids: dict[NodeId, BidEntry] = field(default_factory=dict)
     ranking: list[BidEntry] = field(default_factory=list)  # the best first
     precedence: list[BidEntry] = field(default_factory=list)  # The ranking, with late bids moved back.
     reading: set[NodeId] = field(default_factory=set)  # Bidders whose escrow account is being read.
-    backlogs_ms: Mapping[NodeId, int] = field(default_factory=dict)  # see `queues.own_backlogs_ms`
-    may_queue: bool = False
-    ranks_by_price: bool = True  # see `NetworkPolicy`
+    shunned: frozenset[NodeId] = frozenset()  # The nodes that have failed the buyer in earlier jobs.
+    readmitted: set[NodeId] = field(default_factory=set)  # Those of them that may bid in this auction after all.
+    ignored_bids: dict[NodeId, Signed[Bid]] = field(default_factory=dict)
+
+    @property
+    def ignored(self) -> frozenset[NodeId]:
+        return self.shunned - self.readmitted
+
+    def set_aside_if_ignored(self, bid: Signed[Bid]) -> bool:
+        """Keep the bid of an ignored node for the case that it is readmitted, and return whether it is one."""
+        is_ignored = bid.sender in self.ignored and self.sellers.admit(bid.sender)
+        if is_ignored:
+            self.ignored_bids[bid.sender] = bid
+        return is_ignored
+
+    def take_readmitted(self) -> list[Signed[Bid]]:
+        """Remove and return the bids that were set aside, and whose nodes are no longer ignored."""
+        return [self.ignored_bids.pop(node) for node in self.ignored_bids.keys() - self.ignored]
 
     def add(self, bid: Signed[Bid], *, is_late: bool = False) -> bool:
         """Add a node's first valid bid, and return whether it was added. A full book evicts a bid that cannot win."""
@@ -121,22 +171,22 @@ class BidBook:
         return is_late or bool(place.position or self.backlogs_ms.get(entry.bid.sender))
 
     @property
-    def prefers_earliest_end(self) -> bool:
-        """Whether the earliest end wins. A buyer's own value of time is part of the ranking, and decides instead.
+    def may_become_viable(self) -> bool:
+        """Whether a bid may win later, because its node is only ignored for now, is slow, or has its stake in use."""
+        return bool(self.ignored_bids) or any(
+            (entry.timed_out or not entry.due_ms) and self.sellers.admit(node) for node, entry in self.bids.items()
+        )
 
-        It does on a market too if the best bid has to wait, or a whole sweep would queue at the cheapest node.
-        """
-        if traits(self.announce.kind).counts_seconds:  # A script's price is only a limit.
-            return True
-        return not self.announce.worth_micro_per_s and (not self.ranks_by_price or self.best_must_wait)
+    def deadlines_ms(self) -> list[float]:
+        """Return the times at which a bid is checked again, or no longer waited for or held back."""
+        deadlines: list[float] = [entry.held_until_ms for entry in self.ranking]
+        for node, entry in self.bids.items():
+            deadlines.append(entry.checked_ms + (READ_TIMEOUT_MS if node in self.reading else RECHECK_INTERVAL_MS))
+        return deadlines
 
-    def _ends_in_ms(self, entry: BidEntry) -> int:
-        bid = entry.bid.message
-        return max(bid.starts_in_ms, self.backlogs_ms.get(entry.bid.sender, 0)) + bid.work_ms
-
-    def _in_award_order(self) -> list[BidEntry]:
+    def _in_award_order(self) -> Sequence[BidEntry]:
         """Return the bids in award order, with the buyer's preferences applied."""
-        entries = sorted(self.ranking, key=self._ends_in_ms) if self.prefers_earliest_end else self.precedence
+        entries = self.winner_rule(self).entries
         if not self.sellers.has_preference:
             return entries
         return sorted(

@@ -31,7 +31,7 @@ from ....protocol.units import NodeId
 class Reopenings:
     """The bids that other nodes may have believed, and the reopenings of one auction so far."""
 
-    registered_nodes: frozenset[NodeId] = frozenset()  # Nodes believe only these. Empty if there are no counterbids.
+    registered_nodes: frozenset[NodeId]  # Nodes believe only these.
     costs_to_beat: list[int] = field(default_factory=list)  # One for each reopening.
     _lowest_costs: dict[NodeId, int] = field(default_factory=dict)
     _taken_nodes: set[NodeId] = field(default_factory=set)

@@ -6,7 +6,6 @@ During the auction, the order is served only to a node that presents an award. O
 
 from __future__ import annotations
 
-import dataclasses
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -19,13 +18,13 @@ import structlog
 import trio
 from msgspec.structs import replace
 
-from ....protocol.contract.accounts import Contract, Purse, Terms
+from ....protocol.contract.accounts import Contract, JurorRegistry, Purse, Terms
 from ....protocol.contract.instructions import CancelAwards, Instruction
 from ....protocol.contract.statements import award_message, job_id
 from ....protocol.envelope.envelope import Signed, open_as
 from ....protocol.envelope.gossip import trade_topic
 from ....protocol.errors import CyxError, LocalError, Refusal, RemoteError
-from ....protocol.evidence.ranking import counterbids_window_ms, slow_download_ms, takes_counterbids
+from ....protocol.evidence.ranking import asked, slow_download_ms
 from ....protocol.job_kinds import traits
 from ....protocol.limits.data import DOWNLOAD_POLL_S
 from ....protocol.limits.deal import CHAIN_BACKOFF_S
@@ -45,11 +44,13 @@ from ...contract.watcher import backoff
 from ...wire.party import Party
 from ...wire.protocols import ORDER, SCRIPT_CREDENTIALS, STARTED
 from ...wire.supervision import plain_nursery, supervised
+from ..network_kinds import NetworkKind, OpenMarket
 from ..queues import ask_queue
-from .auction import Auction, EndCause, initial_invitees
+from .auction import Auction
 from .bids import BidBook
-from .declines import QUEUEING_REASONS
+from .declines import QUEUEING_REASONS, Declines
 from .effects import PublishAnnounce, PublishAward, ReadPurse, ReopenBidding, Sold, Unsold, VoidAwards
+from .patience import JobPatience
 from .sellers import ANYBODY, Sellers
 
 NUMBER_KEY = b"sale/number"
@@ -66,6 +67,7 @@ class Sales:
     market: MarketTopics
     send: Callable[[JobId, Instruction], Awaitable[bool]] | None = None
     """Sends a transaction and returns whether it was confirmed. Without it, awards are left to expire."""
+    network: NetworkKind = field(default_factory=OpenMarket)
     sales: dict[JobId, Sale] = field(default_factory=dict)
     ignored: IgnoreList = field(default_factory=IgnoreList)  # Workers that recently timed out or failed.
     release_mismatch: Callable[[], tuple[str, str] | None] | None = None
@@ -138,13 +140,10 @@ class Sale:
     on_event: Callable[[JobEvent], None]
     sellers: Sellers = ANYBODY
     on_upload: Callable[[NodeId, int], None] = lambda node, size: None  # Called with the size of each sent chunk.
-    may_queue: bool = False
-    is_patient: bool = False  # see `Auction`
+    patience: JobPatience = field(default_factory=JobPatience)
     backlogs_ms: Mapping[NodeId, int] = field(default_factory=dict)  # see `BidBook`
     on_download: Callable[[QueueEntry], None] = lambda entry: None  # Called with the hub download that is furthest.
-    model_nodes: frozenset[NodeId] = frozenset()  # see `Auction`
-    is_standby: bool = False  # see `Auction`
-    judge_only_nodes: frozenset[NodeId] = frozenset()  # see `Auction`
+    judge_only_nodes: frozenset[NodeId] = frozenset()  # They never respond, so the bidding does not wait for them.
     known_sellers: frozenset[NodeId] = frozenset()  # The nodes to wait for in a pool that has no registry.
     credentials: ScriptCredentials | None = field(default=None, repr=False)  # What a script's winners also get.
     on_pause_rules: Callable[[str], None] = lambda pauses: None  # Called with the occasions on which a winner pauses.
@@ -174,7 +173,7 @@ class Sale:
             return False
         auction = self._auction
         return auction.announced >= UNANSWERED_AFTER and not (
-            auction.has_candidates or auction.awarded or auction.declines
+            auction.has_candidates or auction.winners.entries or auction.declines.latest
         )
 
     @property
@@ -182,8 +181,8 @@ class Sale:
         """The nodes that cannot take the job yet and why, if the running auction has no bid and waits for them."""
         if self.job not in self.sales.sales or self._auction.has_candidates:
             return {}
-        declines = self._auction.declines.items()
-        return {node: Reason(decline.reason) for node, decline in declines if decline.reason in QUEUEING_REASONS}
+        declines = self._auction.declines.latest.items()
+        return {node: decline.reason for node, decline in declines if decline.reason in QUEUEING_REASONS}
 
     async def run(self) -> Sold | Unsold:
         """Run the auction until a worker starts or all awards are void.
@@ -192,27 +191,7 @@ class Sale:
         """
         pool = self.announce.pool
         ignore_list = self.sales.ignored
-        slot = await self.party.ledger.slot()
-        registry = await self.party.ledger.roll(pool)
-        config = await self.party.ledger.config()
-        if (slot_ms := self.party.ledger.slot_ms) < SLOT_MS:
-            self.announce = replace(self.announce, slot_ms=slot_ms)
-        invited_nodes = frozenset(filter(self.sellers.is_wanted, initial_invitees(self.job, registry, slot)))
-        invited_nodes = invited_nodes or self.model_nodes & self.sellers.only  # Not every model has a registry.
-        invited_nodes = invited_nodes or frozenset(filter(self.sellers.is_wanted, self.known_sellers))
-        bid_book = BidBook(
-            self.job, self.announce, config, self.sellers, backlogs_ms=self.backlogs_ms, may_queue=self.may_queue
-        )
-        auction = self._auction = Auction(
-            bid_book, slot, self._now_ms(), invited=invited_nodes - {self.party.me}, is_patient=self.is_patient
-        )
-        auction.model_nodes = self.model_nodes
-        auction.is_standby = self.is_standby
-        auction.judge_only_nodes = self.judge_only_nodes
-        if takes_counterbids(self.party.policy, self.announce) and not self.sellers.only:
-            auction.counterbids_ms = counterbids_window_ms(len(registry.places))
-        if auction.counterbids_ms:
-            auction.reopenings.registered_nodes = frozenset(registration.key for registration in registry.places)
+        auction = self._auction = await self._new_auction()
         self.sales.sales[self.job] = self
         try:
             async with self.sales.market.subscribe(pool, self.on_response), plain_nursery() as nursery:
@@ -225,19 +204,43 @@ class Sale:
                 nursery.cancel_scope.cancel()
         finally:
             self.sales.sales.pop(self.job, None)
-        for node in auction.timed_out_winners:
+        for node in auction.winners.timed_out:
             ignore_list.record_failure(node, self._now_ms())
         if isinstance(outcome, Unsold):
-            is_cancelled = auction.end_cause is EndCause.CANCELLED
-            if self.sales.release_mismatch and not is_cancelled and (mismatch := self.sales.release_mismatch()):
+            if self.sales.release_mismatch and not auction.is_cancelled and (mismatch := self.sales.release_mismatch()):
                 cause, fix = mismatch
                 return Unsold(cause, fix=fix)
             return outcome
         if (award := self._awards.get((outcome.worker, outcome.terms))) is None:
             raise LocalError("another job already used this number", field="number", fix="use the next number")
         ignore_list.record_success(outcome.worker)
-        bid = next(entry.bid for entry in reversed(auction.awarded) if entry.bid.sender == outcome.worker)
+        bid = next(entry.bid for entry in reversed(auction.winners.entries) if entry.bid.sender == outcome.worker)
         return Sold(outcome, award, self.started.get(outcome.worker, ""), bid.message.queue)
+
+    async def _new_auction(self) -> Auction:
+        ledger = self.party.ledger
+        network = self.sales.network
+        slot = await ledger.slot()
+        registry = await ledger.roll(self.announce.pool)
+        config = await ledger.config()
+        if ledger.slot_ms < SLOT_MS:
+            self.announce = replace(self.announce, slot_ms=ledger.slot_ms)
+        announce = self.announce
+        invited_nodes = frozenset(filter(self.sellers.is_wanted, _initial_invitees(self.job, registry, slot)))
+        invited_nodes = invited_nodes or frozenset(filter(self.sellers.is_wanted, self.known_sellers))
+        invited_nodes -= {self.party.me}
+        bidders = BidBook(
+            self.job,
+            announce,
+            config,
+            self.sellers,
+            winner_rule=network.winner_rule(announce),
+            may_queue=network.queues(announce.kind),
+            backlogs_ms=self.backlogs_ms,
+            opened_ms=self._now_ms(),
+        )
+        bidding = network.bidding(announce, self.sellers, registry, invited_nodes - self.judge_only_nodes)
+        return Auction(bidders, bidding, self.patience, slot, Declines(invited_nodes))
 
     async def _wait_for_start_report(self, worker: NodeId) -> None:
         """Wait briefly for the worker to report its start transaction, which the receipt includes."""
@@ -254,11 +257,11 @@ class Sale:
     def admit(self, node: NodeId) -> None:
         """Grant a node that has presented its award access to the order and its data."""
         self.admitted.add(node)
-        self._auction.on_order_fetched(node, self._now_ms())
+        self._auction.winners.on_order_fetched(node, self._now_ms())
         self._changed.set()
 
     def record_upload(self, node: NodeId) -> None:
-        self._auction.record_upload(node, self._now_ms())
+        self._auction.winners.record_upload(node, self._now_ms())
 
     # inputs ---------------------------------------------------------------------------------------------------------
 
@@ -287,7 +290,7 @@ class Sale:
                 purse = await ledger.purse(self.party.me)
                 slot = await ledger.slot()
                 newest = 0 if purse is None else purse.newest_number
-                should_read = newest >= self.announce.number or slot > self._auction.last_slot
+                should_read = newest >= self.announce.number or slot > self._auction.winners.last_slot
                 contract = await ledger.contract(self.job) if self._awards and should_read else None
             except CyxError as error:
                 self.on_event(Troubled(clipped(f"the chain is unreachable: {error}")))
@@ -304,11 +307,11 @@ class Sale:
         while True:
             await trio.sleep(DOWNLOAD_POLL_S)
             downloads = []
-            for node in self._auction.downloading_winners[-OPEN_AWARDS_MAX:]:
+            for node in self._auction.winners.downloading[-OPEN_AWARDS_MAX:]:
                 queue = await ask_queue(self.party.wire, node, self.job)
                 if queue is not None and queue.entries and queue.entries[0].state == "downloading":
                     downloads.append(queue.entries[0])
-                    self._auction.record_download(node, queue.entries[0].downloaded_bytes, self._now_ms())
+                    self._auction.winners.record_download(node, queue.entries[0].downloaded_bytes, self._now_ms())
             if downloads:
                 self.on_download(max(downloads, key=lambda entry: entry.downloaded_bytes))
 
@@ -320,18 +323,15 @@ class Sale:
             self._changed = trio.Event()
             if self.is_cancelled():
                 auction.cancel()
-            sellers = self.sellers.among(self.party.wire.members, auction.bidders.bids)
-            ignored = self.sales.ignored.nodes(self._now_ms())
-            if not self.party.policy.shuns_peers:
-                sellers = dataclasses.replace(sellers, last=sellers.last | ignored, proven_first=False)
-            auction.bidders.sellers = sellers
-            auction.bidders.ranks_by_price = self.party.policy.ranks_by_price
-            auction.ignored = ignored - sellers.last  # They rank last instead.
+            bidders = auction.bidders
+            sellers = self.sellers.among(self.party.wire.members, bidders.bids)
+            failed_nodes = self.sales.ignored.nodes(self._now_ms())
+            bidders.sellers, bidders.shunned = self.sales.network.after_failures(sellers, failed_nodes)
             for effect in auction.advance(self._now_ms()):
                 match effect:
                     case PublishAnnounce(repetition):
                         start(self._publish_announce, repetition)
-                        if repetition % AWARD_REPEAT_ANNOUNCES == 1 and auction.timed_out_winners:
+                        if repetition % AWARD_REPEAT_ANNOUNCES == 1 and auction.winners.timed_out:
                             start(self._repeat_awards)
                     case ReopenBidding(cost_to_beat):
                         start(self._reopen_bidding, cost_to_beat)
@@ -361,7 +361,7 @@ class Sale:
         if not repetition:
             self.on_event(Reached("announced", "to all nodes in the job's pool"))
         elif not repetition & (repetition + 1):  # Report only repetitions 1, 3, 7, 15 and so on.
-            declines = self._auction.declines.values()
+            declines = self._auction.declines.latest.values()
             labels = Counter(decline_text(decline.reason.name).label for decline in declines)
             declined = "".join(f"; {counted(count, label)}" for label, count in labels.most_common(3))
             self.on_event(Reached("announced", f"{repetition + 1} times, to a growing set of nodes{declined}"))
@@ -376,7 +376,7 @@ class Sale:
     async def _repeat_awards(self) -> None:
         """Publish the awards of silent winners again, because gossip can be lost and no other bid is left."""
         latest_awards = self._gossiped_awards
-        for worker in self._auction.timed_out_winners[:OPEN_AWARDS_MAX]:
+        for worker in self._auction.winners.timed_out[:OPEN_AWARDS_MAX]:
             if worker in latest_awards and worker not in self.admitted and self._auction.bidders.sellers.admit(worker):
                 await self.party.wire.post(trade_topic(self.announce.pool), latest_awards[worker])
 
@@ -387,7 +387,7 @@ class Sale:
                 self._auction.voided()
                 self._changed.set()
             self.poll_requested.set()
-            if not (self.may_queue or slow_download_ms(self.announce)):  # Other awards expire soon.
+            if not (self._auction.bidders.may_queue or slow_download_ms(self.announce)):  # Other awards expire soon.
                 return
             await trio.sleep(delay_s)
 
@@ -416,10 +416,18 @@ class Sale:
         facts = StageFacts(worker=base58(award.worker))
         self.on_event(Reached("awarded", clipped(f"{facts.worker[:8]}: {award.why}"), facts=facts))
         self.on_event(Kept("award", raw))
-        if self._auction.counterbids_ms:  # A large pool has heard the other bids, and would get each one twice.
+        if not self._auction.bidding.gossips_all_bids:
             raw = wire.seal(replace(award_record, turn=0, bids=(award.bids[award.turn].raw,)))
         self._gossiped_awards[award.worker] = raw
         for other_sale in self.sales.sales.values():  # Gossip does not return a message to its sender.
             if other_sale is not self:
                 other_sale._auction.on_other_award(award.worker, self._now_ms())
         await wire.post(trade_topic(self.announce.pool), raw)
+
+
+def _initial_invitees(job: JobId, registry: JurorRegistry, slot: int) -> frozenset[NodeId]:
+    """Return the registered nodes that the first announce invites to bid or decline."""
+    active_nodes = (
+        registration.key for registration in registry.places if registration.since <= slot <= registration.until
+    )
+    return frozenset(node for node in active_nodes if asked(job, node, 0, len(registry.places)))

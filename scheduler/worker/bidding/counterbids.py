@@ -15,7 +15,8 @@ from ....protocol.contract.statements import job_id
 from ....protocol.envelope.envelope import Signed
 from ....protocol.envelope.gossip import trade_topic
 from ....protocol.errors import CyxError
-from ....protocol.evidence.ranking import cost, counterbid_delay_ms, takes_counterbids, undercuts
+from ....protocol.evidence.ranking import cost, counterbid_delay_ms, undercuts
+from ....protocol.job_kinds import traits
 from ....protocol.limits import trade as limits
 from ....protocol.messages.deal import OrderRequest
 from ....protocol.messages.trade import Announce, Award, Bid, Decline, NoBid, Reason
@@ -47,10 +48,10 @@ class Counterbidder:
         self.bidder.on_own_bid = lambda bid: self.auctions.on_bid(self.bidder.party.me, bid, self.bidder.now_ms())
 
     def on_announce(self, signed: Signed[Announce]) -> None:
-        """Follow an auction, unless it takes no counterbids or its pool is known to be small."""
+        """Follow an auction in a pool that is not known to be small. Chats and members' jobs take no counterbids."""
         party = self.bidder.party
         is_small = 0 < self.bidder.chain.known_pool_size(signed.message.pool) <= limits.FIRST_ASKED
-        if is_small or not takes_counterbids(party.policy, signed.message):
+        if is_small or self.bidder.queue is not None or traits(signed.message.kind).is_interactive:
             return
         job = job_id(signed.sender, signed.message.number)
         self.auctions.on_announce(job, signed, self.bidder.now_ms())

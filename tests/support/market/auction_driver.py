@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 
 from contract_model.chain import CONFIG, CYX
 from cyxnode.protocol.contract.accounts import Contract, Purse
 from cyxnode.protocol.contract.statements import job_id
 from cyxnode.protocol.envelope.envelope import Signed
-from cyxnode.protocol.messages.trade import Bid, NoBid, Reason
+from cyxnode.protocol.messages.trade import Announce, Bid, NoBid, Reason
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 from cyxnode.scheduler.buyer.auction.auction import Auction
+from cyxnode.scheduler.buyer.auction.bidding import Bidding
 from cyxnode.scheduler.buyer.auction.bids import BidBook
+from cyxnode.scheduler.buyer.auction.declines import Declines
 from cyxnode.scheduler.buyer.auction.effects import Effect, PublishAward, ReadPurse
+from cyxnode.scheduler.buyer.auction.patience import JobPatience
 from cyxnode.scheduler.buyer.auction.sellers import ANYBODY, Sellers
+from cyxnode.scheduler.buyer.network_kinds import NetworkKind, OpenMarket
 from support.market.sale_world import announce
 
 ME = NodeId(b"B" * 32)
@@ -51,14 +56,26 @@ class AuctionDriver:
     """
 
     def __init__(
-        self, *ignored: int, invitees: tuple[int, ...] = (), sellers: Sellers = ANYBODY, among_members: bool = False
+        self,
+        *ignored: int,
+        invitees: tuple[int, ...] = (),
+        sellers: Sellers = ANYBODY,
+        terms: Announce | None = None,
+        network: NetworkKind | None = None,
+        bidding: Bidding | None = None,
+        patience: JobPatience | None = None,
     ) -> None:
         self.effects: list[Effect] = []
         self.purses: dict[int, Purse | None] = {}
         self.now_ms = 0
         self.delays_purse_reads = False
-        nodes = (frozenset(map(node, some)) for some in (ignored, invitees))
-        self.state = Auction(BidBook(JOB, announce(), CONFIG, sellers, may_queue=among_members), 1_000, 0, *nodes)
+        terms = terms or announce()
+        network = network or OpenMarket()
+        invited = frozenset(map(node, invitees))
+        bidders = BidBook(JOB, terms, CONFIG, sellers, network.winner_rule(terms), network.queues(terms.kind))
+        bidders.shunned = frozenset(map(node, ignored))
+        bidding = bidding or network.bidding(terms, sellers, SimpleNamespace(places=()), invited)
+        self.state = Auction(bidders, bidding, patience or JobPatience(), 1_000, Declines(invited))
         self.tell()
 
     def tell(self, change: Callable[..., None] = lambda: None, *arguments: object) -> None:

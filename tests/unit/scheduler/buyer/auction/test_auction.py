@@ -16,6 +16,7 @@ from cyxnode.protocol.limits.trade import BIDS_HEARD_MAX, CONCURRENT_PURSE_READS
 from cyxnode.protocol.messages.trade import Bid, NoBid, QueuePlace, Reason
 from cyxnode.scheduler.buyer.auction.effects import PublishAnnounce, PublishAward, ReadPurse, Unsold, VoidAwards
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
+from cyxnode.scheduler.buyer.network_kinds import Group, MemberMarket, OpenMarket
 from cyxnode.scheduler.contract.events import Declined
 from support.market.auction_driver import JOB, AuctionDriver, bid, contract, node, purse
 from support.market.sale_world import announce
@@ -31,7 +32,7 @@ def test_the_award_is_immediate_once_all_nodes_have_answered() -> None:
 
 def test_a_node_that_only_judges_is_not_waited_for() -> None:
     auction = AuctionDriver(invitees=(1, 2, 3))
-    auction.state.judge_only_nodes = frozenset({node(3)})
+    auction.state.bidding.awaited -= {node(3)}
     auction.bid(bid(1, 30))
     assert auction.awarded() == []
     auction.bid(bid(2, 20))
@@ -125,17 +126,19 @@ def test_the_next_is_awarded_after_two_seconds_of_silence() -> None:
     auction.until(2_299)
     assert auction.awarded() == [1]
     auction.until(2_300)
-    assert auction.awarded() == [1, 2] and auction.state.timed_out_winners == (node(1),)
+    assert auction.awarded() == [1, 2] and auction.state.winners.timed_out == (node(1),)
 
 
 def test_a_winner_that_fetched_the_order_gets_time_for_its_trial() -> None:
     auction = AuctionDriver()
     auction.bid(bid(1, 100), bid(2, 110))
     auction.until(400)
-    auction.tell(auction.state.on_order_fetched, node(1), auction.now_ms)
+    auction.tell(auction.state.winners.on_order_fetched, node(1), auction.now_ms)
     due_ms = 400 + trial_ms(announce(), bid(1, 100).message)
     auction.until(due_ms - 1)
-    auction.tell(auction.state.on_order_fetched, node(1), auction.now_ms)  # asking again and again gains nothing
+    auction.tell(
+        auction.state.winners.on_order_fetched, node(1), auction.now_ms
+    )  # asking again and again gains nothing
     assert auction.awarded() == [1]
     auction.until(due_ms)
     assert auction.awarded() == [1, 2]
@@ -145,8 +148,8 @@ def test_a_silent_winner_that_asks_late_is_tried_beside_the_next_one() -> None:
     auction = AuctionDriver()
     auction.bid(bid(1, 100), bid(2, 110))
     auction.until(2_500)
-    auction.tell(auction.state.on_order_fetched, node(1), auction.now_ms)
-    assert auction.state.open_awards == 2 and not auction.state.timed_out_winners
+    auction.tell(auction.state.winners.on_order_fetched, node(1), auction.now_ms)
+    assert auction.state.winners.open_count == 2 and not auction.state.winners.timed_out
 
 
 def test_the_first_started_contract_wins_even_if_its_worker_had_timed_out() -> None:
@@ -211,7 +214,7 @@ def test_an_honest_bidder_is_reached_within_a_minute_behind_200_silent_ones() ->
     auction.bid(*(bid(number, number) for number in range(1, 201)), bid(999, 500))
     auction.until(60_000)
     assert 999 in auction.awarded()
-    assert auction.state.open_awards <= OPEN_AWARDS_MAX
+    assert auction.state.winners.open_count <= OPEN_AWARDS_MAX
 
 
 def test_unfunded_bidders_are_evicted_and_escrow_reads_are_bounded() -> None:
@@ -246,9 +249,9 @@ def test_a_cancelled_sale_ends_immediately_unless_an_award_is_still_valid() -> N
     auction.cancel()
     auction.until(30_000)
     assert auction.awarded() == [1] and auction.state.outcome is None
-    auction.look(slot=auction.state.last_slot + VOID_SLOTS)
+    auction.look(slot=auction.state.winners.last_slot + VOID_SLOTS)
     assert auction.state.outcome is None
-    auction.look(slot=auction.state.last_slot + VOID_SLOTS + 1)
+    auction.look(slot=auction.state.winners.last_slot + VOID_SLOTS + 1)
     assert isinstance(auction.state.outcome, Unsold)
 
 
@@ -341,9 +344,9 @@ def test_a_job_that_every_winner_declines_ends_when_its_awards_are_cancelled_on_
 
 def test_awards_whose_cancellation_is_not_confirmed_are_waited_for():
     auction = declined_by_all_winners()
-    auction.look(slot=auction.state.last_slot + VOID_SLOTS)
+    auction.look(slot=auction.state.winners.last_slot + VOID_SLOTS)
     assert auction.state.outcome is None
-    auction.look(slot=auction.state.last_slot + VOID_SLOTS + 1)
+    auction.look(slot=auction.state.winners.last_slot + VOID_SLOTS + 1)
     assert isinstance(auction.state.outcome, Unsold)
 
 
@@ -373,30 +376,35 @@ def test_only_a_decline_that_was_sent_after_a_bid_withdraws_it(decline_revision:
 
 @pytest.mark.parametrize(("value_of_time", "winner"), [(0, 2), (1, 1)])
 def test_a_late_bid_of_a_free_node_beats_a_cheaper_queue_unless_time_is_priced(value_of_time, winner) -> None:
-    auction = AuctionDriver(invitees=(1, 2), among_members=True)
-    auction.state.bidders.announce = announce(worth_micro_per_s=value_of_time)
+    auction = AuctionDriver(invitees=(1, 2), network=MemberMarket(), terms=announce(worth_micro_per_s=value_of_time))
     bid_for_queue(auction, 1, 100, 3_600_000)
     auction.until(3_000)
     bid_for_queue(auction, 2, 200, 0)
     assert auction.awarded() == [winner]
 
 
+@pytest.mark.parametrize(("network", "winner"), [(OpenMarket(), 1), (MemberMarket(), 1), (Group(), 2)])
+def test_the_cheapest_free_node_wins_except_in_a_group_where_the_fastest_does(network, winner) -> None:
+    auction = AuctionDriver(invitees=(1, 2), network=network)
+    auction.bid(bid(1, 100), Signed(node(2), structs.replace(bid(2, 200).message, work_ms=50_000), b""))
+    assert auction.awarded() == [winner]
+
+
 def test_an_upload_to_a_queue_lasts_until_it_stalls() -> None:
-    auction = AuctionDriver(invitees=(1,), among_members=True)
-    auction.state.bidders.announce = announce(data_mb=100)
+    auction = AuctionDriver(invitees=(1,), network=MemberMarket(), terms=announce(data_mb=100))
     bid_for_queue(auction, 1, 100, 86_400_000)
-    auction.tell(auction.state.on_order_fetched, node(1), 0)
+    auction.tell(auction.state.winners.on_order_fetched, node(1), 0)
     for minute in range(1, 301):
         auction.until(60_000 * minute)
-        auction.tell(auction.state.record_upload, node(1), auction.now_ms)
-    assert auction.state.open_awards == 1
-    assert auction.state.last_slot > 1_000 + auction.now_ms // 400
+        auction.tell(auction.state.winners.record_upload, node(1), auction.now_ms)
+    assert auction.state.winners.open_count == 1
+    assert auction.state.winners.last_slot > 1_000 + auction.now_ms // 400
     auction.until(auction.now_ms + 100_000)
-    assert auction.state.timed_out_winners == (node(1),)
+    assert auction.state.winners.timed_out == (node(1),)
 
 
 def test_an_auction_that_64_later_jobs_have_overtaken_ends_without_a_transaction() -> None:
-    auction = AuctionDriver(invitees=(1,), among_members=True)
+    auction = AuctionDriver(invitees=(1,), network=MemberMarket())
     bid_for_queue(auction, 1, 100, 0)
     auction.look(newest=64)
     assert auction.state.outcome is None

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from cyxnode.protocol.messages.trade import Reason
+from cyxnode.scheduler.buyer.auction.patience import ChatPatience
 from support.market.auction_driver import AuctionDriver, bid, node
 
 
 def conversation(*model_nodes: int, is_standby: bool = False) -> AuctionDriver:
-    auction = AuctionDriver(1)
-    auction.state.model_nodes = frozenset(map(node, model_nodes))
-    auction.state.is_standby = is_standby
+    patience = ChatPatience(model_nodes=frozenset(map(node, model_nodes)), is_standby=is_standby)
+    auction = AuctionDriver(1, patience=patience)
     auction.bid(bid(1, 10))
     return auction
 
@@ -48,8 +48,8 @@ def test_the_time_of_a_stalling_winner_does_not_count_as_silence() -> None:
     auction = conversation(1, 2, 3)
     auction.bid(bid(3, 20))
     auction.until(400)
-    auction.tell(auction.state.on_order_fetched, node(3), 400)
-    timeout_ms = auction.state.awarded[0].due_ms
+    auction.tell(auction.state.winners.on_order_fetched, node(3), 400)
+    timeout_ms = auction.state.winners.entries[0].due_ms
     auction.until(timeout_ms + 3_000)
     assert 1 not in auction.awarded()
     auction.until(timeout_ms + 6_000)
@@ -57,7 +57,8 @@ def test_the_time_of_a_stalling_winner_does_not_count_as_silence() -> None:
 
 
 def test_the_auction_of_another_job_never_does() -> None:
-    auction = conversation()
+    auction = AuctionDriver(1)
+    auction.bid(bid(1, 10))
     auction.until(30_000)
     assert 1 not in auction.awarded()
 

@@ -8,7 +8,9 @@ from cyxnode.protocol.evidence.ranking import cost, ranked
 from cyxnode.protocol.limits.trade import REOPENINGS_MAX
 from cyxnode.protocol.messages.trade import Reason
 from cyxnode.scheduler.buyer.auction.auction import AuctionState
+from cyxnode.scheduler.buyer.auction.bidding import OpenBidding
 from cyxnode.scheduler.buyer.auction.effects import PublishAward, ReopenBidding, VoidAwards
+from cyxnode.scheduler.buyer.auction.reopening import Reopenings
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from support.market.auction_driver import JOB, AuctionDriver, bid, contract, node
 from support.market.sale_world import announce
@@ -17,10 +19,8 @@ WINDOW_MS = 1_000
 
 
 def large_pool_auction(*ignored, **options):
-    auction = AuctionDriver(*ignored, **options)
-    auction.state.counterbids_ms = WINDOW_MS
-    auction.state.reopenings.registered_nodes = frozenset(map(node, range(1, 100)))
-    return auction
+    bidding = OpenBidding(counterbids_ms=WINDOW_MS, reopenings=Reopenings(frozenset(map(node, range(1, 100)))))
+    return AuctionDriver(*ignored, bidding=bidding, **options)
 
 
 def one_unit_below(rival, number):
