@@ -35,7 +35,6 @@ ROUTES: dict[str, str] = {
     "Started": f"`{STARTED}`, worker to buyer",
     "Progress": f"`{protocols.PROGRESS}`, worker to buyer",
     "PublicProgress": JOBS,
-    "QueueBid": f"`{protocols.QUEUE_BID}`, provider to buyer",
     "QueueRequest": f"`{protocols.QUEUE}` or `{protocols.QUEUE_WITH_SCRIPTS}`, member to provider",
     "QueueList": "answer to QueueRequest",
     "HostRequest": f"`{protocols.HOSTING}`, buyer to provider",

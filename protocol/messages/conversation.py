@@ -42,7 +42,6 @@ class Prompt(JobMessage, frozen=True):
     task: InferTask  # has one prompt, or several texts to embed
     reply: Annotated[bytes, Meta(max_length=REPLY_MAX_BYTES)]
     """Usually empty. Otherwise it is another node's encoded Reply to this task, which the worker is to verify."""
-    wants_counts: bool | UnsetType = UNSET  # the buyer can read a Piece's `input_counts` and `cpu_notice`
 
     def __post_init__(self) -> None:
         if len(self.task.prompts) != 1 and not self.task.dimensions:

@@ -1,7 +1,6 @@
 """The protocol ids that a contract's buyer, worker and jurors use with each other (docs/internals/protocol.md)."""
 
 # Served by the buyer to the providers of a network with a member list.
-QUEUE_BID = "/cyx/1/queue-bid"
 # Served by the buyer to nodes that received an award.
 ORDER = "/cyx/1/order"
 STARTED = "/cyx/1/started"

@@ -142,13 +142,7 @@ class Conversation:
             if not self.usage.covers(task, reply):
                 fix = "open another contract, or lower the output token limit"
                 raise LocalError("the contract has too few units left", field="task.num_predict", fix=fix)
-            prompt = Prompt(
-                job=self.contract.job,
-                number=self.usage.number + 1,
-                task=task,
-                reply=reply,
-                wants_counts=True,
-            )
+            prompt = Prompt(job=self.contract.job, number=self.usage.number + 1, task=task, reply=reply)
             self.input_counts = 0, 0
             self.cpu_notice = ""
             self.unfinished = prompt

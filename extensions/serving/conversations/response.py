@@ -197,7 +197,7 @@ class PendingResponse:
         elif not self.prompt.task.dimensions:
             self._input_tokens = max(self._input_tokens, event.prompt_tokens)
         has_text = bool(event.text or event.reasoning or event.calls)
-        if self.prompt.wants_counts and (has_text or event.last) and not event.vector:
+        if (has_text or event.last) and not event.vector:
             self._report_counts(event.cached_tokens, event.cpu_notice)
         self._is_batched = event.is_batched
         if has_text:

@@ -69,8 +69,11 @@ MESSAGES: tuple[Message, ...] = (
         price_limit=5_000_000, cost_limit=8_000_000, juror_memory_mb=700, min_jury=3, instalment_s=1_800,
         judging_slots=4_500, worth_micro_per_s=0, addresses=(ADDRESS,), hub_mb=1,
     ),
-    trade.NoBid(job=JOB, reason=trade.Reason.BUSY, hint="one job is running"),
-    trade.Bid(job=JOB, price=1_200_000, starts_in_ms=0, work_ms=90_000, done=40_000_000, failed=0, upload_ms=800),
+    trade.NoBid(job=JOB, reason=trade.Reason.BUSY, hint="one job is running", wait_s=420, revision=1),
+    trade.Bid(
+        job=JOB, price=1_200_000, starts_in_ms=0, work_ms=90_000, done=40_000_000, failed=0, upload_ms=800,
+        queue=trade.QueuePlace(position=2, starts_at_ms=NOW_MS, pause_reason="a game runs"), revision=1,
+    ),
     trade.Award(
         job=JOB, announce=b"announce", worker=NODE, turn=1, last_slot=4_321,
         signature=run(30, 64), bids=(b"bid",),
@@ -110,7 +113,6 @@ MESSAGES: tuple[Message, ...] = (
         instalments=(deal.UnpaidInstalment(units=1_000, digest=run(19), accepted=False),),
     ),
     deal.AcceptRequest(job=JOB, acceptances=(deal.Acceptance(units=1_000, signature=run(27, 64)),)),
-    queue.QueueBid(job=JOB, response=b"bid", position=2, starts_at_ms=NOW_MS),
     queue.QueueRequest(job=JOB),
     queue.QueueList(NOW_MS, (queue.QueueEntry(JOB, run(19), "ada", "train", "queued", 2, NOW_MS),), "a game runs"),
     hosting.HostRequest(model=hosting.HubModel(
