@@ -32,7 +32,6 @@ IPFS_PARALLEL_REQUESTS = 8
 IPFS_TIMEOUT_S = 60.0  # for one block, which Kubo may have to find first
 DATASETS_STORED_MAX = 1_024
 DATASET_NAME_MAX_CHARS = 96
-METRIC_MICRO_MAX = 10**15
 TENSORS_MAX = 20_000  # in one safetensors blob
 TENSOR_NAME_MAX_CHARS = 256
 WEIGHTS_HEADER_MAX_BYTES = 8 * 1024**2  # fits TENSORS_MAX tensors with names of the maximum length

@@ -7,6 +7,7 @@ import struct
 from collections.abc import Mapping
 from typing import TypeVar
 
+from .limits.compute import METRIC_MICRO_MAX
 from .limits.shared import MICRO
 
 LOSS_MAX = 1e9
@@ -42,6 +43,11 @@ def sampled_losses(first_step: int, steps: int, losses: bytes) -> list[tuple[int
         (first_step + 1 + index * (steps - 1) // max(1, count - 1), loss)
         for index, loss in enumerate(struct.unpack_from(f"<{count}f", losses))
     ]
+
+
+def to_micro(value: float) -> int:
+    """Convert a metric to millionths, clamped to ±`METRIC_MICRO_MAX`. NaN becomes the maximum."""
+    return max(-METRIC_MICRO_MAX, round(min(value * MICRO, METRIC_MICRO_MAX))) if value == value else METRIC_MICRO_MAX
 
 
 def losses_by_step(first_step: int, steps: int, losses: bytes) -> dict[int, float]:

@@ -15,6 +15,7 @@ from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
 from .causes import cause_of
+from .early_stopping import Plateau, stops_after
 from .errors import RemoteError
 from .hub import HubFile, HubFiles
 from .inference import EngineName, InferTask, max_prompt_tokens
@@ -151,6 +152,9 @@ class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
     result: Literal["best"] | UnsetType = UNSET  # the buyer takes the saved weights with the lowest validation loss
     data_format: Literal["token_stream"] | UnsetType = UNSET
     """The form of `train` and `validation` (`executor/data/token_stream.py`). Absent: they have columns."""
+    patience: Annotated[int, Meta(ge=1, le=STEPS_MAX)] | UnsetType = UNSET
+    """End after this many evaluations without a lower validation loss (`early_stopping.py`)."""
+    plateau: Plateau | UnsetType = UNSET  # what `patience` has counted before this order
 
     def __post_init__(self) -> None:
         for name, max_count in ("eval_steps", EVALUATIONS_MAX), ("save_steps", SAVED_MAX):
@@ -177,6 +181,10 @@ class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
     def has_intervals(self) -> bool:
         """Whether `eval_steps` or `save_steps` is set."""
         return bool(self.eval_steps or self.save_steps)
+
+    def stops_early(self, plateau: Plateau | UnsetType, step: int) -> bool:
+        """Return whether `patience` ends the job after `step`, although more steps are ordered."""
+        return step < self.steps and stops_after(self.patience, plateau, step)
 
     def saved_steps(self, after: int = 0, units: int = STEPS_MAX) -> range:
         """Return the steps whose weights are saved, among the `units` that follow step `after`, or `first_step` if that
@@ -325,16 +333,23 @@ def mixed_precision_of(precision: Precision) -> Literal["bf16"] | UnsetType:
     return UNSET if precision == "float32" else precision
 
 
-def continued(order: ProgramOrder, units: int, state: str, reference: int | UnsetType = UNSET) -> ProgramOrder:
+def continued(
+    order: ProgramOrder,
+    units: int,
+    state: str,
+    reference: int | UnsetType = UNSET,
+    plateau: Plateau | UnsetType = UNSET,
+) -> ProgramOrder:
     """Return the remainder of an order after `units` are done.
 
     `state` is the resulting training state, or the outputs so far. A training job keeps the `reference` for dead steps
-    from its first claim.
+    from its first claim, and takes the `plateau` of its last one.
     """
     if isinstance(order, PredictOrder):
         return replace(order, first_batch=order.first_batch + units, first_outputs=state)
     reference = reference if order.reference_entries is UNSET else order.reference_entries
-    return replace(order, first_step=order.first_step + units, first_state=state, reference_entries=reference)
+    step = order.first_step + units
+    return replace(order, first_step=step, first_state=state, reference_entries=reference, plateau=plateau)
 
 
 def as_judged(order: AnyOrder) -> AnyOrder:

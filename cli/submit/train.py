@@ -71,14 +71,11 @@ class TrainOptions(SubmitOptions):
 
         check_path(self.pack.parent if self.pack else None, "pack")
         if not self.is_offline and not self.estimate:
-            self.check_detach(self.terms.get("report_to"), self.terms.get("patience"))
+            self.check_detach(self.terms.get("report_to"))
             check_reporters(self.terms.get("report_to"), self.tensorboard)
         return self if self.is_offline else self.check_network()
 
-    def check_detach(self, report_to: tuple[str, ...] | None, patience: int | None) -> None:
-        if self.detach and patience:
-            message = "cannot be combined with --detach, since this command stops the job, and all epochs would be paid"
-            raise LocalError(message, field="patience", fix="leave out --detach, or use --best and fewer epochs")
+    def check_detach(self, report_to: tuple[str, ...] | None) -> None:
         if self.detach and self.tensorboard:
             fix = "leave it out, then run: cyxnode job watch JOB --report-to tensorboard"
             raise LocalError("cannot be combined with --detach", field="tensorboard", fix=fix)
@@ -219,7 +216,7 @@ def submit_training(
         return dry_run_job(request, as_json=options.as_json, pack=options.pack, preview=prepared.preview)
     if options.estimate:
         return estimate_job(options, request, advise) if team is None else estimate_team(options, training)
-    options.check_detach(terms.report_to, terms.patience)
+    options.check_detach(terms.report_to)
     with open_reporters(terms.report_to or (), options.tensorboard, name=terms.name, output=options.output) as record:
         if team is not None:
             return train_team(options, training, record)

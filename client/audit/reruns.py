@@ -67,7 +67,7 @@ def find_rerun(job_index: JobIndex, runs: list[PaidRun]) -> JobLog | None:
 
 def _repeats(order: TrainOrder, original: TrainOrder) -> bool:
     """Return whether two orders are equal, apart from an early stop and the upload of a gated model."""
-    names = ["secret"]
+    names = ["secret", "patience"]
     if order.steps < original.steps:
         names += ["steps", "epochs", "optimizer_table"]
     if original.gated_files and order.hub is UNSET:

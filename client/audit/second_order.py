@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import numpy as np
 import trio
-from msgspec import structs
+from msgspec import UNSET, structs
 
 from ...executor.steps.optimizer import table_of
 from ...executor.steps.order import check_order
@@ -49,7 +49,8 @@ async def stored_inputs(identity: Path, order: TrainOrder) -> Blobs:
 def second_request(run: PaidRun, blobs: Blobs, changed_terms: Mapping[str, Any]) -> JobRequest:
     """Return the request for the steps that `run` has done. Its adapter goes beside its own result."""
     order, blobs = first_steps(run.order, blobs, run.steps)
-    order = structs.replace(order, secret=os.urandom(32))  # The order's public hash must not reveal an audit.
+    # The order's public hash must not reveal an audit, and other hardware must not end it at another step.
+    order = structs.replace(order, secret=os.urandom(32), patience=UNSET)
     request = request_of(order, {cid: blobs[cid] for cid in order.blobs}, _terms(run, changed_terms))
     request = replace(request, stops_on_dead_step=True)  # Otherwise pricing may clear the order's reference.
     if run.job_log.placed is None or not run.job_log.placed.adapter:

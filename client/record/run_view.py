@@ -192,6 +192,8 @@ def _detached_activity(job_log: JobLog, now_ms: int, report: JobActivity | None)
     elif closed_activity := contract_activity(contract, job_log.kind):
         if closed_activity.state != JobState.STOPPED:
             return closed_activity
+        if report is not None and report.state == JobState.READY:  # `patience` has ended it.
+            return report
         is_reported = report is not None and report.state == JobState.STOPPED
         return _with_reason(closed_activity, report.reason if report and is_reported else job_log.interruption)
     if job_log.interruption:

@@ -16,7 +16,7 @@ from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.blocker import DELAY_CAUSES, PAYMENT_CAUSES, Blocker, BlockerCause
 from ...scheduler.buyer.log.job_log import JobLog
-from ...scheduler.buyer.log.phases import EARLY_STOP, JobPhase, Outcome
+from ...scheduler.buyer.log.phases import JobPhase, Outcome
 from ...scheduler.contract.decline_text import counted, decline_text
 from ..record.activity import JobActivity
 from ..record.blockers import QUEUE, WORDINGS
@@ -278,7 +278,7 @@ def _add_contract_details(job_log: JobLog, explanation: Explanation) -> Explanat
         return replace(explanation, advice=tuple(advice))
     why = f"{explanation.why}; you have given notice: {job_log.details['notice'] or 'no reason was recorded'}"
     then = "the contract is closed and the unspent price refunded"
-    then += "" if EARLY_STOP in job_log.stages else "; the rest is sold again"
+    then += "" if job_log.stop is not None else "; the rest is sold again"
     return Explanation(why, "the worker's last claim, or the end of the notice period", None, then, tuple(advice[1:]))
 
 
@@ -322,9 +322,7 @@ def _explain_ended(job_log: JobLog, shows_prices: bool) -> Explanation:
             advice = (f"see its output: cyxnode job logs {job_log.name}", *result_advice)
             return Explanation(f"it has ended as {job_log.outcome}: {cause}{cost}", advice=advice)
         case Outcome.STOPPED_EARLY:
-            return Explanation(
-                f"`patience` told the worker to stop when {cause}; {delivery}{cost}", advice=result_advice
-            )
+            return Explanation(f"`patience` stopped it when {cause}; {delivery}{cost}", advice=result_advice)
         case Outcome.FAILED if job_log.phase is JobPhase.SETTLED:
             why = f"it ended early: {cause}; {delivery}{cost}"
             return Explanation(why, advice=(*result_advice, *retry_advice))

@@ -67,6 +67,8 @@ async def _ask_about(wire: Wire, contract: Contract, listing: QueueList | None, 
         entry = replace(entry, kind=kind)
     now_ms = wire.clock.unix_ms()
     activity = entry_activity(entry, listing.sent_at_ms, now_ms)
+    if entry.ending == "stopped early":
+        return JobActivity(JobState.READY, f"it has stopped early: {activity.reason}", progress=1.0)
     if entry.state == "closed":
         if is_chain_off and entry.ending == "cancelled":  # The contract's end is all that the job still needs.
             return with_blocker(activity, chain_blocker(wire.policy))

@@ -11,16 +11,18 @@ from functools import partial
 from inspect import isawaitable
 
 import trio
+from msgspec import UNSET, UnsetType
 
 from ...common.text import size_text
 from ...prepare.spec import FinetuneSpec, JobSpec
+from ...protocol.early_stopping import Plateau, after_evaluation, stops_after
 from ...protocol.errors import ExecutionFailed, LocalError
+from ...protocol.loss_curve import to_micro
 from ...protocol.messages.trade import Reason
 from ...protocol.problems import Problem
 from ...scheduler.buyer.draft import RunCancelled
 from ...scheduler.buyer.log.blocker import PAYMENT_CAUSES, JobPaused, blocker_after
 from ...scheduler.buyer.log.phases import Outcome
-from ...scheduler.buyer.recorder import EarlyStopping
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Stage
 from ...scheduler.buyer.waiting import TIMED_OUT
 from ...scheduler.contract.start_comparison import StartComparison
@@ -230,7 +232,7 @@ class Driver:
 
     async def _run_rounds(self, rounds: Rounds, patience: int | None) -> tuple[Result, list[Result]]:
         """Run all rounds, and return the combined result and the result of each job."""
-        early_stopping = None if patience is None else EarlyStopping(patience)
+        plateau: Plateau | UnsetType = UNSET  # Each round is one evaluation for `patience`.
         round_events = RoundEvents(rounds.rounds)
         requests = rounds.first_round
         jobs = list[Result]()
@@ -261,13 +263,14 @@ class Driver:
                 initial = initial or await self._host.compute(rounds.initial_metrics)
                 self._recording.write(partial(RunRecord.add_validation, step=0, metrics=initial))
                 comparison = StartComparison.of_validation(initial["loss"], event.validation["loss"])
+                plateau = after_evaluation(plateau, event.step, to_micro(event.validation["loss"]))
             self._recording.write(partial(RunRecord.add_validation, step=event.step, metrics=event.validation))
             await self._emit(event)
             outcome, reason = self._round_outcome(index, results)  # It may have been cancelled meanwhile.
             if outcome is not Outcome.COMPLETED:
                 break
-            if early_stopping is not None and early_stopping.is_over(event):
-                outcome, reason = Outcome.STOPPED_EARLY, early_stopping.reason
+            if stops_after(patience or UNSET, plateau, event.step):
+                outcome, reason = Outcome.STOPPED_EARLY, str(plateau)
                 break
         # Read jobs with locked funds again, because refunds may have arrived since.
         jobs = [await self._host.result(job.job) if job.money.locked_micro_cyx else job for job in jobs]

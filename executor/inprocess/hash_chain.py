@@ -127,9 +127,9 @@ def first_weights_of(order: Order) -> bytes:
 
 
 def _untrained_weights(encoded: bytes) -> bytes:
-    """Derive weights from an order. As in real training, its reference for dead steps does not change them."""
+    """Derive weights from an order. As in real training, what decides its end does not change them."""
     order = codec.decode(encoded, TrainOrder, max_bytes=SPEC_MAX_BYTES)
-    return sha256(encode_order(structs.replace(order, reference_entries=UNSET))).digest()
+    return sha256(encode_order(structs.replace(order, reference_entries=UNSET, patience=UNSET, plateau=UNSET))).digest()
 
 
 def spec_of(order: Order) -> TrainOrder:

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
+from ...protocol.early_stopping import after_evaluation
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import DeviceFailed, ExecutionFailed, LocalError
 from ...protocol.limits.shared import MICRO
@@ -161,7 +162,10 @@ class SimulatedWork:
         last = failing_unit - 1 if 0 < failing_unit <= total else total
         done_count = min(total, self._checkpoint)
         end = min(last, self.compute.lies.quits or last)
+        plateau = self.spec.plateau
         while done_count < end and not self.stopped.is_set():
+            if self.spec.stops_early(plateau, self.spec.first_step + done_count):
+                break
             self.compute.device.disk.check_room()
             report_units = max(4, min(total // REPORTS, int(REPORT_INTERVAL_MAX_S / max(1e-9, self.step_s))))
             eval_steps = self.spec.eval_steps
@@ -176,16 +180,14 @@ class SimulatedWork:
             )
             self._save_checkpoint(done_count)
             evaluates = eval_steps and ((first + done_count) % eval_steps == 0 or first + done_count == self.spec.steps)
-            await emit(
-                BatchDone(
-                    first + done_count,
-                    0,
-                    (5,),
-                    max(1, round(MICRO * self.step_s)),
-                    1,
-                    (validation_at(first + done_count),) if evaluates else None,
-                )
-            )
+            step = first + done_count
+            if evaluates and self.spec.patience:
+                plateau = after_evaluation(plateau, step, validation_at(step))
+            validation = (validation_at(step),) if evaluates else None
+            step_us = max(1, round(MICRO * self.step_s))
+            await emit(BatchDone(step, 0, (5,), step_us, 1, validation, plateau=plateau or None))
+        if self.spec.stops_early(plateau, self.spec.first_step + done_count):
+            return self._finish(done_count, str(plateau))
         if done_count == last < total:
             return self._finish(done_count, "a label does not exist", fault=True)
         return self._finish(done_count, "" if done_count == total else "stopped on request")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from ...protocol.early_stopping import Plateau
+
 
 @dataclass(frozen=True, slots=True)
 class StepProgress:
@@ -40,6 +42,7 @@ class EpochDone:
 
     epoch: int
     metrics_micro: tuple[int, ...]
+    plateau: Plateau | None = None  # if the order has `patience`
 
 
 @dataclass(frozen=True, slots=True)

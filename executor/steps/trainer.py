@@ -5,8 +5,8 @@ whose root goes into the worker's claim for payment. Only some states are kept a
 replays from one of them to a step that a juror asks for.
 
 The generators yield events, or None as a sign of life, so the same code runs in a sandboxed process or in the caller's.
-Training ends early if it is stopped, or if the job itself is at fault: its next step fails, or is "dead", with almost
-no gradient. The steps before that can still be claimed.
+Training ends early if it is stopped, if its `patience` runs out, or if the job itself is at fault: its next step fails,
+or is "dead", with almost no gradient. The steps before that can still be claimed.
 
 The loop only launches kernels. A step's leaf, metrics and faults arrive a few steps later, from a `StepRecorder`.
 """
@@ -25,8 +25,10 @@ from blake3 import blake3
 from msgspec import UNSET
 
 from ...protocol.dead_steps import WARNING_STEPS, DeadStep, dead_steps_warning, is_dead, sparse_batch
+from ...protocol.early_stopping import after_evaluation
 from ...protocol.errors import DeviceFailed, DiskFull, LocalError, OrderAtFault
 from ...protocol.limits.shared import PROGRESS_INTERVAL_MS
+from ...protocol.loss_curve import to_micro
 from ...protocol.ports.compute import SavedCheckpoint
 from ...protocol.tree import STATE, Part, PartHashes, ShownState, part_hash, state_hash
 from ..device.gradients import count_active, gradients_of
@@ -50,7 +52,7 @@ from .recorder import StepRecord, open_recorder
 from .replay import Replay, gradient_bytes, gradients_to_keep, pieces_of, rebuild
 from .restart_checkpoints import RestartCheckpoints
 from .step_journal import StepDigest, StepJournal, journal_bytes
-from .validation import evaluate, to_micro
+from .validation import evaluate
 
 FINAL_EVALUATION_TIMEOUT_S = 20.0  # validation time after a stop, when the deadline may be a minute away
 
@@ -88,6 +90,7 @@ class Trainer:
         self._scratch = Scratch(bytes_max, file, 0 if self._journal is None else self._journal.size)
         self.replay: Replay | None = None
         self._stop_reason = ""
+        self._plateau = self._order.plateau
         self._progress: tuple[Checkpoints, _StepLog] | None = None
         self._evaluation_deadline_s = math.inf
         self._last_evaluation: tuple[int, tuple[int, ...]] = -1, ()
@@ -144,7 +147,7 @@ class Trainer:
             state = yield from rebuild(compute, checkpoints, step)
             # The earlier process may have died or been paused during this evaluation.
             if compute.evaluates_after(step) and not repeating:
-                yield EpochDone(compute.epoch_of(step - 1), (yield from self._evaluate(step, state)))
+                yield from self._evaluate_as_scheduled(step, state)
         evaluates_start = step == 0 and order.validation is not None and not repeating and not self._stop_reason
         if evaluates_start:
             yield StartEvaluated((yield from self._evaluate(step, state)))
@@ -182,7 +185,7 @@ class Trainer:
                 if report_timer.progress_due() or evaluation_due:
                     yield from log.flush_events(compute)
                 if evaluation_due and log.fault is None and not repeating:
-                    yield EpochDone(compute.epoch_of(step - 1), (yield from self._evaluate(step, state)))
+                    yield from self._evaluate_as_scheduled(step, state)
             log.extend(recorder.take(wait=True))
         fault = log.fault or refusal  # a fault reported by the recorder precedes the step that torch rejected
         if fault is not None:
@@ -266,6 +269,15 @@ class Trainer:
         raise DeviceFailed(
             f"step {log.step} was not finite or was dead on {compute.device}, and a second run gave other numbers"
         )
+
+    def _evaluate_as_scheduled(self, step: int, state: State) -> Generator[Event | None, None, None]:
+        """Report the evaluation that is due after `step`, and end the training if that exhausts its `patience`."""
+        metrics = yield from self._evaluate(step, state)
+        if metrics and self._order.patience:
+            self._plateau = after_evaluation(self._plateau, step, metrics[0])
+        if self._order.stops_early(self._plateau, step):
+            self._stop_reason = str(self._plateau)
+        yield EpochDone(self._computation.epoch_of(step - 1), metrics, self._plateau or None)
 
     def _evaluate(self, step: int, state: State) -> Generator[Event | None, None, tuple[int, ...]]:
         """Return the validation metrics, or an empty tuple if the order is at fault or a stop leaves no time.

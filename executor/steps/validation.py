@@ -8,10 +8,9 @@ from collections.abc import Generator
 import numpy as np
 from torch import Tensor
 
-from ...protocol.limits.shared import MICRO
+from ...protocol.loss_curve import to_micro
 from ..data.token_blob import TokenBlob
 from ..device.readback import Readback
-from ..limits import METRIC_MICRO_MAX
 from .batches import gather, gather_tokens, upload
 from .computation import Computation
 from .model import State
@@ -71,8 +70,3 @@ def _launch_batch(compute: Computation, state: State, number: int) -> list[Tenso
         batch = gather(examples, np.arange(number * size, (number + 1) * size), device)
     outputs = compute.predict(state, upload(batch, device), number)
     return [outputs[name] for name in (*compute.metrics, *compute.item_outputs)]
-
-
-def to_micro(value: float) -> int:
-    """Convert a metric to millionths, clamped to ±`METRIC_MICRO_MAX`. NaN becomes the maximum."""
-    return max(-METRIC_MICRO_MAX, round(min(value * MICRO, METRIC_MICRO_MAX))) if value == value else METRIC_MICRO_MAX

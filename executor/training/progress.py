@@ -41,11 +41,11 @@ class TrainingProgress:
             case events.StartEvaluated(metrics):
                 self._initial_metrics = metrics
                 return self._latest
-            case events.EpochDone(_, metrics):
+            case events.EpochDone(_, metrics, plateau):
                 report = self._evaluation_report(metrics)
                 if self._computation.checked.validation_batches:
                     self._evaluations_ms += report.elapsed_ms - self._latest.elapsed_ms
-                return report
+                return replace(report, plateau=plateau)
         return None
 
     def final_report(self, outcome: events.TrainingOutcome) -> BatchDone:

@@ -116,8 +116,9 @@ def _payments(settlement: Settled) -> Iterator[tuple[Basis, int]]:
         yield "no jury", contract.units
     elif isinstance(settlement, receipt5.Settled):
         for instalment in settlement.instalments:
-            # A claim that ends at a failing step is charged for more units than it has.
-            units = instalment.claim.units if instalment.claim.fault else instalment.claim.charged
+            # A claim that ends a job early may be charged for more units than it has.
+            is_training = settlement.award.announce.kind == "train"
+            units = instalment.claim.units if instalment.claim.fault or is_training else instalment.claim.charged
             if isinstance(instalment.evidence, receipt6.AcceptedClaim):
                 yield "buyer", units
             else:

@@ -42,6 +42,7 @@ GGUF_EMPTY_STRINGS_MAX = 65_536  # empty strings among those elements
 MODEL_SERVER_BUSY_S = 20.0  # how long a prompt waits for a model server that is at capacity
 MODEL_SERVER_SILENCE_S = 120.0  # timeout for each token from a model server, which may first load the model
 # captured graphs
+METRIC_MICRO_MAX = 10**15
 METRICS_MAX = 16  # metrics per batch, including the loss
 MASKS_MAX_BYTES = 64 * 1024**2  # size of one step's activation masks; further masks are omitted
 SEQUENCE_MAX = 65_536  # tokens per training example

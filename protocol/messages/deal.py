@@ -10,6 +10,7 @@ from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, UnsetType
 
+from ..early_stopping import Plateau
 from ..limits.compute import EVALUATIONS_MAX, LEARNING_RATE_NANO_MAX, METRICS_MAX, SAVED_MAX
 from ..limits.data import RANGE_CHUNKS, STORED_MAX_BYTES
 from ..limits.deal import CLAIM_MAX_BYTES, LOSSES_MAX, MOMENTS_MAX, PROOF_MAX, UNPAID_MAX, WORK_REPORT_MAX_BYTES
@@ -97,6 +98,7 @@ class ByStep(Message, frozen=True):
     """A blob for each of its `TrainOrder.saved_steps`: see `saved_weights.py`."""
     evaluations: Annotated[tuple[Evaluation, ...], Meta(max_length=EVALUATIONS_MAX)] = ()
     """Validation metrics, for a buyer that missed the progress reports. Jurors do not check them."""
+    plateau: Plateau | UnsetType = UNSET  # what the order's `patience` has counted so far
 
 
 class ClaimFile(Message, frozen=True):
@@ -126,6 +128,10 @@ class ClaimFile(Message, frozen=True):
     @property
     def evaluations(self) -> tuple[tuple[int, ...], ...]:
         return (self.by_step or ByStep()).evaluations
+
+    @property
+    def plateau(self) -> Plateau | UnsetType:
+        return (self.by_step or ByStep()).plateau
 
 
 class Approval(Message, frozen=True):

@@ -30,6 +30,7 @@ QueueEnding = Literal[
     "gated",  # The node has no access to gated weights, and could take the job if they were uploaded.
     "cancelled",
     "evicted",
+    "stopped early",  # The order's `patience` has ended it, and its result is paid.
 ]
 
 

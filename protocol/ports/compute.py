@@ -14,6 +14,7 @@ from typing import Annotated, Protocol
 
 from msgspec import Meta
 
+from ..early_stopping import Plateau
 from ..inference import Generated, InferenceCheck, InferTask, TokensGenerated
 from ..limits.compute import METRICS_MAX
 from ..limits.deal import LOSSES_MAX
@@ -108,6 +109,7 @@ class BatchDone:
     losses: Annotated[bytes, Meta(max_length=4 * LOSSES_MAX)] = field(default=b"", compare=False)
     """The float32 losses of the steps since the last report, ending with `step`."""
     initial_validation_micro: Metrics = ()  # the validation metrics of step 0, in a job's first report
+    plateau: Plateau | None = None  # after a scheduled evaluation of an order with `patience`
     is_evaluating: bool = field(default=False, compare=False)  # whether an evaluation runs before the next step
     warning: str = field(default="", compare=False)  # for the buyer, if the model has stopped learning
 

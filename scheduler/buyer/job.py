@@ -81,10 +81,6 @@ class Job:
         return self.is_resumable and bool(read_stages(journal, self.log.number, self.request.order.before))
 
     @property
-    def is_stopped_early(self) -> bool:
-        return (stop := self.stop) is not None and stop.outcome is Outcome.STOPPED_EARLY
-
-    @property
     def timeout(self) -> LocalError | None:
         """The error for a job that is stopped because it has not started within its `wait`."""
         if (stop := self.stop) is None or stop.outcome is not Outcome.UNSOLD:

@@ -74,10 +74,6 @@ class JobEnding:
         return self.job.recorder
 
     @property
-    def _early_stop_reason(self) -> str:
-        return self.job.stop.reason if self.job.stop is not None and self.job.is_stopped_early else ""
-
-    @property
     def receipts(self) -> ReceiptLog:
         return ReceiptLog(self.recorder, self.purchases.chain, self.purchases.records.data.store)
 
@@ -106,16 +102,20 @@ class JobEnding:
         self._fill_curve(work)
         order = decode_order(work.order)
         saved = await self._gather_saved(order, work.paid_claims)
-        shortcoming = self._early_stop_reason or work.claim.ended or ("" if work.is_last else "the buyer cancelled")
+        is_early_stop = work.has_stopped_early
+        if saved is not None and (mismatch := saved.patience_mismatch(has_stopped_early=is_early_stop)):
+            recorder.warn(mismatch)
+        shortcoming = work.claim.ended or ("" if work.is_last else "the buyer cancelled")
+        shortcoming = str(work.claim.plateau) if is_early_stop else shortcoming
         is_too_late = traits(order.kind).counts_seconds and not shortcoming  # The script had ended before the cancel.
         stage = "cancelled" if self.job.stop is not None and not is_too_late else "completed"
         if not shortcoming:
             outcome = Outcome.COMPLETED
-        elif self._early_stop_reason:
+        elif is_early_stop:
             outcome = Outcome.STOPPED_EARLY
         else:
             outcome = Outcome.CANCELLED if self.job.stop is not None else Outcome.FAILED
-        fix = "" if self._early_stop_reason else fix_of(work.claim.ended)
+        fix = "" if is_early_stop else fix_of(work.claim.ended)
         facts = problem_facts(Problem(shortcoming, fix)) if shortcoming else StageFacts(is_accepted=True)
         done_units = order.before + work.units
         recorder.emit(Reached.of(stage, facts, complete=not shortcoming, outcome=outcome, done_units=done_units))
@@ -216,14 +216,9 @@ class JobEnding:
             await self.save(partial_result[0])
             saved = await self._gather_saved(plan.request.order)
             done_units = plan.request.order.before
-            if self._early_stop_reason:
-                facts = problem_facts(Problem(self._early_stop_reason))
-            else:
-                facts = problem_facts(problem, done_units, done_units + plan.request.units)
+            facts = problem_facts(problem, done_units, done_units + plan.request.units)
         outcome = Outcome(stage)
-        if outcome is Outcome.CANCELLED and self._early_stop_reason:
-            outcome = Outcome.FAILED if partial_result is None else Outcome.STOPPED_EARLY
-        elif job.timeout is not None and partial_result is None:
+        if job.timeout is not None and partial_result is None:
             outcome = Outcome.UNSOLD
         recorder.emit(Reached.of(stage, facts, outcome=outcome, done_units=done_units))
         job_result = recorder.result()

@@ -15,7 +15,6 @@ is paid twice. `replacement.py` decides when a worker is told to stop, and `leav
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -44,8 +43,6 @@ from .job_sale import JobSeller
 from .leaving import Failover
 from .log.blocker import PAYMENT_CAUSES, JobStopped
 from .log.job_log import JobLog
-from .log.phases import EARLY_STOP, Outcome
-from .log.stops import Stop
 from .metrics_reader import MetricsReader
 from .named_nodes import absence_text
 from .plan import JobPlan, forget_expired_plans, read_plan
@@ -56,7 +53,7 @@ from .purchase.purchases import Purchases
 from .purchase.saved_states import KeepCheckpoint
 from .purchase.status import WorkerStatus
 from .quote import Quote
-from .recorder import EarlyStopping, JobRecorder
+from .recorder import JobRecorder
 from .replacement import Replacement, Successors
 from .request import JobRequest, JobResult
 from .sale_turns import SaleTurns
@@ -85,7 +82,7 @@ class JobRun:
     _failover: Failover = field(init=False)
     _purchase: Purchase | None = None  # that of the latest contract
     _is_at_terminal: bool = False  # This process has submitted the job, and its user lets it wait without a limit.
-    _early_stopping: EarlyStopping = field(default_factory=lambda: EarlyStopping(math.inf))
+    _shows_evaluations: bool = False  # Whether each evaluation gets a line of its own, as with `eval_steps`.
     _metrics_reader: MetricsReader | None = None
 
     def __post_init__(self) -> None:
@@ -181,7 +178,7 @@ class JobRun:
         return sale
 
     def on_event(self, job: JobId, event: JobEvent | Progress) -> None:
-        """Record an event if it belongs to this job's current contract, and apply early stopping."""
+        """Record an event if it belongs to this job's current contract."""
         if job != self.job.log.job:
             return
         if not isinstance(event, Progress):
@@ -189,12 +186,8 @@ class JobRun:
         measurements = self.recorder.progressed(event)
         if self._metrics_reader is not None and event.moments[-1].step:
             self._metrics_reader.note_progress()
-        for measurement in measurements if self._early_stopping.by_steps else ():
+        for measurement in measurements if self._shows_evaluations else ():
             self.recorder.show_evaluation(measurement.step, measurement.validation)
-        stop_signals = [self._early_stopping.is_over(measurement) for measurement in measurements]
-        if any(stop_signals) and self.job.stop is None:
-            self.recorder.stage(EARLY_STOP, self._early_stopping.reason)
-            self.job.request_stop(Stop(Outcome.STOPPED_EARLY, self._early_stopping.reason))
 
     def _as_interactive(self) -> InteractiveJob:
         return required_part(InteractiveBuying).job(self.job, self.seller, self.purchases.chain, self.successors)
@@ -213,8 +206,7 @@ class JobRun:
         self.job.adopt(plan, is_resumable=is_resumable)
         request = plan.request
         self.recorder.metrics = request.metrics
-        by_steps = isinstance(request.order, TrainOrder) and bool(request.order.eval_steps)
-        self._early_stopping = EarlyStopping(request.terms.patience or math.inf, by_steps)
+        self._shows_evaluations = isinstance(request.order, TrainOrder) and bool(request.order.eval_steps)
 
     # one contract ---------------------------------------------------------------------------------------------------
 
@@ -298,6 +290,6 @@ class JobRun:
         self._note_stop_delivered()
         while purchase.contract.terms.min_jury and not purchase.contract.notice_slot:
             blocker = await purchase.repeat_cancel()
-            if blocker is not None and not (self.is_in_server or self.job.is_stopped_early):
+            if blocker is not None and not self.is_in_server:
                 raise cancel_pending(self.job.log.name, blocker)
             await trio.sleep(UNPAID_POLL_S[0])

@@ -165,7 +165,8 @@ class Failover:
             await self.ending.record_stage(work)
             if (state := await self.ending.purchases.records.data.store.view(work.state)) is None:
                 raise CannotResume("its last checkpoint is no longer in this machine's store", fix="submit it again")
-            rest = plan.quote.remaining_after(work.units, work.state, state, work.claim.reference_entries)
+            claim = work.claim
+            rest = plan.quote.remaining_after(work.units, work.state, state, claim.reference_entries, claim.plateau)
             plan = replace(plan, quote=rest)
         elif leaving.why is Why.DECLINED:
             job.recorder.emit(Declined(contract.worker, PASSED_OVER, clipped(leaving.cause), _decline_code(leaving)))

@@ -217,6 +217,7 @@ class Pricing:
         are online for `min_jurors`, or if `max_cost` is too low for every live node.
         """
         quote = self._like_previous_job(Quote.of(job))
+        quote = replace(quote, request=quote.request.with_patience())
         wire = self.party.wire
         if not is_patient(quote.request.terms, wire.policy):
             return await self._priced_now(replace(quote, request=await self.resolved(quote.request)))

@@ -8,6 +8,7 @@ from typing import Any
 from msgspec import UNSET, UnsetType
 
 from ...protocol.contract.pools import is_large
+from ...protocol.early_stopping import Plateau
 from ...protocol.hub import access_proof
 from ...protocol.limits.shared import AMOUNT_MAX
 from ...protocol.limits.trade import LARGE_POOL_MIN_MFLOP_PER_S, REFERENCE_MFLOP_PER_S
@@ -112,10 +113,15 @@ class Quote:
         )
 
     def remaining_after(
-        self, leaf: int, state: str, blob: bytes | memoryview, reference: int | UnsetType = UNSET
+        self,
+        leaf: int,
+        state: str,
+        blob: bytes | memoryview,
+        reference: int | UnsetType = UNSET,
+        plateau: Plateau | UnsetType = UNSET,
     ) -> Quote:
         """Return the quote for the work after `leaf`, with prices scaled to the remaining units."""
-        rest = self.request.remaining_after(leaf, state, blob, reference)
+        rest = self.request.remaining_after(leaf, state, blob, reference, plateau)
         units = self.request.units
         limit, price = (MicroCyx(amount * rest.units // units) for amount in (self.price_limit, self.going_price))
         return replace(self, request=rest, price_limit=limit, going_price=price)

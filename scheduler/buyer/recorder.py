@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -39,43 +38,6 @@ def evaluation_text(step: int, metrics: Mapping[str, float]) -> str:
 def _identity(blocker: Blocker | None) -> Blocker | None:
     """Return a blocker without the figures of a delay, which change with every report."""
     return replace(blocker, detail="") if blocker is not None and blocker.cause in DELAY_CAUSES else blocker
-
-
-@dataclass(slots=True)
-class EarlyStopping:
-    """Stops a training job after `epochs` epochs without a better validation loss.
-
-    Workers report twice a second, so a fast job may run a few epochs longer. If very many epochs end between two
-    reports, some are omitted and not counted.
-    """
-
-    epochs: float
-    by_steps: bool = False  # the order has `eval_steps`, so `epochs` counts evaluations
-    best: float = math.inf
-    best_epoch: int = -1  # counted from 0, as in the metrics
-    _last_evaluation: tuple[int, int] = (-1, 0)  # The epoch and step of the latest evaluation.
-    _stale_count: int = 0
-
-    def is_over(self, measurement: Measured) -> bool:
-        """Record a measurement, and return whether training should stop."""
-        moment = measurement.epoch, measurement.step if self.by_steps else 0
-        if "loss" in measurement.validation and moment > self._last_evaluation:
-            self._last_evaluation = moment
-            loss = measurement.validation["loss"]
-            if loss < self.best:
-                self.best = loss
-                self.best_epoch = measurement.epoch
-                self._stale_count = 0
-            else:
-                self._stale_count += 1
-        return self._stale_count >= self.epochs
-
-    @property
-    def reason(self) -> str:
-        best = f"the best was {metric_text(self.best)}, in epoch {self.best_epoch}"
-        return (
-            f"validation loss did not improve for {self.epochs} {'evaluations' if self.by_steps else 'epochs'}: {best}"
-        )
 
 
 class MetricsSink(Protocol):

@@ -13,6 +13,7 @@ from ...protocol.contract.footprint import fetch_s, saving_price, upload_s, work
 from ...protocol.contract.pools import PROGRAM_POOLS, ProgramPool
 from ...protocol.contract.pricing import JobSize, price_with_fees
 from ...protocol.contract.statements import FLOAT32
+from ...protocol.early_stopping import Plateau
 from ...protocol.evidence.responses import SignedResponse
 from ...protocol.evidence.verification import Verification
 from ...protocol.inference import InferTask, max_billable_tokens
@@ -99,6 +100,12 @@ class JobRequest:
         if not isinstance(self.order, TrainOrder) or self.stops_on_dead_step:
             return self
         return replace(self, order=structs.replace(self.order, reference_entries=0))
+
+    def with_patience(self) -> JobRequest:
+        """Return a request whose order has the `patience` of its terms, so that its worker applies it."""
+        if not isinstance(self.order, TrainOrder) or self.terms.patience is None:
+            return self
+        return replace(self, order=structs.replace(self.order, patience=self.terms.patience))
 
     def flat(self) -> dict[str, Any]:
         """Return the fields that are not stored elsewhere as one dict, as journal and packed files store it."""
@@ -311,17 +318,22 @@ class JobRequest:
         return self.held_ms(offer.throughput(self.order.precision), offer.device), upload_ms
 
     def remaining_after(
-        self, leaf: int, state: str, blob: bytes | memoryview, reference: int | UnsetType = UNSET
+        self,
+        leaf: int,
+        state: str,
+        blob: bytes | memoryview,
+        reference: int | UnsetType = UNSET,
+        plateau: Plateau | UnsetType = UNSET,
     ) -> JobRequest:
         """Return the request for the work that remains after `leaf` units.
 
         `state` is the training state or the predictions so far. A training job keeps the `reference` for detecting dead
-        steps that its first claim stated.
+        steps that its first claim stated, and takes the `plateau` of its last one.
         """
         order = self.order
         if not isinstance(order, ProgramOrder) or not leaf:
             return self
-        remaining_order = continued(order, leaf, state, reference)
+        remaining_order = continued(order, leaf, state, reference, plateau)
         steps_mflop = self.size.work_mflop - self._evaluations_mflop(order)
         work = max(1, steps_mflop * remaining_order.units // order.units + self._evaluations_mflop(remaining_order))
         blobs = {cid: data for cid, data in {**self.blobs, state: blob}.items() if cid in remaining_order.blobs}

@@ -6,13 +6,14 @@ from collections.abc import Sequence
 from hashlib import sha256
 
 import msgspec
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from ...protocol.causes import cause_of
 from ...protocol.contract.accounts import NO_DIGEST, Contract, Terms
-from ...protocol.contract.money import closing_charge
+from ...protocol.contract.money import break_even_units, closing_charge
 from ...protocol.contract.pools import pool_for
 from ...protocol.contract.statements import acceptance_message, approval_message
+from ...protocol.early_stopping import Plateau
 from ...protocol.envelope import codec
 from ...protocol.envelope.identity import verify
 from ...protocol.errors import RemoteError
@@ -61,8 +62,14 @@ def read_claim(file: bytes) -> ClaimFile:
 
 
 def is_last(order: ClaimedOrder, done_before: int, claim: ClaimFile) -> bool:
-    """Return whether this is the final claim, because the order is complete or its next unit fails."""
-    return claim.fault is not UNSET or done_before + claim.units >= order.units
+    """Return whether this is the final claim: the order is complete, has stopped early, or its next unit fails."""
+    units = done_before + claim.units
+    return claim.fault is not UNSET or units >= order.units or stops_early(order, units, claim.plateau)
+
+
+def stops_early(order: AnyOrder, units: int, plateau: Plateau | UnsetType) -> bool:
+    """Return whether `patience` ends an order after its first `units`."""
+    return isinstance(order, TrainOrder) and order.stops_early(plateau, order.before + units)
 
 
 def checkpoint_of(order: ClaimedOrder, claim: ClaimFile) -> str:
@@ -83,12 +90,12 @@ def instalment_order(order: ClaimedOrder, done: int, previous: ClaimFile | None)
     state = checkpoint_of(order, previous)
     if not isinstance(order, ProgramOrder) or not state or is_last(order, done - previous.units, previous):
         raise RemoteError("the paid claim leaves nothing to continue")
-    return continued(order, done, state, previous.reference_entries)
+    return continued(order, done, state, previous.reference_entries, previous.plateau)
 
 
-def needs_state(instalment: ClaimedOrder, units: int, *, fault: bool) -> bool:
-    """Return whether a claim must include its final training state."""
-    return isinstance(instalment, TrainOrder) and units < instalment.units and not fault
+def needs_state(instalment: ClaimedOrder, units: int, *, ends_order: bool) -> bool:
+    """Return whether a claim must include its final training state. It `ends_order` by a fault or by `patience`."""
+    return isinstance(instalment, TrainOrder) and units < instalment.units and not ends_order
 
 
 def saved_leaves(instalment: ClaimedOrder, units: int) -> list[int]:
@@ -108,6 +115,15 @@ def units_charged(
     billable = billable_units(instalment, units, result)
     ends_early = fault or (isinstance(instalment, AnswerOrder) and units == instalment.units)
     return closing_charge(terms, paid_units, billable) if ends_early else billable
+
+
+def early_stop_charge_max(terms: Terms, paid_units: int, units: int) -> int:
+    """Return the most units that may be billed for a last claim of `units` that `patience` has ended.
+
+    A claim that would not pay its jurors may be rounded up until it does, but no further. Jurors cannot verify the
+    validation loss, so the stop must not earn a worker more than that.
+    """
+    return max(units, min(break_even_units(terms), terms.units - paid_units))
 
 
 def valid_approvals(network: tuple[bytes, bytes], contract: Contract, claim: ApprovedClaim) -> tuple[Approval, ...]:

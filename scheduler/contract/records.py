@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from ...protocol import stored
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.contract.accounts import NO_DIGEST, Contract
+from ...protocol.early_stopping import Plateau
 from ...protocol.envelope.envelope import Signed
 from ...protocol.errors import DamagedRecord, LocalError, NotReady, Refusal, RemoteError
 from ...protocol.hub import GATED, HubFile
@@ -112,6 +113,7 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
     is_result_handled: bool = False  # Worker only: whether `KeptResults` has kept the result, or decided not to.
     # Worker only: the latest instalment's validation results (see `ClaimFile`).
     evaluations: tuple[tuple[int, ...], ...] = ()
+    plateau: Plateau | None = None  # Worker only: what `patience` has counted so far.
     fingerprint: bytes = b""  # Worker only: the hardware fingerprint of the job's device slot.
     slot_count: int = 1  # The number of slots that compute the job together.
     mode: ComputeMode = ComputeMode.TUNED  # Worker only: the mode in which the job continues.

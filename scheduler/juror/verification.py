@@ -243,7 +243,10 @@ class Verification:
         max_units = instalment.units - 1 if fault else instalment.units  # A fault leaves at least the failing unit.
         if not 1 <= claim.units <= max_units or len(result) != claim.result_bytes:
             raise _Invalid("the claim does not fit the order or its own result")
-        if instalments.needs_state(instalment, claim.units, fault=fault) != (claim.state is not UNSET):
+        stops_early = instalments.stops_early(instalment, claim.units, claim.plateau)
+        if instalments.needs_state(instalment, claim.units, ends_order=fault or stops_early) != (
+            claim.state is not UNSET
+        ):
             raise _Invalid("a claim comes with its last state exactly if steps are left")
         if len(claim.saved) != len(instalments.saved_leaves(instalment, claim.units)):
             raise _Invalid("the claim does not have the checkpoints that were ordered")
@@ -253,7 +256,10 @@ class Verification:
             )
         except RemoteError as error:
             raise _Invalid(str(error)) from None
-        if not claim.charged == expected_units == self._open_claim.units:
+        charged_max = expected_units
+        if stops_early:
+            charged_max = instalments.early_stop_charge_max(contract.terms, contract.paid_units, expected_units)
+        if not expected_units <= claim.charged <= charged_max or claim.charged != self._open_claim.units:
             raise _Invalid("the units charged do not match the work done")
 
     async def _check_state(self, claim: ClaimFile, state: Buffer, finding: Finding) -> Finding:

@@ -218,6 +218,8 @@ class ContractRun:
             nursery.cancel_scope.cancel()
         await self._free_device()
         self.runner.discard_checkpoints(lambda done: True)
+        if self.backlog.has_stopped_early:  # The chain shows a buyer that was away only that units are left.
+            self._queue.record_ending(self.job, self.contract.requester, "stopped early", str(self.backlog.plateau))
         outcome = ending(self.contract)
         self._party.counts[f"jobs_ended/{outcome.ending}"] += 1
         self._chain.emit(self.job, outcome)

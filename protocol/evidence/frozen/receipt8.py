@@ -6,16 +6,33 @@ Each envelope is read by the rules of its own version, so a job's contracts may 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from hashlib import sha256
 from typing import Any
+
+import msgspec
 
 from ...envelope.identity import verify
 from ...errors import RemoteError
 from ...units import parse_id
-from . import protocol3, protocol4, receipt2, receipt5, receipt6, receipt7
+from . import protocol3, protocol4, receipt2, receipt4, receipt5, receipt6, receipt7
 from .protocol1 import Answered, AuditedAward
 from .receipt2 import Network, ProvenContract, _named
+from .receipt4 import ProvenStage
 from .receipt5 import ClaimEvidence, Instalment, Settled
+
+
+def _without_patience(stage: ProvenStage) -> ProvenStage:
+    """Return a stage as if its order had been awarded without the state of early stopping, which changes no step."""
+    if stage.found.award.announce.kind != "train":
+        return stage
+    order = receipt4._order(stage)  # This checks that it is the awarded order.
+    if order.pop("plateau", None) is None:
+        return stage
+    encoded = msgspec.msgpack.encode(order)
+    contract = stage.found.contract
+    contract = replace(contract, terms=replace(contract.terms, spec_hash=sha256(encoded).digest()))
+    return replace(stage, order=encoded, found=replace(stage.found, contract=contract))
 
 
 class ReceiptFormat(receipt7.ReceiptFormat):
@@ -65,6 +82,34 @@ class ReceiptFormat(receipt7.ReceiptFormat):
         parties = award.job, award.requester, award.worker
         contract = ProvenContract(*parties, award.terms, units, False, bytes(32), 0, "PAID")
         return Settled(network, evidence, award, contract, None)
+
+    def derive_job(self, stages: Sequence[ProvenStage]) -> dict[str, Any]:
+        """Derive the fields as version 6 does, but let the stages of a training job differ in their `plateau`."""
+        entries = list[dict[str, Any]]()
+        evidence = list[dict[str, Any]]()
+        for index, stage in enumerate(stages):
+            is_new = isinstance(stage.found, Settled)
+            derived = self.derive(stage.found) if is_new else receipt5.VERSION_4.stage_entry(stage)
+            evidence.append(self.evidence_of(stage.found) if is_new else derived)
+            with _named(f"stages[{index}]"):
+                before = _without_patience(stages[index - 1]) if index else None
+                start = receipt5._start(before, _without_patience(stage), alone=len(stages) == 1)
+            is_verified = stage.found.contract.right and not receipt6.accepted_instalments(stage.found)
+            verification = {"verification": receipt5.VERIFIED if is_verified else receipt5.NOT_VERIFIED}
+            entries.append({name: derived[name] for name in receipt5.STAGE_FIELDS} | start | verification)
+        paid = {name: sum(entry["paid"][name] for entry in entries) for name in ("worker", "jurors", "treasury")}
+        units = {"paid": sum(entry["units"]["paid"] for entry in entries), "all": entries[0]["units"]["all"]}
+        total = {"paid_micro_cyx": sum(paid.values()), **paid, "units": units}
+        is_verified = not entries[0]["first_unit"] and all(
+            entry["verified_by"] and entry["verification"] == receipt5.VERIFIED for entry in entries
+        )
+        return derived | {
+            "evidence": evidence[-1] | {"earlier": evidence[:-1]},
+            "verification": receipt5.VERIFIED if is_verified else receipt5.NOT_VERIFIED,
+            "stages": entries,
+            "total": total | receipt5._total_report([entry["metrics"] for entry in entries]),
+            "version": self.version,
+        }
 
     def open(self, receipt: dict[str, Any]) -> Settled:
         evidence = receipt["evidence"]

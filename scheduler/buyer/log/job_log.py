@@ -145,7 +145,7 @@ class JobLog:
     @property
     def is_cancelling(self) -> bool:
         """Whether its buyer has cancelled it, but it has not ended."""
-        return self.stop is not None and self.stop.outcome is not Outcome.STOPPED_EARLY and not self.ended
+        return self.stop is not None and not self.ended
 
     @property
     def stopping(self) -> StageFacts | None:

@@ -39,7 +39,7 @@ class Outcome(StrEnum):
         return self in (Outcome.COMPLETED, Outcome.STOPPED_EARLY)
 
 
-EARLY_STOP = "stopped early"  # The stage at which `patience` runs out. The worker is then stopped as by a cancellation.
+EARLY_STOP = "stopped early"  # Up to release 0.8.0, the stage at which the buyer saw `patience` run out.
 CANCELLING = "cancelling"  # The stage at which a cancellation is delivered. It says what is still computed.
 PHASE_OUTCOMES = {
     JobPhase.SETTLED: Outcome.COMPLETED,

@@ -52,11 +52,16 @@ class PaidWork:
     units: int
     result: Buffer
     state: str  # The CID of the state to resume from, or empty if the order cannot resume.
-    is_last: bool  # the order is done, or its next unit fails
+    is_last: bool  # the order is done, has stopped early, or its next unit fails
 
     @property
     def order(self) -> bytes:
         return self.stored.order
+
+    @property
+    def has_stopped_early(self) -> bool:
+        """Whether the order's `patience` has ended the job."""
+        return instalments.stops_early(decode_order(self.order), self.units, self.claim.plateau)
 
     @property
     def paid_claims(self) -> PaidClaims | None:

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
+from ....protocol.early_stopping import stopping_step
 from ....protocol.errors import CyxError, TransientError
 from ....protocol.limits.data import FROZEN_KEPT_S, RESULT_MIN_BYTES_PER_S, STORED_MAX_BYTES
 from ....protocol.messages.deal import ApprovedClaim, ClaimFile
@@ -59,6 +60,19 @@ class SavedStates:
         """The earliest available step with the lowest validation loss, if the order asks for the best checkpoint."""
         steps = [step for step in (*self.checkpoints, self.last_step) if step in self.evaluations]
         return min(steps, key=lambda step: (self.evaluations[step][0], step)) if self.order.result and steps else None
+
+    def patience_mismatch(self, *, has_stopped_early: bool) -> str:
+        """Return how the job's end contradicts `patience` and its workers' own evaluations, or an empty string."""
+        order = self.order
+        if not (order.patience and order.eval_steps):  # Claims have no evaluations by epoch.
+            return ""
+        losses = {step: metrics[0] for step, metrics in self.evaluations.items() if step % order.eval_steps == 0}
+        expected_step = stopping_step(order.patience, losses)
+        if expected_step is not None and expected_step < self.last_step:
+            return f"the worker went on to step {self.last_step:,}, but `patience` ran out at step {expected_step:,}"
+        if expected_step is None and has_stopped_early:
+            return f"the worker stopped at step {self.last_step:,}, but its evaluations do not exhaust `patience`"
+        return ""
 
 
 async def prefetch_saved(

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
 
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from ....protocol.contract.accounts import NO_DIGEST
 from ....protocol.contract.footprint import disk_mb
 from ....protocol.contract.money import break_even_units, next_claim_units
+from ....protocol.early_stopping import Plateau
+from ....protocol.errors import LocalError
 from ....protocol.job_kinds import traits
 from ....protocol.limits.deal import HISTORY_MAX_BYTES, JUROR_DISK_MIN_BYTES, UNPAID_MAX
 from ....protocol.limits.shared import MICRO
 from ....protocol.limits.verification import CHECKPOINTS_MAX, REBUILT_KEPT
-from ....protocol.order import AnswerOrder, ClaimedOrder, decode_order
+from ....protocol.order import AnswerOrder, ClaimedOrder, TrainOrder, decode_order
 from ....protocol.units import JobId
 from ...contract import instalments
 from ...contract.records import ContractStore, StoredClaim
@@ -56,6 +60,9 @@ class Backlog:
         self.order = instalments.claimed_order(decode_order(records.of(self._job).order))
         # A shorter claim would not pay its jurors. In a group, the chain takes the rest from the worker's free stake.
         self.min_units = break_even_units(followed.contract.terms) if records.chain.party.policy.guards_worker else 1
+        self.plateau: Plateau | UnsetType = records.of(self._job).plateau or UNSET  # what `patience` has counted
+        if self.plateau is UNSET and isinstance(self.order, TrainOrder):
+            self.plateau = self.order.plateau
         self.first_units = 0  # If not 0, instalments begin with this length and grow with the stake.
         self.stop_reason = ""  # Why no further instalment begins.
         self.has_unfinished = True  # Whether an instalment has begun, as it may have before a restart.
@@ -83,6 +90,21 @@ class Backlog:
         """Return whether the order ends with the claim after which `units` are paid."""
         return instalments.is_last(self.order, units - stored_claim.claim.charged, stored_claim.claim)
 
+    def note_plateau(self, plateau: Plateau) -> None:
+        """Store what `patience` has counted, since a restarted worker does not repeat earlier evaluations."""
+        if plateau != self.plateau:
+            self.plateau = plateau
+            with suppress(LocalError):  # A full disk must not end the work.
+                self._records.update(self._job, plateau=plateau)
+
+    @property
+    def has_stopped_early(self) -> bool:
+        """Whether `patience` has ended the job, and its last claim is paid."""
+        paid_claim = self._records.of(self._job).find(self._followed.contract.result)
+        return paid_claim is not None and instalments.stops_early(
+            self.order, paid_claim.total_units, paid_claim.claim.plateau
+        )
+
     def next_to_claim(self) -> Instalment:
         return self._instalment(self._followed.contract.paid_units, self.paid_claim())
 
@@ -95,6 +117,8 @@ class Backlog:
 
     def _instalment(self, done: int, previous: StoredClaim | None) -> Instalment:
         order = instalments.instalment_order(self.order, done, None if previous is None else previous.claim)
+        if isinstance(order, TrainOrder):
+            order = replace(order, plateau=self.plateau)
         terms = self._followed.contract.terms
         units = self.first_units or terms.instalment
         if self.first_units and previous is not None:

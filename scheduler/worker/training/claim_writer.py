@@ -21,9 +21,9 @@ from ....protocol.ports.compute import WorkDone, WorkSession
 from ....protocol.saved_weights import SAVED_PARTS, pack_saved
 from ....protocol.tree import STATE
 from ....protocol.units import Buffer
-from ...contract.instalments import needs_state, saved_leaves, units_charged
+from ...contract.instalments import needs_state, saved_leaves, stops_early, units_charged
 from ...contract.records import ContractStore, StoredClaim
-from .backlog import Instalment
+from .backlog import Backlog, Instalment
 from .runner import InstalmentRunner
 
 
@@ -44,6 +44,7 @@ async def write_claim(
     records: ContractStore,
     runner: InstalmentRunner,
     terms: Terms,
+    backlog: Backlog,
     instalment: Instalment,
     done: WorkDone,
     report: WorkReport,
@@ -64,7 +65,11 @@ async def write_claim(
     steps = range(order.before + 1 if order.before else 0, order.before + done.units + 1)
     evaluations = tuple(row for row in records.of(job).evaluations if row[0] in steps)[-EVALUATIONS_MAX:]
     state: str | UnsetType = UNSET
-    if needs_state(order, done.units, fault=done.fault):
+    plateau = backlog.plateau
+    charged = units_charged(terms, instalment.done, order, done.units, done.result, fault=done.fault)
+    if is_early_stop := stops_early(order, done.units, plateau):
+        charged = max(charged, min(backlog.min_units, terms.units - instalment.done))
+    if needs_state(order, done.units, ends_order=done.fault or is_early_stop):
         parts = await runner.ask(partial(_last_state, done.units))
         state = await store.put(_chunks(parts), until_ms=records.kept_until_ms())
     saved = []
@@ -77,7 +82,7 @@ async def write_claim(
         root=done.root,
         losses=done.losses,
         result=result,
-        charged=units_charged(terms, instalment.done, order, done.units, done.result, fault=done.fault),
+        charged=charged,
         result_bytes=len(done.result),
         ended=shortened(done.ended),
         report=encoded,
@@ -86,7 +91,7 @@ async def write_claim(
         state=state,
         reference_entries=done.reference_entries if isinstance(order, TrainOrder) else UNSET,
         fault="order" if done.fault else UNSET,
-        by_step=ByStep(tuple(saved), evaluations) if saved or evaluations else UNSET,
+        by_step=ByStep(tuple(saved), evaluations, plateau) if saved or evaluations or plateau else UNSET,
     )
     return StoredClaim(file=codec.encode(claim))
 

@@ -80,7 +80,7 @@ class Computation:
         if not done.units:
             raise GiveUp(done.ended)
         report = self._meter.report(self.backlog.order, done, self.progress.final_micro(done, total))
-        stored_claim = await write_claim(self.records, self.runner, self.terms, instalment, done, report)
+        stored_claim = await write_claim(self.records, self.runner, self.terms, self.backlog, instalment, done, report)
         count = self.plan_rechecks(stored_claim.claim.charged).before_claim
         await recheck(self.runner, units_to_recheck(done, count, job, chain.party.randomness.bytes(32)))
         self.records.hold(job, structs.replace(stored_claim, mode=self.faults.mode, total_units=total))
@@ -114,6 +114,8 @@ class Computation:
         return done
 
     async def _report(self, instalment: Instalment, event: BatchDone) -> None:
+        if event.plateau is not None:
+            self.backlog.note_plateau(event.plateau)
         if self.runner.is_pausing and event.validation_micro is not None:
             return  # A session evaluates when it stops, which the buyer would take for the end of an epoch.
         if self.faults.error is not None:
@@ -125,7 +127,6 @@ class Computation:
         self.activity = "evaluating" if event.is_evaluating else ""
         self.completed_units = min(instalment.units, max(self.completed_units, event.step - instalment.order.before))
         if initial_metrics := event.initial_validation_micro:
-            # In a progress report, the early stopping of older buyers would take step 0 for the first epoch.
             self.metrics_log.add(structs.replace(NO_PROGRESS, validation_micro=initial_metrics), b"", 0)
             note_evaluation(self.records, instalment, 0, initial_metrics)
         note_evaluation(self.records, instalment, event.step, event.validation_micro or ())

@@ -7,7 +7,6 @@ import pytest
 from cyxnode.cli.job.result import print_result
 from cyxnode.cli.submit.placing import conclude
 from cyxnode.cli.submit.render import JobView
-from cyxnode.cli.submit.train import TrainOptions
 from cyxnode.client.requester.result import Result
 from cyxnode.client.runs.driver import RunOutcome
 from cyxnode.protocol.errors import ExecutionFailed
@@ -37,15 +36,3 @@ def test_the_exit_code_follows_the_outcome(result, code, capsys):
 def test_python_raises_for_a_job_that_broke_off_and_names_its_weights():
     with pytest.raises(ExecutionFailed, match=r"the loss is not finite; job\.safetensors has the partial result"):
         RunOutcome(DIVERGED, [DIVERGED]).check()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("line", "flags"), [("patience = 2", []), ("", ["--patience", "2"])])
-def test_patience_is_refused_for_a_job_that_nobody_follows(command, tmp_path, monkeypatch, line, flags):
-    monkeypatch.setattr(TrainOptions, "check_network", lambda options: options)
-    job = tmp_path / "job.py"
-    job.write_text(
-        f"import torch\nmodel = torch.nn.Linear(2, 1)\ndata = torch.randn(80, 2), torch.randn(80, 1)\n{line}"
-    )
-    outcome = command("submit", "train", str(job), "--epochs", "9", "--detach", *flags)
-    assert outcome.code == 2 and "patience: cannot be combined with --detach" in outcome.err

@@ -15,7 +15,6 @@ from cyxnode.prepare.jobs.job_file import read_job
 from cyxnode.prepare.request import read_training
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.log.phases import Outcome
-from cyxnode.scheduler.buyer.recorder import EarlyStopping
 from support.processes.commands import in_process
 from support.training.data_jobs import node_result
 from support.training.trainer_jobs import language_model
@@ -67,9 +66,7 @@ def test_a_script_continues_only_with_a_complete_result(tmp_path, capsys) -> Non
         continue_script(prepared, Result("job", status, reason, 1, save(weights), (), None), ROWS)
     assert list(tmp_path.rglob("*.safetensors")) == []
 
-    stopped_early = Result(
-        "job", "cancelled", EarlyStopping(1).reason, 1, save(weights), (), None, outcome=Outcome.STOPPED_EARLY
-    )
+    stopped_early = Result("job", "settled", "no gain", 1, save(weights), (), None, outcome=Outcome.STOPPED_EARLY)
     with pytest.raises(LocalError, match="trains more than once"):
         continue_script(prepared, stopped_early, ROWS)
     assert "steps: 6 0.25" in capsys.readouterr().err

@@ -1,75 +1,102 @@
-"""A training job stops early, with a reason, when its validation loss has not improved for some epochs."""
-
-from __future__ import annotations
+"""The worker ends a job where `patience` says, whatever happens to it and its buyer, and bills no later step."""
 
 import pytest
 import trio
-from trio.testing import MockClock
+from msgspec.structs import replace
 
-from cyxnode.protocol.messages.deal import Moment, Progress
-from cyxnode.scheduler.buyer.log.phases import JobPhase
-from cyxnode.scheduler.buyer.recorder import EarlyStopping
-from cyxnode.scheduler.buyer.request import JobResult, JobUpdate, Measured
-from cyxnode.simulation.world.world import BALANCE, open_world
-from support.market.node_world import PLAN, add_nodes, sample_request
+from cyxnode.client.requester.client import _submit_and_wait_for_worker
+from cyxnode.executor.inprocess import simulated
+from cyxnode.protocol.contract.money import break_even_units
+from cyxnode.protocol.evidence.receipt import verify_receipt
+from cyxnode.protocol.order import encode_order
+from cyxnode.protocol.ports.compute import Order
+from cyxnode.scheduler.buyer.request import JobRequest
+from cyxnode.scheduler.worker.training import claim_writer
+from support.market.deal_world import FEE, open_deals
+from support.market.group_world import until
+from support.market.laptop_world import open_laptop
+from support.market.node_world import sample_request
+from support.market.session_world import open_session_world
 
-
-def measurement(epoch: int, loss: float | None) -> Measured:
-    return Measured(0.1, 10 * epoch, epoch, {"loss": 1.0}, {} if loss is None else {"loss": loss}, 0.1, 0.01)
-
-
-def test_early_stopping_triggers_after_patience_epochs_without_improvement() -> None:
-    patience = EarlyStopping(2)
-    updates = [
-        measurement(0, 0.9),
-        measurement(1, None),
-        measurement(1, 1.0),
-        measurement(1, 1.0),
-        measurement(2, 0.8),
-        measurement(3, 0.8),
-        measurement(4, 0.9),
-    ]
-    assert [patience.is_over(update) for update in updates] == [False] * 6 + [True]
-    assert "for 2 epochs: the best was 0.8, in epoch 2" in patience.reason
+pytestmark = pytest.mark.slow
+BEST_STEP = 400
+LAST_STEP = 1_400  # in the third instalment
 
 
-@pytest.mark.slow
-async def test_a_job_ends_early_and_keeps_what_was_done(autojump_clock: MockClock) -> None:
-    def on_update(update: JobUpdate) -> None:
-        if isinstance(update, Measured):
-            measured.set()
+@pytest.fixture(autouse=True)
+def lowest_loss_at_best_step(monkeypatch):
+    monkeypatch.setattr(simulated, "validation_at", lambda step: 1_000 + abs(step - BEST_STEP))
 
-    measured = trio.Event()
-    async with open_world(PLAN) as world:
-        await add_nodes(world, 6)
-        buyer = world.new_peer("buyer", micro_cyx=BALANCE)
-        await world.open_requester(buyer, on_update)
+
+def request():
+    plain = sample_request(1_800)
+    job = JobRequest(replace(plain.order, eval_steps=200), plain.size, blobs=plain.blobs)
+    return job.with_terms(patience=5, instalment_s=30)
+
+
+def assert_stopped_in_time(laptop, result):
+    assert (laptop.job_log.outcome, laptop.job_log.done_units) == ("stopped early", LAST_STEP)
+    assert result.reason == "validation loss did not improve for 5 evaluations: the best was 0.001, at step 400"
+    assert verify_receipt(result.receipt) and result.receipt["total"]["units"]["paid"] == LAST_STEP
+    assert not any("patience" in detail for detail in laptop.stage_details("trouble"))
+
+
+async def test_a_restarted_worker_stops_while_its_buyer_is_away(autojump_clock):
+    async with open_laptop() as laptop:
+        laptop.submit(request(), detach=True)
+        await laptop.result()
+        worker = laptop.worker()
+        await until(lambda: any(run.computed_units >= 1_000 for run in worker.node.worker.runs.values()))
+        laptop.world.kill(worker)
         await trio.sleep(5)
-        service = buyer.service
-        assert service is not None
-        results = list[JobResult]()
+        await laptop.world.start(worker)
+        await laptop.settled()
+        laptop.resume()
+        assert_stopped_in_time(laptop, await laptop.result())
 
-        async def order() -> None:
-            results.append(await service.submit(sample_request(2_000).with_terms(patience=2)))
 
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(order)
-            await measured.wait()
-            (run,) = service.runs
-            assert run.recorder.job_log.job is not None
-            for epoch in range(1, 4):  # simulated work has no epochs
-                ended = Moment(
-                    progress_ppm=0,
-                    step=epoch,
-                    epoch=epoch,
-                    batch_micro=(5,),
-                    validation_micro=(7,),
-                    learning_rate_nano=1,
-                )
-                job = run.recorder.job_log.job
-                run.on_event(job, Progress(job=job, step_time_us=1, moments=(ended,)))
-        (result,) = results
-        assert result.phase is JobPhase.CANCELLED and result.result
-        assert run.recorder.job_log.outcome == "stopped early"
-        assert result.reason.startswith("validation loss did not improve for 2 epochs")
-        assert result.receipt is not None and 0 < result.receipt["units"]["paid"] < 1_000
+async def test_a_replacement_goes_on_counting(autojump_clock):
+    async with open_laptop(5) as laptop:
+        laptop.submit(request().with_terms(replace_after_s=30))
+        await laptop.reaches("checkpoint")
+        laptop.world.kill(laptop.worker())
+        result = await laptop.result()
+        assert len(result.receipt["stages"]) == 2 and result.receipt["stages"][1]["first_unit"] > BEST_STEP
+        assert_stopped_in_time(laptop, result)
+
+
+async def test_the_buyer_is_told_of_a_worker_that_ignores_patience(autojump_clock, monkeypatch):
+    monkeypatch.setattr(simulated, "after_evaluation", lambda plateau, step, loss: plateau)
+    async with open_laptop() as laptop:
+        laptop.submit(request())
+        await laptop.result()
+    assert "the worker went on to step 1,800, but `patience` ran out at step 1,400" in laptop.stage_details("trouble")
+
+
+@pytest.mark.parametrize("network", ["group", "market"])
+async def test_a_detached_job_that_has_stopped_early_is_ready(autojump_clock, tmp_path, network):
+    async with open_session_world(network, tmp_path) as scene:
+        first = await scene.start_process()
+        name = await _submit_and_wait_for_worker(first.session, request())
+        await first.close()
+        await until(lambda: scene.contracts[0].closed)
+        await trio.sleep(30)
+        session = (await scene.start_process()).session
+        assert (await session.summary(name)).job_state == "ready"
+        result = await session.result(name)
+        assert (result.outcome, scene.paid_steps) == ("stopped early", LAST_STEP)
+
+
+@pytest.mark.parametrize("extra_units", [0, 1])
+async def test_a_short_last_claim_may_cover_its_jurors_and_no_more(autojump_clock, monkeypatch, extra_units):
+    monkeypatch.setattr(simulated, "validation_at", lambda step: step)
+    monkeypatch.setattr(claim_writer, "max", lambda *units: max(units) + extra_units, raising=False)
+    order, blobs = simulated.simulated_order(30)
+    async with open_deals() as world:
+        deal = await world.start(Order(encode_order(replace(order, eval_steps=1, patience=1)), blobs), fee=10 * FEE)
+        contract = await deal.closed()
+        if extra_units:
+            assert contract.paid_units == 0
+        else:
+            assert contract.paid_units == break_even_units(contract.terms) > 2 and world.gains("worker") >= (0,)
+            assert (await deal.outcome()).work.has_stopped_early and deal.saved == [deal.weights(2)]

@@ -80,8 +80,8 @@ async def test_patience_counts_evaluations_and_the_best_checkpoint_so_far_is_the
         laptop.submit(request().with_terms(patience=1))
         result = await laptop.result()
     saved = result.saved
-    assert "did not improve for 1 evaluations" in result.reason and verify_receipt(result.receipt)
-    assert first_worse <= saved.last_step < first_worse + 200 and not saved.missing
+    assert "did not improve for 1 evaluation:" in result.reason and verify_receipt(result.receipt)
+    assert saved.last_step == first_worse and not saved.missing
     assert saved.best_step == min(range(400, first_worse + 1, 400), key=losses.get)
 
 
