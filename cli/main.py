@@ -214,13 +214,13 @@ def error_problem(error: CyxError, home: Path | None = None) -> Problem:
 def _group_outage(home: Path, error: ChainUnreachable) -> str:
     """Return whose PC is off, if the silent chain is that of the home's group."""
     from ..client.config import load_config
-    from ..client.network.outage import joined_policy
+    from ..client.network.outage import chain_fallback
     from ..ledger.client.endpoint import origin
 
     with suppress(CyxError):
         rpc = load_config(home).network.get("rpc", "")
-        if (policy := joined_policy(home, rpc)).is_group and error.endpoint == origin(rpc):
-            return policy.chain_outage
+        if (fallback := chain_fallback(home, rpc)) is not None and error.endpoint == origin(rpc):
+            return fallback.outage
     return ""
 
 

@@ -24,7 +24,7 @@ async def measure_new_node(node: Node, cpu_settings: CpuSettings) -> None:
     slot = main_slot(node.compute.slots)
     throughput = node.leaser.throughput_of(slot)
     is_known = throughput.baseline("float32") != REFERENCE_MFLOP_PER_S
-    if is_known or slot.kind != "cpu" or node.offers.paused or not node.party.wire.policy.is_group:
+    if is_known or slot.kind != "cpu" or node.offers.paused:
         return
     with trio.move_on_after(TIMEOUT_S), suppress(DeviceFailed, TransientError):  # `measure_cpu` tries again.
         throughput.measured(await measure_throughput(node.compute, slot, cpu_settings))

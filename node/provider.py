@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 import structlog
@@ -40,6 +41,7 @@ from .decoys import DecoyCompute, is_marked
 from .desktop import Desktop, Devices
 from .expected_gpu import DeviceRecord, GpuMissing, gpu_required, has_gpu
 from .extension import KindHosting, ModelServing, RemoteSlots, ServedModels
+from .first_speed import measure_new_node
 from .hub import allowed_hubs
 from .lan import wants_lan
 from .legacy.first_release import affordable_stake
@@ -71,6 +73,7 @@ class Provider:
     url: str
     forwarding: PortForwarding  # The state of the port forwarding at startup.
     sleep_warning: str = ""  # Set if the system does not let the node block sleep.
+    first_measurement: Callable[[], Awaitable[None]] | None = None  # To be awaited before the node reports as ready.
 
 
 @asynccontextmanager
@@ -157,7 +160,7 @@ async def open_provider(
     ):
         devices.share_with(node)
         if price_rule is not None:
-            price_rule.is_group = lambda: node.party.policy.queues_jobs
+            price_rule.has_queue = node.party.policy.queues_jobs
         node.party.wire.time.disputed.set()  # A provider without peers would not notice its wrong clock otherwise.
         nursery.start_soon(
             report_reachability, as_measured_transport(ports.transport), notify, node.presence.announce_capability, port
@@ -171,7 +174,10 @@ async def open_provider(
         if config.simulated is None and config.ray is None and not config.judge_only and cpu is not None:
             nursery.start_soon(measure_cpu, node.leaser, cpu, cpu_settings_of(config), lambda: bool(node.offers.paused))
         sleep_warning = await Desktop(node, enforcer, devices).start(nursery, allow_sleep=config.owner.allow_sleep)
-        yield Provider(node, ports, devices.served, observer, url, forwarding, sleep_warning)
+        first_measurement = None
+        if node.party.policy.is_group and config.simulated is None and not config.judge_only:
+            first_measurement = partial(measure_new_node, node, cpu_settings_of(config))
+        yield Provider(node, ports, devices.served, observer, url, forwarding, sleep_warning, first_measurement)
         nursery.cancel_scope.cancel()
 
 

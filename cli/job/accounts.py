@@ -104,17 +104,14 @@ def wait_for_chain(
     account: Account, advice: str = "`cyxnode job checkpoint` saves the unverified weights meanwhile"
 ) -> None:
     """Wait while the PC that runs a group's chain is off, and say whose it is."""
-    from ...client.network.outage import joined_policy
+    from ...client.network.outage import chain_fallback
     from ...client.requester.network_wait import wait_for_network
     from ...client.world import SystemClock
     from ...scheduler.buyer.terms import JobTerms
 
-    def report(_: str) -> None:
-        click.echo(f"waiting: {plain(policy.chain_outage)}; {advice}", err=True)
-
-    policy = joined_policy(account.profile.home, account.profile.rpc)
-    if policy.is_group:
-        trio.run(wait_for_network, account, JobTerms(), SystemClock(), report)
+    if (fallback := chain_fallback(account.profile.home, account.profile.rpc)) is not None:
+        line = f"waiting: {plain(fallback.outage)}; {advice}"
+        trio.run(wait_for_network, account, JobTerms(), SystemClock(), lambda _: click.echo(line, err=True))
 
 
 def show_session(account: Account, work: Callable[[JobSession], Awaitable[T]], job_log: JobLog) -> T:

@@ -15,7 +15,7 @@ from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...common.extensions import part_for_kind
 from ...common.text import plain
-from ...protocol.errors import ChainUnreachable, CyxError, LocalError, RpcRefused, TransientError, with_fix
+from ...protocol.errors import ChainUnreachable, CyxError, LocalError, TransientError, with_fix
 from ...protocol.job_kinds import traits
 from ..options.display import current_display
 from ..options.seeding import IN_HOME, seed_options
@@ -95,7 +95,7 @@ def _warn_of_undelivered(job_log: JobLog) -> None:
 def _cancel_detached(account: Account, job_log: JobLog) -> None:
     """Deliver the stored cancellation of a job that nobody follows, and save its partial result."""
     from ...client.network.admission import NotAMember
-    from ...client.network.outage import joined_policy
+    from ...client.network.outage import chain_fallback
     from ...client.requester.cancelling import is_cancellation_delivered
     from ...ledger.client.routes import means_removed
     from ...scheduler.buyer.log.blocker import JobPaused
@@ -115,16 +115,14 @@ def _cancel_detached(account: Account, job_log: JobLog) -> None:
     except CyxError as error:  # The chain is off, or a suspended process holds this identity's connection.
         if isinstance(error, NotAMember) or means_removed(error, account.profile.rpc):
             raise
-        policy = joined_policy(account.profile.home, account.profile.rpc)
-        is_unreachable = isinstance(error, ChainUnreachable)
-        is_group_off = is_unreachable and policy.is_group and not isinstance(error, RpcRefused)
-        if is_unreachable and not is_group_off:
+        fallback = chain_fallback(account.profile.home, account.profile.rpc, error)
+        if isinstance(error, ChainUnreachable) and fallback is None:
             is_delivered = is_cancellation_delivered(account.folder, job_log)
         else:
             is_delivered = _deliver(account, job_log)
-        if is_delivered and is_group_off:
+        if is_delivered and fallback is not None:
             advice = f"`cyxnode job result {job_log.name}` fetches any computed work when it is back"
-            return click.echo(f"{job_log.name} is cancelled; {plain(policy.chain_outage)}, and {advice}")
+            return click.echo(f"{job_log.name} is cancelled; {plain(fallback.outage)}, and {advice}")
         if is_delivered:
             click.echo(f"{job_log.name} is cancelled, but its result is not saved", err=True)
         else:

@@ -13,7 +13,7 @@ from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...common.extensions import part_for_kind
 from ...common.text import plain
-from ...protocol.errors import ChainUnreachable, LocalError, RpcRefused, file_errors
+from ...protocol.errors import ChainUnreachable, LocalError, file_errors
 from ...protocol.job_kinds import traits, unit_word
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
@@ -48,7 +48,7 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
     """Save the weights (or predictions) of the last paid instalment of the running job JOB_ID. The job continues.
     While a group's chain is off, or after its restore, you get the newest computed ones, unverified. For a script,
     save the files that it has written so far."""
-    from ...client.network.outage import joined_policy
+    from ...client.network.outage import chain_fallback
     from ...client.requester.adapter import plan_of_job
     from ...client.requester.attaching import stored_preprocessing, with_preprocessing
     from ...client.requester.checkpoint import last_checkpoint
@@ -63,11 +63,11 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
         job_log = job_index.find(job_id)
     if (kind_commands := part_for_kind(KindCommands, job_log.kind)) is not None:
         return kind_commands.checkpoint(profile, bootstrap, job_index, job_log, output, as_json=as_json)
-    policy = joined_policy(profile.home, profile.rpc)
     has_ended = LocalError(
         f"has ended: {job_log.phase.value}", field="job_id", fix=f"cyxnode job result {job_log.name}"
     )
-    if job_log.ended and not (policy.is_group and job_log.phase is JobPhase.FAILED):
+    # A failed job's worker may still have its weights, and can be asked for them without the chain.
+    if job_log.ended and not (job_log.phase is JobPhase.FAILED and chain_fallback(profile.home, profile.rpc)):
         raise has_ended
     if not traits(job_log.kind).has_instalments:
         fix = f"only training and prediction jobs have them; use cyxnode job result {job_log.name}"
@@ -83,9 +83,9 @@ def checkpoint(job_id: str, output: Path, profile: Profile, bootstrap: SeedSourc
             async with open_session(account_for(profile, bootstrap, job_log)) as session:
                 return await last_checkpoint(session.service, job_log)
         except ChainUnreachable as error:
-            if isinstance(error, RpcRefused) or not policy.is_group:
+            if (fallback := chain_fallback(profile.home, profile.rpc, error)) is None:
                 raise
-        click.echo(f"{plain(policy.chain_outage)}, so the worker is asked for what it has computed", err=True)
+        click.echo(f"{plain(fallback.outage)}, so the worker is asked for what it has computed", err=True)
         return await fetch_checkpoint(job_index.folder, job)
 
     latest = None if job_log.job is None else trio.run(fetch, job_log.job)

@@ -28,6 +28,7 @@ def read_reports(job_index: JobIndex, job_logs: Sequence[JobLog], program: str |
     The network is joined only if there is such a job.
     """
     from ...client.account import find_account
+    from ...client.network.outage import chain_fallback
     from ...client.record.activity import JobActivity
     from ...client.record.run_view import needs_report
 
@@ -35,7 +36,7 @@ def read_reports(job_index: JobIndex, job_logs: Sequence[JobLog], program: str |
     job_logs = [job_log for job_log in job_logs if needs_report(job_log) and not job_index.running(job_log)]
     cause = "the chain cannot be read" if job_index.chain_problem else "its worker could not be asked"
     reports = {job_log.number: JobActivity(JobState.UNKNOWN, cause) for job_log in job_logs}
-    can_ask = job_logs and (not job_index.chain_problem or _is_group(job_index))
+    can_ask = job_logs and (not job_index.chain_problem or chain_fallback(folder.parent, job_index.rpc))
     if can_ask and (folder / "key.json").is_file():
         program = program or base58(job_logs[0].jobs[-1].program)
         try:
@@ -46,12 +47,6 @@ def read_reports(job_index: JobIndex, job_logs: Sequence[JobLog], program: str |
         except (CyxError, trio.TooSlowError) as error:
             click.echo(f"warning: a worker could not be asked: {plain(str(error)) or 'no answer'}", err=True)
     return reports
-
-
-def _is_group(job_index: JobIndex) -> bool:
-    from ...client.network.outage import joined_policy
-
-    return joined_policy(job_index.folder.parent, job_index.rpc).is_group
 
 
 async def _ask_without_chain(account: Account, job_logs: Sequence[JobLog], reports: dict[int, JobActivity]) -> None:

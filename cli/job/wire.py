@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING
 
 from ...client.account import Account
-from ...protocol.errors import ChainUnreachable, RpcRefused
+from ...protocol.errors import ChainUnreachable
 
 if TYPE_CHECKING:
     from ...scheduler.wire.wire import Wire
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 @asynccontextmanager
 async def open_wire(account: Account) -> AsyncIterator[Wire]:
     """Join the network, or while a group's chain is off, connect to its members without it."""
-    from ...client.network.outage import joined_policy, open_without_chain
+    from ...client.network.outage import chain_fallback
     from ...client.requester.session import open_session
 
     profile = account.profile
@@ -24,7 +24,7 @@ async def open_wire(account: Account) -> AsyncIterator[Wire]:
         try:
             wire = (await stack.enter_async_context(open_session(account))).service.party.wire
         except ChainUnreachable as error:
-            if isinstance(error, RpcRefused) or not joined_policy(profile.home, profile.rpc).is_group:
+            if (fallback := chain_fallback(profile.home, profile.rpc, error)) is None:
                 raise
-            wire = (await stack.enter_async_context(open_without_chain(profile.home))).wire
+            wire = (await stack.enter_async_context(fallback.connect())).wire
         yield wire

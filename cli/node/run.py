@@ -120,8 +120,7 @@ async def serve(
     replaces_stake: bool,
 ) -> None:
     """Run the node until `stop` is set, and then leave the network."""
-    from ...node.first_speed import measure_new_node
-    from ...node.provider import cpu_settings_of, open_provider
+    from ...node.provider import open_provider
     from ...scheduler.wire.supervision import plain_nursery
 
     notify = partial(_notify, options.as_json)
@@ -140,8 +139,8 @@ async def serve(
         has_started.set()
         if provider is None:
             return
-        if options.simulated is None and not options.judge_only and not stop.is_set():
-            await measure_new_node(provider.node, cpu_settings_of(options))
+        if provider.first_measurement is not None and not stop.is_set():
+            await provider.first_measurement()
         if cannot_sell := await _why_no_sales(provider.node):
             provider.observer.shortage_reported.set()
         report_ready(options, provider, cannot_sell)

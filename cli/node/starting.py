@@ -153,12 +153,12 @@ class StartLoop:
         return True
 
     def _describe(self, outage: BaseException) -> str:
-        from ...client.network.outage import joined_policy
+        from ...client.network.outage import chain_fallback
 
         if isinstance(outage, NetworkUnreachable):
             return plain(outage.message)
-        policy = joined_policy(self._options.profile.home, self._options.profile.rpc)
-        return plain(policy.chain_outage if policy.is_group and _is_network_off(outage) else str(outage))
+        fallback = chain_fallback(self._options.profile.home, self._options.profile.rpc)
+        return plain(fallback.outage if fallback is not None and _is_network_off(outage) else str(outage))
 
     def _claim(self) -> NodeProcess:
         """Take the node's lock, and keep it between attempts. Raises NodeIsRunning if another process has it."""

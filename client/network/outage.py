@@ -1,13 +1,19 @@
-"""Says whose PC is off when a private chain does not answer, and reaches a job's worker meanwhile."""
+"""Says whose PC is off when a private chain does not answer, and reaches a job's worker meanwhile.
+
+A market's chain is always up, so a command that cannot reach it fails. A group's chain runs on its founder's PC, which
+may well be off. Its members know each other's addresses, so commands can go on with a `ChainFallback`.
+"""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
 from ...ledger.client.replacement import is_replaced
+from ...protocol.errors import ChainUnreachable, RpcRefused
 from ...protocol.network_policy import NetworkPolicy
 from ...protocol.units import parse_id
 from ...scheduler.peers.service import PresenceService
@@ -25,6 +31,25 @@ def joined_policy(home: Path, rpc: str) -> NetworkPolicy:
         return NetworkPolicy()
     members = stored_members(home, parse_id(invite.program, field="program"))
     return NetworkPolicy(members, invite.faucet, partial(is_replaced, rpc))
+
+
+@dataclass(frozen=True, slots=True)
+class ChainFallback:
+    """What a member of a group can do without the chain. `outage` says whose PC is off."""
+
+    home: Path
+    outage: str
+
+    def connect(self) -> AbstractAsyncContextManager[PresenceService]:
+        return open_without_chain(self.home)
+
+
+def chain_fallback(home: Path, rpc: str, error: BaseException | None = None) -> ChainFallback | None:
+    """Return the fallback for the chain at `rpc`. There is none on a market, or for an `error` that is no outage."""
+    if error is not None and (not isinstance(error, ChainUnreachable) or isinstance(error, RpcRefused)):
+        return None
+    policy = joined_policy(home, rpc)
+    return ChainFallback(home, policy.chain_outage) if policy.is_group else None
 
 
 def peers_met(home: Path) -> list[KnownMember]:

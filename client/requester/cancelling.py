@@ -30,7 +30,7 @@ from ...scheduler.buyer.stop_delivery import StopDelivery, is_delivered
 from ..account import Account
 from ..limits import CANCEL_AT_EXIT_S
 from ..network.membership import current_rpc
-from ..network.outage import joined_policy, open_without_chain
+from ..network.outage import chain_fallback
 from ..profile import DEFAULT_RPC, load_key
 from ..programs import ProgramFiles, tell_follower
 from .finishing import warn_of
@@ -127,7 +127,7 @@ def _endpoint(account: Account, journal: Journal) -> str:
 
 async def _tell_worker(home: Path, rpc: str, worker: NodeId, job: JobId) -> bool:
     with suppress(CyxError):
-        if joined_policy(home, rpc).is_group:
-            async with open_without_chain(home) as presence:
+        if (fallback := chain_fallback(home, rpc)) is not None:
+            async with fallback.connect() as presence:
                 return await ask_to_stop(presence.wire, worker, job)
     return False

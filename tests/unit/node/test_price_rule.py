@@ -39,7 +39,7 @@ async def test_a_slow_rule_is_logged_once_and_diagnosed_with_the_limit_of_its_ma
             assert "0.3 s after" in findings(rule.health())["price_rule_slow"].text
             await rule(JOB, NODE, MARKET)
         await rule(JOB, NODE, msgspec.structs.replace(MARKET, providers=17))
-        rule.is_group = lambda: True
+        rule.has_queue = True
         await rule(JOB, NODE, MARKET)
     [warning] = records
     assert (warning["log_level"], "too slow" in warning["event"], "thread" in warning["fix"]) == ("warning", True, True)
