@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hashlib import sha256
 
-from msgspec import UNSET, UnsetType
+from msgspec import UnsetType
 
 REPLAY_ENGINE_PREFIX = "llama.cpp/"  # the engines whose jurors decode a response again, instead of prefilling it
 _REPLAY_POOL_SUFFIX = b"cyx/replay"  # marks their pools, because a fee must follow from a contract's terms alone
@@ -16,7 +16,7 @@ def pool_id(name: str) -> bytes:
 
 
 SCRIPT_POOL = pool_id("script")
-"""Script jobs have a pool of their own, because a node of release 0.6.0 bans whoever forwards one to it."""
+"""The pool of script jobs, which has no jurors."""
 
 
 def model_pool(model: bytes) -> bytes:
@@ -25,12 +25,8 @@ def model_pool(model: bytes) -> bytes:
 
 
 def inference_pool(model: bytes, engine: str | UnsetType) -> bytes:
-    """Return the pool of a language model's jobs on one engine.
-
-    Release 0.4.0 names no engine, and sells its jobs in the pool of the model's conversations.
-    """
-    if engine is UNSET:
-        return model_pool(model)
+    """Return the pool of a language model's jobs on one engine. No node serves a stored order that names none."""
+    engine = engine or ""
     pool = pool_id(f"{model.hex()}/{engine}")
     return pool[: -len(_REPLAY_POOL_SUFFIX)] + _REPLAY_POOL_SUFFIX if engine.startswith(REPLAY_ENGINE_PREFIX) else pool
 

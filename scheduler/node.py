@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import ChainMap
+from collections import ChainMap, defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -20,9 +20,9 @@ from ..protocol.errors import CyxError
 from ..protocol.job_kinds import pool_traits, traits
 from ..protocol.limits.compute import IDLE_SLOTS_POLL_S, OFFERS_POLL_S
 from ..protocol.limits.deal import RESTORE_CHECK_S, STAKE_RETRY_S
+from ..protocol.limits.trade import SLOWEST
 from ..protocol.messages.queue import QueueRequest
 from ..protocol.order import decode_order
-from ..protocol.pool_ids import model_pool
 from ..protocol.ports.compute import Compute, Models, Order
 from ..protocol.ports.ledger import Faucet
 from ..protocol.ports.machine import Randomness
@@ -31,6 +31,7 @@ from ..protocol.slots import main_slot
 from ..protocol.units import JobId, NodeId, base58
 from .buyer.bookkeeper import Bookkeeper
 from .contract.funding import fill_purse, keep_sol
+from .contract.ignore_list import NobodyIgnored
 from .contract.market import MarketTopics
 from .contract.ports import Ports, registered_nodes
 from .contract.record_keys import INTERACTIVE_PREFIX
@@ -158,7 +159,11 @@ class Node:
         self.sharing = SlotSharing(self.queue, self.listing)
         self.leaser.sharing_obstacle = self.sharing.obstacle
         queue_bidder = QueueBidder(party.wire, self.quoter, self.offers, self.queue, self.queued, self.listing)
-        self.bidder.queue = queue_bidder if party.policy.queues_jobs else None
+        if party.policy.queues_jobs:
+            self.bidder.queue = queue_bidder
+        if party.policy.is_group:
+            self.quoter.ignored = defaultdict(NobodyIgnored)
+            self.leaser.tolerated_slowdown = SLOWEST  # A slot need only be fast enough for a valid bid.
         self.offers.queue_ends_at_ms = self.listing.ends_at_ms
         party.wire.serve(QUEUE, QueueRequest, self.listing.serve_without_scripts)
         party.wire.serve(QUEUE_WITH_SCRIPTS, QueueRequest, self.listing.serve)
@@ -192,7 +197,9 @@ class Node:
         self.worker.kind_services = self.kind_services
         self.queued.kind_services = self.kind_services
         self.quoter.kind_obstacles = {kind: service.why_declined for kind, service in self.kind_services.items()}
-        self.leaser.hosted_kinds = tuple(self.kind_services)
+        self.leaser.hosted_kinds = tuple(
+            kind for kind in self.kind_services if party.policy.runs_scripts or not traits(kind).runs_buyers_code
+        )
 
     def update_pools(self) -> None:
         """Join the pools that this node's slots and models currently qualify for, and leave all others.
@@ -210,8 +217,6 @@ class Node:
         offers = self.compute.offers()
         unverified_pools = {pool for offer in offers for pool in offer.pools if pool != offer.job_pool}
         unverified_pools.update(pool for pool in pools if not pool_traits(pool).is_verifiable)
-        # Release 0.4.0 may have left a registration there, and a juror who cannot verify holds up honest claims.
-        self.registrar.leave({model_pool(offer.model) for offer in offers if offer.engine})
         slots = [slot for slot in self.compute.slots if not slot.failure]
         unverified_pools |= set(filter(is_large, pools)).difference(*map(self.leaser.juror_pools_of, slots))
         self.registrar.set_pools([pool for pool in pools if pool not in unverified_pools])

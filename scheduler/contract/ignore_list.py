@@ -43,3 +43,10 @@ class IgnoreList:
 
     def record_success(self, node: NodeId) -> None:
         self._failures.pop(node, None)
+
+
+class NobodyIgnored(IgnoreList):
+    """The list of a worker in a group, where a failed award is an accident."""
+
+    def ignore(self, node: NodeId, now_ms: int, for_s: float = IGNORED_S) -> None:
+        """Do nothing."""

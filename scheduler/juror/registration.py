@@ -48,7 +48,6 @@ class JurorRegistrar:
     pools: dict[bytes, trio.CancelScope] = field(default_factory=dict)
     retired: bool = False  # the node shuts down, and registers no more
     refusals: dict[bytes, str] = field(default_factory=dict)  # why the chain has rejected a registration, by pool
-    _left_pools: set[bytes] = field(default_factory=set)
     _routine: dict[bytes, tuple[int, float]] = field(default_factory=dict)
     """The short registrations that are renewed together, each with its memory and the time of its last renewal."""
     _routine_lock: trio.Lock = field(default_factory=trio.Lock)
@@ -63,12 +62,6 @@ class JurorRegistrar:
             self.chain.party.nursery.start_soon(supervised, NO_JOB, self._deregister, old_pool)
         for pool in pools:
             self.join(pool)
-
-    def leave(self, pools: set[bytes]) -> None:
-        """Withdraw the registrations that an earlier run has left in these pools. Each pool is read only once."""
-        for pool in sorted(pools - self._left_pools):
-            self.chain.party.nursery.start_soon(supervised, NO_JOB, self._deregister, pool)
-        self._left_pools |= pools
 
     def join(self, pool: bytes) -> None:
         """Keep a registration in this pool from now on."""

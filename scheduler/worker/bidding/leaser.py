@@ -36,6 +36,7 @@ class SlotLeaser:
     throughput: Throughput
     config: Config
     hosted_kinds: tuple[JobKind, ...] = ()  # The kinds that extensions run, each in a pool of its own.
+    tolerated_slowdown: int = 1  # How many times slower than a pool's jurors a slot may be, and still work in it.
     sharing_obstacle: Callable[[bytes], Decline | None] = lambda pool: None  # see `SlotSharing.obstacle`
     leases: Leases = field(default_factory=Leases)
     _throughputs: dict[tuple[SlotKind, bytes], Throughput] = field(default_factory=dict)
@@ -68,10 +69,7 @@ class SlotLeaser:
     @property
     def pools(self) -> tuple[bytes, ...]:
         """The pools in which this node can work now: float32, its models' pools, and those its slots qualify for."""
-        base_pools = self.compute.pools
-        for kind in map(traits, self.hosted_kinds):
-            if self.wire.policy.runs_scripts or not kind.runs_buyers_code:
-                base_pools += (kind.pool,)
+        base_pools = (*self.compute.pools, *(traits(kind).pool for kind in self.hosted_kinds))
         if PROGRAM_POOLS.keys().isdisjoint(base_pools):
             return base_pools
         qualified = {pool for slot in self.compute.slots if not slot.failure for pool in self.pools_of(slot)}
@@ -95,8 +93,8 @@ class SlotLeaser:
         return throughput
 
     def pools_of(self, slot: DeviceSlot) -> tuple[bytes, ...]:
-        """Return the pools in which a slot works. In a group, it need only be fast enough for a valid bid."""
-        return self.juror_pools_of(slot, 1 if self.wire.policy.limits_speed else limits.SLOWEST)
+        """Return the pools in which a slot works."""
+        return self.juror_pools_of(slot, self.tolerated_slowdown)
 
     def can_work_in(self, pool: bytes, slot: DeviceSlot) -> bool:
         """Return whether a slot takes a pool's jobs. An extension runs its kind only on this machine."""

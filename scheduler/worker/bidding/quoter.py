@@ -154,10 +154,7 @@ class Quoter:
             (group, await self._priced(job, announce, buyer, offer, is_free=is_placed or self._leases.is_free(group)))
             for group, offer in offers
         ]
-        ignored_s = (
-            self.ignored[announce.kind].remaining_s(buyer, self.party.wire.clock.monotonic_ms())
-            * self.party.policy.shuns_peers
-        )
+        ignored_s = self.ignored[announce.kind].remaining_s(buyer, self.party.wire.clock.monotonic_ms())
         for max_age_s in (
             REGISTRY_FRESH_S,
             limits.CHAIN_REREAD_S,

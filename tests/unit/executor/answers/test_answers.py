@@ -20,7 +20,7 @@ from cyxnode.protocol.evidence.replies import Replies, Reply, billable_units, re
 from cyxnode.protocol.inference import InferTask, TokensGenerated, max_billable_tokens
 from cyxnode.protocol.language_model import ModelFiles, model_id
 from cyxnode.protocol.order import ConversationOrder, decode_order, encode_order
-from cyxnode.protocol.pool_ids import model_pool
+from cyxnode.protocol.pool_ids import inference_pool, model_pool
 from cyxnode.protocol.ports.compute import BatchDone, ClaimStatus, Finding, Models, Order, WorkDone
 from cyxnode.protocol.tree import Part, ShownState
 from support.models.inference_models import Heard, ask, random_model
@@ -189,9 +189,8 @@ async def test_an_unverifiable_or_unserved_model_is_declined() -> None:
         our_model().manifest, kind="ollama", program_cid=None, weights_cid=None, tokenizer="model", quantisation="Q4_0"
     )
     compute = AnswerCompute(SimulatedModels([(manifest, 4), (our_model().manifest, 4)]))
-    assert set(compute.pools) == {model_pool(our_id()), model_pool(model_id(manifest))}, (
-        "conversations are sold in both"
-    )
+    conversation_pools = {model_pool(our_id()), model_pool(model_id(manifest))}
+    assert set(compute.pools) == {*conversation_pools, inference_pool(our_id(), "")}, "only one model's jobs are sold"
     async with compute.work(answer_order(model_id(manifest), TASK)) as session:
         assert "does not return logits" in (await session.attempt()).objection
         with pytest.raises(ExecutionFailed, match="cannot be verified"):

@@ -8,10 +8,10 @@ from msgspec import UNSET, structs
 
 from cyxnode.extensions.serving.buyer.asking import find_model, inference_request
 from cyxnode.extensions.serving.conversations.buyer import Conversation, open_conversation
+from cyxnode.extensions.serving.text.engine_names import TORCH_ENGINE
 from cyxnode.gateway.routing import router
 from cyxnode.protocol.evidence.receipt import open_receipt, verify_receipt
 from cyxnode.protocol.inference import InferTask
-from cyxnode.protocol.pool_ids import inference_pool, model_pool
 from cyxnode.scheduler.buyer.terms import JobTerms
 from cyxnode.scheduler.worker.claims.claims import ClaimSender
 from support.gateway.gateway_lines import open_router, say, workers
@@ -52,10 +52,8 @@ async def jurors(network, pool):
     return {entry.key for entry in (await ledger.roll(pool)).places if entry.memory_mb and entry.until > slot}
 
 
-@pytest.mark.parametrize(
-    ("majority", "minority", "version", "speedup"), [(ENGINE, UNSET, 6, 1), (UNSET, ENGINE, 5, 15)]
-)
-async def test_a_job_stays_among_the_nodes_of_one_engine(autojump_clock, majority, minority, version, speedup):
+@pytest.mark.parametrize(("majority", "minority", "speedup"), [(ENGINE, TORCH_ENGINE, 1), (TORCH_ENGINE, ENGINE, 15)])
+async def test_a_job_stays_among_the_nodes_of_one_engine(autojump_clock, majority, minority, speedup):
     engines = (majority, majority, majority, minority, minority, "")
     async with talkers(serve=by_node(*engines), nodes=6, min_jurors=0) as network:
         request = await job_request(network)
@@ -65,27 +63,10 @@ async def test_a_job_stays_among_the_nodes_of_one_engine(autojump_clock, majorit
         assert await jurors(network, request.pool) == {node.party.me for node in nodes[:3]}
     assert [contract.status for contract in result.money.contracts] == ["paid"]
     assert min(gains[:3]) > 0 and gains[3:] == [0, 0, 0]
-    assert (request.order.task.date is UNSET) == (majority is UNSET)
-    assert verify_receipt(result.receipt) and result.receipt["version"] == version
+    assert request.order.task.date is not UNSET
+    assert verify_receipt(result.receipt)
     terms = open_receipt(result.receipt).award.terms
     assert terms.fee == 38_000 + -(-4 * request.size.work_mflop // speedup)
-
-
-async def test_an_updated_node_leaves_its_old_pool_and_declines_its_jobs(autojump_clock):
-    async with talkers(serve=by_node(UNSET), nodes=1, min_jurors=0) as network:
-        request = await job_request(network)
-        (node,) = await jurors(network, model_pool(ORDER.model))
-        network.serve = by_node(ENGINE)
-        name = network.kill(node)
-        await trio.sleep(1)
-        await network.world.nursery.start(
-            lambda task_status: network.add(name, serves_models=True, task_status=task_status)
-        )
-        await trio.sleep(30)
-        assert not await jurors(network, model_pool(ORDER.model))
-        assert await jurors(network, inference_pool(ORDER.model, ENGINE)) == {node}
-        result = await network.service.submit(request)
-    assert not result.money.contracts and "update cyxnode" in str(result)
 
 
 async def test_a_claim_survives_a_restart_after_which_the_model_rounds_differently(autojump_clock, monkeypatch):
