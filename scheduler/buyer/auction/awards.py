@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from ....protocol.contract.accounts import Terms
+from ....protocol.contract.money import split_price
 from ....protocol.evidence.ranking import slow_download_ms, terms_of, trial_ms
 from ....protocol.job_kinds import traits
 from ....protocol.limits.data import LOAD_MB_PER_S
@@ -60,7 +61,10 @@ def _explanation(bid_book: BidBook, rank: int, terms: Terms) -> str:
     if not (sellers.has_preference or len(sellers.only) == 1):
         selection = bid_book.winner_rule(bid_book).merit or selection
     rank_text = f"number {rank + 1}, and {selection}," if rank else "the best"
-    price_text = f"{format_cyx(terms.price)} CYX for {ranking[rank].bid.message.work_ms / 1_000:.0f} s of work"
+    split = split_price(terms.price, terms.work_price)
+    price_text = f"{format_cyx(split.work)} CYX for {ranking[rank].bid.message.work_ms / 1_000:.0f} s of work"
+    if split.verification:
+        price_text += f", plus {format_cyx(split.verification)} for verification"
     if traits(bid_book.announce.kind).counts_seconds:
         price_text = f"{format_cyx(terms.price)} CYX for the time limit of {terms.units} s"
     return f"{rank_text} of {len(ranking)} bids: {price_text}" if len(ranking) > 1 else f"the only bid: {price_text}"

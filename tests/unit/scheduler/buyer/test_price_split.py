@@ -52,6 +52,8 @@ async def test_the_bill_of_a_full_job_is_its_quote_although_fewer_jurors_sign(bi
         money = await billed(laptop)
         work, verification = map(format_cyx, (money.work_micro_cyx, money.verification_micro_cyx))
         assert str(estimate).startswith(f"live prices: {work} CYX for work, plus {verification} for verification")
+        (award,) = laptop.stage_details("awarded")
+        assert award.endswith(f"{work} CYX for 10 s of work, plus {verification} for verification")
         assert money.verification_micro_cyx > 0 and money.juror_fees_micro_cyx != money.verification_micro_cyx
         assert not money.minimum_claims
 
