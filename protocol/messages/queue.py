@@ -9,7 +9,7 @@ from msgspec import Meta
 from ..limits.compute import GPUS_MAX
 from ..limits.trade import QUEUE_LISTED_MAX
 from ..units import Bytes32, JobKind
-from .fields import Count, Evidence, JobMessage, Message, Ppm, Text, UInt53, Word
+from .fields import Count, JobMessage, Message, Ppm, Text, UInt53, Word
 
 QueueState = Literal[
     "uploading",  # The buyer's data is arriving, and the contract has not started.
@@ -32,16 +32,6 @@ QueueEnding = Literal[
     "evicted",
     "stopped early",  # The order's `patience` has ended it, and its result is paid.
 ]
-
-
-class QueueBid(JobMessage, frozen=True):
-    """A member's response to an announcement. A buyer that accepts this message agrees that its job may be queued."""
-
-    response: Evidence  # the envelope of a Bid, whose `starts_in_ms` includes the wait, or of a NoBid
-    position: Count = 0  # 1 if the job would be the next to get a slot; 0 if it would not wait for one
-    starts_at_ms: UInt53 | None = None  # None if it is unknown
-    reason: Text = ""  # why the node is paused
-    is_full: bool = False  # whether the job is declined because its home has reached a limit of the queue
 
 
 class QueueRequest(Message, frozen=True):
