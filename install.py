@@ -15,6 +15,7 @@ This file uses the standard library only, so that it runs by itself before anyth
 from __future__ import annotations
 
 import argparse
+import compileall
 import ctypes
 import operator
 import os
@@ -24,11 +25,9 @@ import shutil
 import struct
 import subprocess
 import sys
-import sysconfig
 import tempfile
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from importlib import invalidate_caches, metadata, util
 from pathlib import Path
 from typing import NamedTuple
@@ -55,8 +54,6 @@ CUDA_PACKAGES = {
     "cu128": ("nvidia-cuda-runtime-cu12==12.8.*", "nvidia-cublas-cu12==12.8.*"),
     "cu132": ("nvidia-cuda-runtime==13.*", "nvidia-cublas==13.*"),
 }
-TEST_FOLDERS = {"tests", "_tests", "SelfTest"}  # These hold a sixth of the source of the dependencies.
-COMPILERS_MAX = 8
 ELF_DYNAMIC_SECTION = 6
 INDEX_TIMEOUT_S = 10
 PROBE_TIMEOUT_S = 30
@@ -186,44 +183,14 @@ def pip_install(
 # Bytecode
 
 
-def takes_over_compiling() -> bool:
-    """Return whether the installer compiles bytecode instead of pip, which does so on one core and delays all else.
+def compile_checkout() -> None:
+    """Compile cyxnode's packages if it runs from a checkout, which pip never compiles.
 
-    It does so only in an environment that it has created, and unless pip's configuration says whether to compile.
+    A sandboxed worker cannot write bytecode, so it would compile them at each start.
     """
-    if not Path(sys.prefix, ENVIRONMENT_MARKER).exists():
-        return False
-    configuration = _output([sys.executable, "-m", "pip", "config", "list"])
-    return configuration is not None and not re.search(r"^[^=]*compile=", configuration, re.MULTILINE)
-
-
-@contextmanager
-def compiling(folders: Sequence[Path], *, processes: int = 1) -> Iterator[None]:
-    """Compile the modules in these folders while the block runs, and wait for that at its end.
-
-    A sandboxed worker cannot write bytecode, so it would compile at each start whatever is missing. The tests of
-    packages are left out, and so are files that do not compile, as with pip. compileall's own parallel mode is slower,
-    because it passes every file to its processes separately, also the headers of PyTorch.
-    """
-    paths = [
-        path
-        for folder in folders
-        for path in folder.rglob("*.py")
-        if TEST_FOLDERS.isdisjoint(path.relative_to(folder).parts)
-    ]
-    command = [sys.executable, "-P", "-m", "compileall", "-qq", "-i", "-"]
-    with ExitStack() as stack:
-        for number in range(min(processes, len(paths))):
-            listing = stack.enter_context(tempfile.TemporaryFile())
-            listing.write(b"\n".join(map(os.fsencode, paths[number::processes])))
-            listing.seek(0)
-            stack.enter_context(subprocess.Popen(command, stdin=listing, stderr=subprocess.DEVNULL))
-        yield
-
-
-def checkout_packages() -> list[Path]:
-    """Return the folders of cyxnode's packages if it runs from a checkout, which pip never compiles."""
-    return [path for path in Path(__file__).parent.iterdir() if path.is_symlink() and path.is_dir()]
+    for path in Path(__file__).parent.iterdir():
+        if path.is_symlink() and path.is_dir():
+            compileall.compile_dir(path, quiet=2)
 
 
 # PyTorch
@@ -303,9 +270,7 @@ def torch_sources(build: str, version: str, index: str) -> list[list[str]]:
     return [configured, [exact, "--index-url", f"{index}/{build}", "--retries", "0", "--timeout", str(INDEX_TIMEOUT_S)]]
 
 
-def install_torch(
-    choice: str, version: str, index: str, *, exact: bool, must_replace: bool = False, pip_options: Sequence[str] = ()
-) -> None:
+def install_torch(choice: str, version: str, index: str, *, exact: bool, must_replace: bool = False) -> None:
     """Install PyTorch without its dependencies.
 
     An installation of the right build is kept, unless `exact` is set and its version differs. `must_replace` says that
@@ -324,7 +289,7 @@ def install_torch(
     sources = torch_sources(build, version, index)
     for source in sources:
         has_fallback = choice == "auto" or source is not sources[-1]
-        if pip_install("--no-deps", *pip_options, *source, quiet=has_fallback):
+        if pip_install("--no-deps", *source, quiet=has_fallback):
             return
     problem = f"the {build} build of PyTorch {version} is not available from pip's index or from {index}"
     if choice != "auto" or must_replace:
@@ -511,17 +476,6 @@ def ensure_pip() -> None:
         raise InstallError("this environment has no pip", fix=f"uv pip install --python {sys.executable} pip")
 
 
-def upgrade_first_pip(pins: Mapping[str, str], pip_options: Sequence[str]) -> None:
-    """Give a new environment of the installer the tested pip, if that can be had.
-
-    The pip that comes with Python 3.11 takes more than twice as long to resolve the dependencies.
-    """
-    versions = installed_versions()
-    is_new = Path(sys.prefix, ENVIRONMENT_MARKER).exists() and "libp2p" not in versions
-    if is_new and release_numbers(versions.get("pip", "")) < release_numbers(pins.get("pip", "")):
-        pip_install("--no-deps", *pip_options, f"pip=={pins['pip']}", quiet=True)
-
-
 def unsupported_packages(dependencies: Sequence[str]) -> dict[str, str]:
     """Describe each installed package that is outside the bounds of a requirement, by normalized name."""
     versions = installed_versions()
@@ -535,8 +489,7 @@ def unsupported_packages(dependencies: Sequence[str]) -> dict[str, str]:
 def complete_environment(options: argparse.Namespace) -> None:
     """Install the dependencies of the installed cyxnode, and prepare its web page.
 
-    Missing and unsupported dependencies get their tested versions. While pip works, another core compiles what is
-    already there.
+    Missing and unsupported dependencies get their tested versions.
     """
     check_extras(options.extras, metadata.metadata("cyxnode").get_all("Provides-Extra") or [])
     ensure_pip()
@@ -547,22 +500,11 @@ def complete_environment(options: argparse.Namespace) -> None:
         raise InstallError(f"--torch none: {unsupported['torch']}", fix="leave out --torch none to replace it")
     for problem in unsupported.values():
         print(f"{problem}, so it will be replaced.", flush=True)
-    compiles = takes_over_compiling()
-    pip_options = ["--no-compile"] if compiles else []
-    packages = Path(sysconfig.get_path("purelib"))
-    with compiling(checkout_packages() if compiles else []):
-        upgrade_first_pip(pins, pip_options)
-        if options.torch == "none":
-            dependencies = [text for text in dependencies if package_name(text) != "torch"]
-        else:
-            install_torch(
-                options.torch,
-                pins["torch"],
-                options.torch_index.rstrip("/"),
-                exact=options.exact,
-                must_replace="torch" in unsupported,
-                pip_options=pip_options,
-            )
+    if options.torch == "none":
+        dependencies = [text for text in dependencies if package_name(text) != "torch"]
+    else:
+        index = options.torch_index.rstrip("/")
+        install_torch(options.torch, pins["torch"], index, exact=options.exact, must_replace="torch" in unsupported)
     llama_version = pins["xllamacpp"] if wants_llama(options) else ""
     if llama_version:
         dependencies += requirements("cyxnode", "llama")
@@ -570,22 +512,21 @@ def complete_environment(options: argparse.Namespace) -> None:
     if not options.exact:
         for name in installed_versions().keys() - unsupported.keys():
             pins.pop(name, None)
-    with compiling([packages / "torch"] if compiles else []):
-        install_dependencies(dependencies, pins, pip_options)
-    with compiling([packages] if compiles else [], processes=min(os.cpu_count() or 1, COMPILERS_MAX)):
-        prepare_page()
+    install_dependencies(dependencies, pins)
+    compile_checkout()
+    prepare_page()
     if llama_version:  # This comes last, because a CUDA build loads only with PyTorch's dependencies.
         install_llama(options.llama, llama_version, options.llama_index.rstrip("/"))
 
 
-def install_dependencies(dependencies: Sequence[str], pins: dict[str, str], pip_options: Sequence[str]) -> None:
+def install_dependencies(dependencies: Sequence[str], pins: dict[str, str]) -> None:
     """Install py-libp2p without its requirements, and then all else, with those of them that cyxnode needs."""
     print("Installing the dependencies. The first time, this takes a few minutes.", flush=True)
     libp2p = [text for text in dependencies if package_name(text) == "libp2p"]
     with tempfile.TemporaryDirectory() as folder:
         constraints = Path(folder) / "constraints.txt"
         constraints.write_text("".join(f"{name}=={version}\n" for name, version in pins.items()))
-        common = ("--constraint", str(constraints), "--no-warn-conflicts", "--no-warn-script-location", *pip_options)
+        common = ("--constraint", str(constraints), "--no-warn-conflicts", "--no-warn-script-location")
         if not pip_install(*common, "--no-deps", *libp2p):
             raise InstallError("pip could not install py-libp2p", fix="see its message above")
         invalidate_caches()

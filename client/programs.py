@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from ..common.files import replace_file
-from ..ledger.locks import FileLock, acquire_past_probes
+from ..ledger.locks import PROBE_WAIT_S, FileLock
 from ..protocol.errors import LocalError, file_errors
 from ..protocol.ports.programs import FundsReservation
 
@@ -91,7 +91,7 @@ class ProgramFiles:
             return True
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         lock = self._job_lock(number)
-        if acquire_past_probes(lock):
+        if lock.acquire(PROBE_WAIT_S):
             self._followed[number] = lock
         return lock.held
 

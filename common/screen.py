@@ -115,30 +115,25 @@ def _notebook_bar(title: str) -> Show:
 def terminal_bar(console: Console | None = None) -> Iterator[Show]:
     """Draw a one-line progress bar. If the caller passes its own `console`, the bar is erased at the end."""
     from rich.console import Console
-    from rich.live import Live
+    from rich.progress import BarColumn, Progress, ProgressColumn, Task, TextColumn
+    from rich.table import Column
     from rich.text import Text
 
-    screen = console or Console(stderr=True)
     start_s = time.monotonic() - elapsed_s()
-    full, empty = ("#", "-") if screen.options.ascii_only else ("━", "─")
-    state = (0.0, "")
 
-    def render_line() -> Text:
-        fraction, text = state
-        filled = round(14 * fraction)
-        clock = f"{elapsed_text(time.monotonic() - start_s):>9}  "
-        bar = ((full * filled, "green"), (empty * (14 - filled), "dim"))
-        return Text.assemble((clock, "dim"), *bar, f" {plain(text)}", no_wrap=True, overflow="ellipsis")
+    class ClockColumn(ProgressColumn):
+        def render(self, task: Task) -> Text:
+            return Text(f"{elapsed_text(time.monotonic() - start_s):>9} ", "dim")
 
-    def show(fraction: float, text: str) -> None:
-        nonlocal state
-        state = (fraction, text)
-
-    with Live(
-        console=screen,
-        get_renderable=render_line,
+    with Progress(
+        ClockColumn(Column(no_wrap=True, width=10)),
+        BarColumn(14, complete_style="green", table_column=Column(width=14)),
+        TextColumn("{task.description}", markup=False, table_column=Column(no_wrap=True, ratio=1)),
+        console=console or Console(stderr=True),
         refresh_per_second=BAR_REFRESHES_PER_S,
         transient=console is not None,
         redirect_stdout=sys.stdout is not None and sys.stdout.isatty(),
-    ):
-        yield show
+        expand=True,
+    ) as progress:
+        task = progress.add_task("", total=1)
+        yield lambda fraction, text: progress.update(task, completed=fraction, description=plain(text))

@@ -18,7 +18,7 @@ import psutil
 
 from ..client.programs import RUN_FOLDER
 from ..common.files import write_atomically
-from ..ledger.locks import FileLock, acquire_past_probes
+from ..ledger.locks import PROBE_WAIT_S, FileLock
 from ..protocol.errors import LocalError, file_errors
 from .status.process_record import LOCK_FILE, RECORD_FILE, Phase, ProcessRecord, read_record
 
@@ -46,7 +46,7 @@ class NodeProcess:
     def claimed(self, settings: Mapping[str, Any] | None = None) -> Iterator[None]:
         """Hold the node's lock while the context is open. Raises NodeIsRunning if another process holds it."""
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if not acquire_past_probes(self._lock):
+        if not self._lock.acquire(PROBE_WAIT_S):
             fix = "stop the other node with `cyxnode down`, or choose another --name"
             raise NodeIsRunning(f"{self._folder.parent} is in use by another process", field="data dir", fix=fix)
         try:

@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import tomli_w
+
 from ..client.config import SAVED_FILE, load_config
-from ..client.network.invite import toml_lines
 from ..common.files import write_atomically
 from ..protocol.errors import LocalError
 
@@ -36,7 +37,7 @@ class SavedChoices:
 
     def save(self) -> None:
         """Write the file with mode 0600, because an RPC URL may contain an API key."""
-        text = f"{_HEADER}\n[chosen]\n{toml_lines(self.chosen)}\n[proposed]\n{toml_lines(self.proposed)}"
+        text = f"{_HEADER}\n" + tomli_w.dumps({"chosen": self.chosen, "proposed": self.proposed})
         try:
             write_atomically(self.path, text.encode(), mode=0o600)
         except (OSError, UnicodeError) as error:

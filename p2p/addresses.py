@@ -132,8 +132,8 @@ class AddressBook:
         """Return the known addresses of `node`, newest first, and mark the node as recently used."""
         if node not in self._addresses:
             return ()
-        self._addresses.move_to_end(node)
-        return self._addresses[node]
+        addresses = self._addresses[node] = self._addresses.pop(node)
+        return addresses
 
     def worked(self, address: PeerAddress) -> None:
         """Move an address to the front after a successful dial, unless it is relayed: direct ones are preferred."""

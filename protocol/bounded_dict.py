@@ -2,25 +2,14 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from typing import TypeVar
 
+from cachetools import FIFOCache
+
 K = TypeVar("K")
-V = TypeVar("V")
 
-
-class BoundedDict(OrderedDict[K, V]):
-    """A mapping that evicts its least recently written entry when it grows beyond `max_size` entries."""
-
-    def __init__(self, max_size: int) -> None:
-        super().__init__()
-        self.max_size = max_size
-
-    def __setitem__(self, key: K, value: V) -> None:
-        super().__setitem__(key, value)
-        self.move_to_end(key)
-        if len(self) > self.max_size:
-            self.popitem(last=False)
+BoundedDict = FIFOCache
+"""A mapping that evicts its least recently written entry when it is full."""
 
 
 def count_down(counts: dict[K, int], key: K) -> None:

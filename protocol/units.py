@@ -10,6 +10,7 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import TYPE_CHECKING, Annotated, Literal, NewType
 
+from base58 import b58decode, b58encode
 from msgspec import Meta
 
 from .errors import LocalError
@@ -28,31 +29,20 @@ if TYPE_CHECKING:
 else:
     Buffer = bytes  # msgspec encodes both types, but does not accept their union
 
-_ALPHABET = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
+NOT_BASE58 = re.compile("[^1-9A-HJ-NP-Za-km-z]")  # `b58decode` would ignore whitespace at the end
 
 
 @lru_cache(maxsize=PEERS_KNOWN_MAX)
 def base58(data: bytes) -> str:
     """Encode public bytes as base58 (Bitcoin alphabet). Results are cached, since logs repeat the same ids."""
-    number = int.from_bytes(data, "big")
-    digits = ""
-    while number:
-        number, remainder = divmod(number, 58)
-        digits = _ALPHABET[remainder] + digits
-    return "1" * (len(data) - len(data.lstrip(b"\0"))) + digits
+    return b58encode(data).decode()
 
 
 def parse_id(text: str, *, field: str) -> bytes:
     """Decode a base58 id of exactly 32 bytes; LocalError names `field` otherwise."""
-    number = 0
-    for char in text[:64]:
-        digit = _ALPHABET.find(char)
-        if digit < 0:
-            raise LocalError(f"{char!r} is not a base58 character", field=field, fix="copy the id again")
-        number = number * 58 + digit
-    zeros = len(text) - len(text.lstrip("1"))
-    raw = bytes(zeros) + number.to_bytes((number.bit_length() + 7) // 8, "big")
-    if len(text) > 64 or len(raw) != 32:
+    if match := NOT_BASE58.search(text[:64]):
+        raise LocalError(f"{match[0]!r} is not a base58 character", field=field, fix="copy the id again")
+    if len(text) > 64 or len(raw := b58decode(text)) != 32:
         raise LocalError("is not a 32-byte base58 id", field=field, fix="copy the whole id")
     return raw
 

@@ -10,13 +10,12 @@ absent field has its default and is not signed.
 from __future__ import annotations
 
 import codecs
-import json
-from collections.abc import Mapping
 from hashlib import sha256
 from pathlib import Path
 from typing import Annotated, Any
 
 import msgspec
+import tomli_w
 from msgspec import Meta
 
 from ...common.text import plain
@@ -87,14 +86,9 @@ def sign_invite(invite: Invite, authority: KeyPair) -> bytes:
     """Sign an invite and return the file's bytes. Raises LocalError for content that `parse_invite` would refuse."""
     signature = authority.sign(_SIGNATURE_DOMAIN + codec.encode(invite)).hex()
     values = {"kind": INVITE_KIND, "version": INVITE_VERSION, **msgspec.to_builtins(invite), "signature": signature}
-    raw = (_HEADER + toml_lines(values)).encode()
+    raw = (_HEADER + tomli_w.dumps(values)).encode()
     parse_invite(raw, "the new invite")
     return raw
-
-
-def toml_lines(values: Mapping[str, object]) -> str:
-    """Format strings, integers, booleans and lists of them as TOML, whose syntax for these matches JSON's."""
-    return "".join(f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in values.items())
 
 
 def read_invite_bytes(path: Path) -> bytes:

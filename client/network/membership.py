@@ -14,6 +14,7 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
+import tomli_w
 from msgspec.structs import replace
 
 from ...common.commands import cyxnode_command
@@ -24,7 +25,7 @@ from ...protocol.contract.draw import JURORS_MIN
 from ...protocol.errors import LocalError, file_errors
 from ...protocol.units import NodeId, base58
 from .address_record import AddressRecord, read_record, signer_of, with_addresses
-from .invite import Invite, read_invite, read_invite_bytes, toml_lines
+from .invite import Invite, read_invite, read_invite_bytes
 from .member_file import MEMBERS_FILE
 from .peer_file import PEERS_FILE, stored_peers
 
@@ -117,7 +118,7 @@ def save_settings(home: Path, invite: Invite, record: AddressRecord | None = Non
         _write(home, ADDRESSES_FILE, record.raw)
     view = current_view(home, invite)
     settings = {key: getattr(view, key) for key in ("rpc", "program", "bootstrap", "faucet", "min_jurors")}
-    _write(home, SETTINGS_FILE, (_HEADER + toml_lines(settings)).encode())
+    _write(home, SETTINGS_FILE, (_HEADER + tomli_w.dumps(settings)).encode())
     if not (home / JOINED_INVITE_FILE).exists():  # Another process has left the network since the invite was read.
         forget_membership(home)
 

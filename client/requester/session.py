@@ -256,7 +256,7 @@ class JobSession:
         async with self._queue_lock:
             if (queue := self._queue.get(None)) is None:
                 queue = await read_queue(presence, self.folder.parent, presence.bootstrap, self.service.party.ledger)
-                self._queue.put(None, queue)
+                self._queue[None] = queue
         return with_own_jobs(queue, self.job_index)
 
     async def _current_summaries(self, numbers: Iterable[int]) -> tuple[JobSummary, ...]:
@@ -278,7 +278,7 @@ class JobSession:
                 if report.state not in DELAYS:  # It may have been paid or closed since the last read.
                     await self.service.funds.bookkeeper.try_update(number)
         for number, report in reports.items():
-            self._reports.put(number, report)
+            self._reports[number] = report
             summaries[number] = await self._summary(number)
         return tuple(summary for summary in summaries.values() if summary is not None)
 
@@ -293,7 +293,7 @@ class JobSession:
         summary = summarise(job_log, running=running, report=self._reports.get(number), now_ms=now_ms)
         # Cache only summaries that can no longer change.
         if job_log.ended and not running and not summary.locked_micro_cyx:
-            self.statuses.put(number, summary)
+            self.statuses[number] = summary
         return summary
 
     async def events(self, name: str, cursor: int) -> tuple[int, list[JobUpdate]]:
@@ -519,7 +519,7 @@ class JobSession:
 
         def on_event(event: JobUpdate) -> None:
             if isinstance(event, Measured):
-                self.metrics.put(run.job.log.number, event)
+                self.metrics[run.job.log.number] = event
             if writer is not None:
                 writer.add_event(event)
             job.add_event(event)

@@ -173,7 +173,7 @@ class Replay:
                 opening = self._computation.sides((yield from self.state(step - 1)), step - 1)
             self._openings[step, part, slices] = opening
             while len(self._openings) > 1 and sum(map(len, self._openings.values())) > _CACHE_MAX_BYTES:
-                self._openings.popitem(last=False)
+                self._openings.popitem()
         return opening
 
     def _gradient(self, step: int) -> Generator[None, None, memoryview]:

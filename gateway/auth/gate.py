@@ -108,7 +108,7 @@ class AuthMiddleware:
         if (key := self.sessions.get(digest_of(secret))) is not None:
             return key if self.keys.has(key) else None
         if (key := self.keys.authenticate(secret)) is not None:
-            self.sessions.put(key.digest, key)
+            self.sessions[key.digest] = key
         return key
 
     def _take_rate_token(self, key: Key) -> bool:

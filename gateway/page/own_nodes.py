@@ -40,7 +40,7 @@ class OwnNodes:
         rows = self.cache.get(None)
         if rows is None:
             rows = await self._read()
-            self.cache.put(None, rows)
+            self.cache[None] = rows
         return rows
 
     async def _read(self) -> list[OwnNode]:

@@ -162,7 +162,7 @@ class Market:
         async with self._survey_lock:
             if not self._recent_survey.get(None):
                 await self.service.presence.exchange.survey()
-                self._recent_survey.put(None, True)
+                self._recent_survey[None] = True
 
     def _resolve(self, name: str) -> ModelProviders | None:
         offers = self._offers()

@@ -94,7 +94,7 @@ class KeyModels:
         if self.stored.jobless_names.get(name.source) == newest:
             return None
         if (job_log := find_adapter_job(job_index, name)) is None:
-            self.stored.jobless_names.put(name.source, newest)
+            self.stored.jobless_names[name.source] = newest
         return job_log
 
     async def _of_merged(self, run: StoredRun, name: AdapterName, merged: HostedModel) -> HostedModel:
@@ -118,7 +118,7 @@ class KeyModels:
                 if (adapter := self.stored.cache.get(key)) is None:
                     adapter = await self.hosts.store(name.select(await trio.to_thread.run_sync(self._read, file)))
                     adapter = with_origin(adapter, self.session.job_index.lookup(run.jobs[-1] if run.jobs else ""))
-                    self.stored.cache.put(key, adapter)
+                    self.stored.cache[key] = adapter
         return replace(adapter, name=name.text)
 
     def _read(self, file: File) -> HostedModel:
@@ -139,7 +139,7 @@ class KeyModels:
             if adapter is None:
                 raise TransientError(f"job {job_log.name} has not delivered this adapter yet")
             adapter = await self.hosts.store(adapter)
-            self.stored.cache.put(key, adapter)
+            self.stored.cache[key] = adapter
         return replace(adapter, name=name.text)
 
     def _finetunings(self) -> list[StoredRun]:

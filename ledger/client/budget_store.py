@@ -72,7 +72,7 @@ class SharedBudgetStore(BudgetStore):
     @contextmanager
     def locked(self) -> Iterator[bool]:
         """Lock, reload and save the file. This never blocks, because the lock's holder may be a stopped process."""
-        lock = FileLock(self._path)
+        lock = FileLock(self._path.with_suffix(".lock"))
         try:
             self._folder.mkdir(mode=0o700, exist_ok=True)
             self._check_folder()

@@ -6,11 +6,12 @@ from base64 import b64decode
 from binascii import Error as Base64Error
 from typing import Any
 
+from base58 import b58decode
 from solders.pubkey import Pubkey
 from solders.signature import Signature
 
 from ...protocol.errors import CyxError, LocalError
-from ...protocol.units import parse_id
+from ...protocol.units import NOT_BASE58, parse_id
 from ..client.policy import LEVELS, Level
 from ..limits import RPC_ACCOUNTS_MAX, TRANSACTION_MAX_BYTES
 
@@ -150,14 +151,6 @@ def address(text: Any) -> bytes:
 
 def base58_bytes(text: str) -> bytes:
     """Decode base58 text. The caller must bound its length, because decoding takes quadratic time."""
-    number = 0
-    for char in text:
-        digit = _DIGITS.get(char)
-        if digit is None:
-            raise RpcFault(INVALID_PARAMS, f"invalid base58 encoding: {char!r}")
-        number = number * 58 + digit
-    zeros = len(text) - len(text.lstrip("1"))
-    return bytes(zeros) + number.to_bytes((number.bit_length() + 7) // 8, "big")
-
-
-_DIGITS = {char: value for value, char in enumerate("123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz")}
+    if match := NOT_BASE58.search(text):
+        raise RpcFault(INVALID_PARAMS, f"invalid base58 encoding: {match[0]!r}")
+    return b58decode(text)

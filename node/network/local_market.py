@@ -7,10 +7,11 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from urllib.parse import urlsplit
 
+import tomli_w
+
 from ...client.config import NETWORK_FILE, load_config
 from ...client.local.network import start_nodes
 from ...client.local.processes import open_child
-from ...client.network.invite import toml_lines
 from ...common.files import write_atomically
 from ...p2p.addresses import parse_address
 from ...protocol.contract.draw import JURORS_MIN
@@ -40,7 +41,7 @@ async def start(stack: AsyncExitStack, network_home: Path, juror_options: Sequen
     bootstrap = await stack.enter_async_context(open_child("bootstrap", arguments, network_home, isolated=True))
     addresses = bootstrap.facts["addresses"]
     settings = {"rpc": rpc, "bootstrap": addresses, "faucet": True, "min_jurors": JURORS_MIN}
-    text = (HEADER + toml_lines(settings)).encode()
+    text = (HEADER + tomli_w.dumps(settings)).encode()
     write_atomically(network_home / NETWORK_FILE, text)
     options = {f"juror{number + 1}": [*common, "--judge-only", *juror_options] for number in range(JURORS_MIN)}
     await start_nodes(stack, network_home, options)

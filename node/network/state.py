@@ -14,7 +14,7 @@ from ...client.profile import load_key, make_key
 from ...common.files import make_home, write_atomically
 from ...ledger.client.endpoint import PRIVATE_CHAIN_PATH
 from ...ledger.client.routes import private_chain_url, with_token
-from ...ledger.locks import FileLock, acquire_past_probes
+from ...ledger.locks import PROBE_WAIT_S, FileLock
 from ...ledger.private.quotas import MemberLimits
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import DamagedRecord, LocalError, file_errors
@@ -147,7 +147,7 @@ class NetworkFolder:
             make_home(self.path.parent)
             self.path.mkdir(exist_ok=True, mode=0o700)
         lock = FileLock(self.path / _LOCK_FILE)
-        if not acquire_past_probes(lock):
+        if not lock.acquire(PROBE_WAIT_S):
             fix = "stop it first (a service: `cyxnode network stop`), or give another --home for a second network"
             raise NetworkIsRunning(f"the network in {self.path} is already running", field="home", fix=fix)
         try:

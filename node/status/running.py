@@ -12,7 +12,7 @@ import msgspec
 import trio
 
 from ...client.programs import RUN_FOLDER
-from ...ledger.locks import LOCK_TRIES, FileLock, acquire_past_probes
+from ...ledger.locks import PROBE_WAIT_S, FileLock
 from ...protocol.errors import TransientError
 from ...protocol.hosts import is_loopback
 from .key_file import read_key
@@ -34,7 +34,7 @@ def publish_url(folder: Path, url: str) -> Iterator[None]:
     """
     lock = _lock(folder)
     lock.path.parent.mkdir(mode=0o700, exist_ok=True)
-    acquire_past_probes(lock, 10 * LOCK_TRIES)
+    lock.acquire(10 * PROBE_WAIT_S)
     try:
         with suppress(OSError):  # a full disk must not stop the node
             lock.path.write_text(url)

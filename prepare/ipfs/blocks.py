@@ -10,7 +10,9 @@ from base64 import b32decode, b32encode
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import IntEnum
+from io import BytesIO
 
+import varint  # type: ignore[import-untyped]
 from blake3 import blake3
 
 RAW = 0x55
@@ -78,7 +80,7 @@ class Cid:
         return _HASHES[self.hash_code](block).startswith(self.digest)
 
     def __str__(self) -> str:
-        head = b"".join(map(_varint, (1, self.codec, self.hash_code, len(self.digest))))
+        head = b"".join(map(varint.encode, (1, self.codec, self.hash_code, len(self.digest))))
         return "b" + b32encode(head + self.digest).decode().lower().rstrip("=")
 
 
@@ -181,16 +183,11 @@ def _numbers(value: int | bytes) -> Iterator[int]:
 
 
 def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
-    number = 0
-    for index, byte in enumerate(data[offset : offset + 10]):
-        number |= (byte & 0x7F) << 7 * index
-        if byte < 0x80:
-            return number, offset + index + 1
-    raise ValueError("a number in it is truncated")
-
-
-def _varint(number: int) -> bytes:
-    return bytes([number]) if number < 0x80 else bytes([number & 0x7F | 0x80]) + _varint(number >> 7)
+    stream = BytesIO(data[offset : offset + 10])
+    try:
+        return varint.decode_stream(stream), offset + stream.tell()
+    except TypeError:  # how the library fails at the end of a stream
+        raise ValueError("a number in it is truncated") from None
 
 
 def _big_endian(number: int) -> bytes:

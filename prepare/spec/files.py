@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import json
 import os
 from pathlib import Path
 from typing import Any
+
+import tomli_w
 
 from ...protocol.errors import LocalError
 from ..graphs.documents import UnreadableFile, parse_json, parse_toml, read_text
@@ -69,14 +70,10 @@ def _locate(setting: Setting, value: str, folder: Path) -> str:
 
 def to_toml(spec: Spec) -> str:
     """Return the text of a settings file with the settings that `spec` gives."""
-    lines = {table: [f"[{table}]"] if table else [] for table in ("", *TABLES)}
-    for name, value in spec.given().items():
-        lines[spec.settings()[name].table].append(f"{name} = {_toml_value(value)}")
-    return "\n".join("\n".join(entries) + "\n" for table, entries in lines.items() if len(entries) > bool(table))
-
-
-def _toml_value(value: Any) -> str:
-    if isinstance(value, dict):
-        return "{" + ", ".join(f"{_toml_value(name)} = {_toml_value(item)}" for name, item in value.items()) + "}"
-    # JSON's values are valid TOML, except for a literal DEL and the undecodable bytes of a file name.
-    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f").encode(errors="replace").decode()
+    given = spec.given()
+    tables = {
+        table: {name: value for name, value in given.items() if spec.settings()[name].table == table}
+        for table in ("", *TABLES)
+    }
+    text = tomli_w.dumps(tables.pop("") | {table: values for table, values in tables.items() if values})
+    return text.encode(errors="replace").decode()  # A file name may have undecodable bytes.

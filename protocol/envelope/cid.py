@@ -16,6 +16,8 @@ from functools import lru_cache
 from hashlib import sha256
 from typing import NamedTuple
 
+import varint  # type: ignore[import-untyped]
+
 CHUNK_BYTES = 256 * 1024
 NODE_LINKS_MAX = 174
 LEAF_BYTES = 32
@@ -89,8 +91,4 @@ def _field(tag: int, value: bytes) -> bytes:
 
 @lru_cache(maxsize=64)  # All chunks but the last have the same size, so a tree repeats few numbers.
 def _varint(number: int) -> bytes:
-    encoded = bytearray()
-    while number > 0x7F:
-        encoded.append(number & 0x7F | 0x80)
-        number >>= 7
-    return bytes([*encoded, number])
+    return bytes(varint.encode(number))

@@ -353,48 +353,19 @@ def test_a_pytorch_that_is_too_old_is_replaced_by_the_tested_one_or_the_installe
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("setting", "is_marked", "expected"),
-    [
-        ("", True, {"torch/version", "beta/module"}),
-        ("compile = false", True, set()),
-        ("", False, {"torch/version", "beta/module", "beta/tests/test_module"}),
-    ],
-)
-def test_new_packages_have_bytecode_unless_pip_is_told_otherwise(tmp_path, setting, is_marked, expected):
+@pytest.mark.parametrize(("setting", "expected"), [("", {"torch/version", "beta/module"}), ("compile = false", set())])
+def test_new_packages_have_bytecode_unless_pip_is_told_otherwise(tmp_path, setting, expected):
     installation = StandInInstallation(tmp_path / "tests")
     del installation.variables["PIP_COMPILE"]
     installation.variables["PIP_CONFIG_FILE"] = tmp_path / "pip.conf"
     (tmp_path / "pip.conf").write_text(f"[install]\n{setting}\n")
-    if not is_marked:
-        (installation.environment / install.ENVIRONMENT_MARKER).unlink()
     shutil.rmtree(installation.packages / "beta-1.0.dist-info")
     index = installation.variables["PIP_FIND_LINKS"]
     write_wheel(index, "torch", "2.13.0+cpu", {"torch/version.py": "cuda = None"})
-    write_wheel(index, "beta", "1.0", {"beta/broken.py": "(", "beta/module.py": "", "beta/tests/test_module.py": ""})
+    write_wheel(index, "beta", "1.0", {"beta/broken.py": "(", "beta/module.py": ""})
     installation.run("--torch", "cpu", "--extras", "data")
-    modules = ("torch/version", "beta/broken", "beta/module", "beta/tests/test_module")
+    modules = ("torch/version", "beta/broken", "beta/module")
     assert {name for name in modules if has_bytecode(installation.packages / f"{name}.py")} == expected
-
-
-@pytest.mark.parametrize(
-    ("versions", "is_marked", "is_upgraded"),
-    [
-        ({"pip": "23.2.1"}, True, True),
-        ({"pip": "23.2.1"}, False, False),
-        ({"pip": "23.2.1", "libp2p": "0.8.1"}, True, False),
-        ({"pip": "27.0"}, True, False),
-    ],
-)
-def test_only_a_new_environment_gets_a_newer_pip_first(tmp_path, monkeypatch, versions, is_marked, is_upgraded):
-    if is_marked:
-        install.mark_environment(tmp_path)
-    calls = []
-    monkeypatch.setattr(install, "sys", SimpleNamespace(prefix=str(tmp_path)))
-    monkeypatch.setattr(install, "installed_versions", lambda: versions)
-    monkeypatch.setattr(install, "pip_install", lambda *arguments, quiet: calls.append(arguments[-1]))
-    install.upgrade_first_pip({"pip": "26.3.1"}, [])
-    assert calls == ["pip==26.3.1"] * is_upgraded
 
 
 def has_bytecode(source):

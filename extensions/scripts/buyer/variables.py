@@ -6,7 +6,10 @@ import os
 import re
 from collections.abc import Iterable, Mapping
 from importlib.util import find_spec
+from io import StringIO
 from pathlib import Path
+
+from dotenv.parser import parse_stream
 
 from ....protocol.errors import LocalError, file_errors
 from ....protocol.limits.scripts import VALUE_MAX_CHARS, VARIABLES_MAX
@@ -16,9 +19,6 @@ Variables = Mapping[str, str] | Iterable[str]
 """Values by name, or a list in which NAME=VALUE gives a value and NAME takes it from this process's environment."""
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}")
-_LINE = re.compile(
-    rf"""(?:export\s+)?({_NAME.pattern})\s*=(?:\s*'([^']*)'|\s*"([^"\\]*)"|(?!\s*["'])(.*?))(?:\s+\#.*)?"""
-)
 _NAME_FIX = "write NAME=VALUE or NAME, where a name has letters, digits and underscores"
 
 
@@ -82,10 +82,12 @@ def _read_file(path: Path, field: str) -> dict[str, str]:
     except UnicodeError:
         raise LocalError(f"{path} is not UTF-8", field=field, fix="save it as UTF-8") from None
     variables = {}
-    for number, line in enumerate(map(str.strip, re.split(r"\r\n|\r|\n", text)), 1):
-        if match := _LINE.fullmatch(line):
-            variables[match[1]] = match[2] or match[3] or (match[4] or "").strip()
-        elif line and not line.startswith("#"):
-            fix = "write NAME=VALUE on one line, with single quotes around a value that has a backslash"
+    for binding in parse_stream(StringIO(text, newline=None)):  # `dotenv_values` would only warn of a bad line.
+        if binding.key and binding.value is not None and _NAME.fullmatch(binding.key):
+            variables[binding.key] = binding.value
+        elif binding.key or binding.error:
+            entry, first_number = binding.original  # It begins with the blank lines before it.
+            number = first_number + entry.removesuffix(entry.lstrip()).count("\n")
+            fix = "write NAME=VALUE, and close each quote"
             raise LocalError(f"line {number} of {path} cannot be read", field=field, fix=fix)
     return variables

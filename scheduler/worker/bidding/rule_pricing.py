@@ -111,7 +111,7 @@ class RulePricer:
         key = job, terms, offer.device, lease_ms(announce, offer)
         answer = self._valid_answer(key)
         if answer is None and is_awarded:  # The measured throughput may have changed since the bid.
-            earlier_answers = (self._valid_answer(other) for other in reversed(self._answers) if other[:3] == key[:3])
+            earlier_answers = (self._valid_answer(other) for other in [*self._answers][::-1] if other[:3] == key[:3])
             answer = next((earlier for earlier in earlier_answers if earlier is not None and earlier.price), None)
         if answer is None:
             new_answer = await self._ask(job, announce, buyer, offer, providers)

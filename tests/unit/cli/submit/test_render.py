@@ -118,7 +118,7 @@ async def test_a_terminal_has_the_same_facts_in_a_bar(autojump_clock) -> None:
         view.observe(Stage("not verified", 0, ""))
         view.observe(report(1))
         view.observe(report(135))
-    assert re.search(r"━{7}\S*─{7}\S* step 135/255  loss 1.5  22 min left", text.getvalue())
+    assert re.search(r"[^━]━{7}\S*(╺\S*━{6}| {7})\S* step 135/255  loss 1.5  22 min left", text.getvalue())
 
 
 def test_a_long_stage_is_shown_in_minutes() -> None:

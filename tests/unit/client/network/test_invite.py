@@ -26,7 +26,7 @@ def test_version_1_keeps_its_signature_and_fingerprint():
         RAW.replace(b"\n", b"\r"),
         TEXT.encode("utf-8-sig"),
         TEXT.encode("utf-16"),
-        "\n\n  ".join(reversed(TEXT.splitlines())).encode(),
+        "\n\n  ".join(reversed(TEXT.replace("[\n", "[").replace(",\n", ",").splitlines())).encode(),
     ],
 )
 def test_an_invite_survives_editors_and_mail(raw):

@@ -191,8 +191,9 @@ async def test_a_budget_file_that_cannot_be_used_stops_nobody(fault, shared_fold
         return JsonRpc(Scripted(), "rpc", None, RateLimiter(RateLimit(100, 40), SharedBudgetStore(ORIGIN)))
 
     await client().genesis_hash()
-    [file] = shared_folder.glob("*/*")
-    with file.open("r+b") as opened:
+    [lock_file] = shared_folder.glob("*/*.lock")
+    file = lock_file.with_suffix("")
+    with lock_file.open("r+b") as opened:
         if fault == "locked":
             fcntl.flock(opened, fcntl.LOCK_EX)
         elif fault == "damaged":

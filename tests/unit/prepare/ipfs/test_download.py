@@ -9,10 +9,11 @@ from hashlib import sha256
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
+import varint
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cyxnode.prepare.ipfs.blocks import DAG_PB, RAW, SHA2_256, Cid, _varint, parse_block
+from cyxnode.prepare.ipfs.blocks import DAG_PB, RAW, SHA2_256, Cid, parse_block
 from cyxnode.prepare.ipfs.download import DagReader
 from cyxnode.prepare.ipfs.servers import IpfsServer
 from cyxnode.prepare.ipfs.uri import parse_uri
@@ -21,7 +22,7 @@ from cyxnode.protocol.errors import LocalError, TransientError
 
 
 def field(tag, value):
-    return bytes([tag]) + _varint(len(value)) + value
+    return bytes([tag]) + varint.encode(len(value)) + value
 
 
 class Dag(dict):
@@ -38,7 +39,7 @@ class Dag(dict):
         return self.node(b"\x08\x01", links)
 
     def file(self, *parts):
-        sizes = b"".join(b"\x20" + _varint(size) for _, size in parts)
+        sizes = b"".join(b"\x20" + varint.encode(size) for _, size in parts)
         return self.node(b"\x08\x02" + sizes, [(b"", cid) for cid, _ in parts])
 
     def write(self, root, target, **limits):

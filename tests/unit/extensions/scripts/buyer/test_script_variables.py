@@ -6,6 +6,7 @@ from cyxnode import LocalError
 from cyxnode.extensions.scripts.buyer.variables import read_variables
 
 FILE = "# comment\nexport A=1\nB = 'two # words'  # comment\n\nC=\"x=y\"\nD=a#b\nE=\nF=é # comment\nG= # comment\n"
+FILE += 'I="two\nlines\\t$A"\n'
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -14,13 +15,14 @@ def test_a_dotenv_file_is_read_and_flags_override_it(tmp_path, monkeypatch, enco
     monkeypatch.setenv("H", "")
     (tmp_path / "file").write_bytes(FILE.replace("\n", line_end).encode(encoding))
     variables = read_variables(["A=a=b", "H"], tmp_path / "file", "env")
+    assert variables.pop("I") == "two\nlines\t$A"
     assert variables == {"A": "a=b", "B": "two # words", "C": "x=y", "D": "a#b", "E": "", "F": "é", "G": "", "H": ""}
 
 
-@pytest.mark.parametrize("line", ["hf_private", 'A="hf_private', 'A="hf_private\\n"', "A B=hf_private"])
+@pytest.mark.parametrize("line", ["hf_private", 'A="hf_private', "hf/private=", "A B=hf_private"])
 def test_no_error_quotes_a_secret(tmp_path, line):
-    (tmp_path / "file").write_text(f"OK=1\n{line}\n")
-    with pytest.raises(LocalError, match="line 2") as file_error:
+    (tmp_path / "file").write_text(f"OK=1\n\n{line}\n")
+    with pytest.raises(LocalError, match="line 3") as file_error:
         read_variables([], tmp_path / "file", "secret")
     with pytest.raises(LocalError) as flag_error:
         read_variables(["hf_private"], None, "secret")
