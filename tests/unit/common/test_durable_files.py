@@ -80,7 +80,6 @@ EXEMPT = {
     "ledger/client/budget_store:locked": "running processes share their RPC rate limit through it",
     "ledger/identity_journal:copy_database": "it fills a temporary or staging folder",
     "ledger/journal_copy:copy_leveldb": "it fills a temporary or staging folder",
-    "ledger/locks:acquire": "it is a lock",
     "ledger/program/build:main": "it builds the Solana program in a checkout",
     "ledger/sqlite_conversion:_leveldb_lock": "it is a lock",
     "ledger/sqlite_journal:create_database": "SQLite flushes the draft",
