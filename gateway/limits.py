@@ -34,8 +34,6 @@ RECEIPTS_MAX = 100_000  # recent responses that have a receipt; each takes 0.5 K
 OWN_NODES_MAX = 16  # identities of the gateway's home whose earnings it shows
 OWN_NODES_TTL_S = 30.0  # how long their balances are cached
 BUDGETED_TOKENS_MIN = 4_096  # a contract's budget may lower the output limit that a client has set, but not below this
-STOP_WORDS_MAX = 64  # code completion tools send dozens
-STOP_WORD_MAX_CHARS = 256
 GATEWAY_BODY_MAX_BYTES = 1024 * 1024  # for a request without a prompt
 PROMPT_BODY_MAX_BYTES = 32 * 1024 * 1024
 assert PROMPT_BODY_MAX_BYTES > 3 * DIALOGUE_MAX_BYTES, "the longest dialogue would not fit with JSON escapes"

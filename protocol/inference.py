@@ -24,7 +24,9 @@ ModelName = Annotated[str, Meta(max_length=limits.MODEL_NAME_MAX_CHARS, pattern=
 ModelKind = Literal["torch", "gguf", "ollama", "server"]  # our own program, llama.cpp, Ollama, or another server
 EngineName = Annotated[str, Meta(max_length=48)]  # see `extensions/serving/text/engine_names.py`
 LOCAL_KINDS = ("torch", "gguf")  # models that a node runs from files, so that jurors can verify them
-StopReason = Literal["end", "length", "context"]  # end token, `num_predict` reached, or context full
+StopReason = Literal["end", "length", "context", "stop_sequence"]
+"""Why a response ends: at the end token, at `num_predict`, with a full context, or at one of the task's `stop`."""
+StopSequence = Annotated[str, Meta(max_length=limits.STOP_SEQUENCE_MAX_CHARS)]
 Penalty = Annotated[int, Meta(ge=-limits.PENALTY_MICRO_MAX, le=limits.PENALTY_MICRO_MAX)]
 Repetition = Annotated[int, Meta(ge=MICRO**2 // limits.REPETITION_MICRO_MAX, le=limits.REPETITION_MICRO_MAX)]
 PromptText = Annotated[str, Meta(max_length=limits.PROMPT_MAX_BYTES)]
@@ -155,6 +157,8 @@ class InferTask(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     """The date that the chat template sees, as YYYY-MM-DD, so that a verifier renders the same prompt later."""
     effort: Effort | UnsetType = UNSET  # the chat template's `reasoning_effort`
     tokenized: bool | UnsetType = UNSET  # each prompt is a list of token ids (see `token_ids.py`)
+    stop: Annotated[tuple[StopSequence, ...], Meta(max_length=limits.STOP_SEQUENCES_MAX)] | UnsetType = UNSET
+    """A response's text ends before the first of these, and its tokens with the one that completes it."""
 
     def dialogue(self, index: int) -> tuple[Turn, ...]:
         """Return the input for one prompt: the system prompt if there is one, the earlier turns, and the prompt.
@@ -244,6 +248,7 @@ class TokensGenerated:
     cached_tokens: InputTokenCount = 0  # those of `prompt_tokens` that came from the prefix cache
     cpu_notice: str = ""  # why the model runs on the CPU, although the node has a GPU
     is_batched: bool = False  # the backend limits its own rate of chunks, so they must not be held back again
+    stop_sequence: StopSequence = ""  # in the final chunk, the one that has ended the response
 
 
 @dataclass(frozen=True, slots=True)

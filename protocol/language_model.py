@@ -51,6 +51,7 @@ _FIXES = {
     "single_call": "true or false",
     "date": "a date such as 2026-01-31",
     "cut": "true or false",
+    "stop": f"at most {limits.STOP_SEQUENCES_MAX} texts of 1 to {limits.STOP_SEQUENCE_MAX_CHARS} characters",
     "logprobs": f"from 0 to {limits.TOP_LOGPROBS_MAX}, or none",
 }
 _TURN_FIX = (
@@ -148,6 +149,9 @@ def check_task(task: InferTask) -> None:
             raise LocalError("is empty", field=f"task.{field}", fix="write at least one character")
     if task.tokenized and not (task.plain or task.dimensions):
         raise LocalError("cannot be used with a chat template", field="task.tokenized", fix="send text")
+    for index, sequence in enumerate(task.stop or ()):
+        if not _checked_size(f"stop[{index}]", sequence):
+            raise LocalError("is empty", field=f"task.stop[{index}]", fix=_FIXES["stop"])
     _check_tools(task)
     _check_turns(task)
     if task.date:

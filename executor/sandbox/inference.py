@@ -26,12 +26,13 @@ class ProcessInferenceSession:
         """Generate a response to every prompt, streaming tokens to `emit`. A slow `emit` applies backpressure."""
         count = len(self._task.prompts)
         remaining_tokens = count * (1 if self._task.dimensions else self._task.num_predict)
+        unused_chars = 0  # Text may come after its tokens, since the start of a stop sequence is held back.
 
         async def on_tokens(piece: TokensGenerated) -> None:
-            nonlocal remaining_tokens
+            nonlocal remaining_tokens, unused_chars
             remaining_tokens -= max(1, len(piece.tokens))
-            too_long = len(piece.text) > TOKEN_MAX_BYTES * (1 + len(piece.tokens))
-            if remaining_tokens < 0 or too_long or piece.last != (piece.stop_reason is not None):
+            unused_chars += TOKEN_MAX_BYTES * (1 + len(piece.tokens)) - len(piece.text)
+            if min(remaining_tokens, unused_chars) < 0 or piece.last != (piece.stop_reason is not None):
                 raise ExecutionFailed("the worker process sent invalid model output")
             await emit(piece)
 

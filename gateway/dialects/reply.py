@@ -180,7 +180,6 @@ class ReplyApp:
 
     async def _generate(self, request: InferenceRequest, buffer: _ResponseBuffer) -> None:
         stream = ResponseStream(
-            request.stop,
             buffer.write,
             buffer.stop_requested,
             buffer.receipt,

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import msgspec
 import trio
-from msgspec import UNSET, Meta, UnsetType
+from msgspec import UNSET, Meta, UnsetType, structs
 from starlette.types import Scope
 
 from ...extensions.serving.buyer.chat.output_limit import NO_LIMIT
@@ -15,9 +15,9 @@ from ...extensions.serving.text.grammar import check_schema
 from ...protocol.errors import LocalError
 from ...protocol.inference import Effort, InferTask, Turn
 from ...protocol.language_model import check_task
+from ...protocol.limits.compute import STOP_SEQUENCE_MAX_CHARS, STOP_SEQUENCES_MAX
 from ...protocol.token_ids import TOKEN_ID_MAX, write_token_ids
 from ...protocol.tool_text import call_text
-from ..limits import STOP_WORD_MAX_CHARS, STOP_WORDS_MAX
 from .dialogue import normalize_dialogue
 from .notices import note_ignored
 from .sampling import SamplingOptions
@@ -113,13 +113,13 @@ def parse_prompts(value: Prompts, field: str) -> tuple[tuple[str, ...], bool]:
     return tuple(texts or map(write_token_ids, [tokens] if tokens else token_lists)), not texts
 
 
-def parse_stop_sequences(value: str | list[str] | None, field: str = "stop") -> tuple[str, ...]:
-    """Return a request's non-empty stop sequences. Raises LocalError if they exceed the limits."""
+def with_stop_sequences(task: InferTask, value: str | list[str] | None, field: str = "stop") -> InferTask:
+    """Return the task with a request's non-empty stop sequences. Raises LocalError if they exceed the limits."""
     sequences = tuple(filter(None, [value] if isinstance(value, str) else value or ()))
-    if len(sequences) > STOP_WORDS_MAX or any(len(sequence) > STOP_WORD_MAX_CHARS for sequence in sequences):
-        fix = f"at most {STOP_WORDS_MAX}, of {STOP_WORD_MAX_CHARS} characters at most"
+    if len(sequences) > STOP_SEQUENCES_MAX or any(len(sequence) > STOP_SEQUENCE_MAX_CHARS for sequence in sequences):
+        fix = f"at most {STOP_SEQUENCES_MAX}, of {STOP_SEQUENCE_MAX_CHARS} characters at most"
         raise LocalError("has too many stop sequences, or one that is too long", field=field, fix=fix)
-    return sequences
+    return structs.replace(task, stop=sequences or UNSET)
 
 
 async def parse_output_schema(output_format: object, field: str, scope: Scope | None = None) -> str:

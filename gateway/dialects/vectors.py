@@ -104,7 +104,7 @@ class EmbeddingsApp:
         try:
             check_task(task)
             by_start[start] = await self.answer(
-                InferenceRequest(self.name, task), ResponseStream((), lambda _: None, stop_requested)
+                InferenceRequest(self.name, task), ResponseStream(lambda _: None, stop_requested)
             )
         except LocalError as error:
             raise self._locate_error(error, start) from None

@@ -19,18 +19,17 @@ from ...extensions.serving.buyer.chat.hosts import OnProgress
 from ...protocol.inference import CallDelta, InferTask, TokenLogprobs, merge_calls
 from ...protocol.tool_text import call_text
 from ...protocol.units import JobId, MicroCyx, NodeId
-from .think_tags import ThinkTagParser, partial_match_length
+from .think_tags import ThinkTagParser
 
 CALL_ID_PATTERN = re.compile(r"call_[0-9a-f]{24}")  # matches the id of a `ResponseToolCall`
 
 
 @dataclass(frozen=True, slots=True)
 class InferenceRequest:
-    """A task for a model, named as the client named it. The response ends before the first sequence in `stop`."""
+    """A task for a model, named as the client named it."""
 
     model: str
     task: InferTask
-    stop: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
@@ -89,18 +88,14 @@ def receipt_id() -> str:
 class ResponseStream:
     """A response in progress, which passes each piece of the answer to `on_text` once.
 
-    Stop sequences apply only to the answer, which is held back while it could be the start of one. Tool calls are kept
-    until the end, so that a client never gets half a call from a worker that fails. Any task may set `stop_requested`
-    to end the response with the output so far.
+    Tool calls are kept until the end, so that a client never gets half a call from a worker that fails. Any task may
+    set `stop_requested` to end the response with the output so far.
     """
 
-    stop: tuple[str, ...]
     on_text: Callable[[str], None]
     stop_requested: trio.Event = field(default_factory=trio.Event)
     receipt: str = field(default_factory=receipt_id)  # chosen early, because a stream's headers include it
     emitted_text: str = ""
-    stop_sequence: str = ""  # the one that ended the response, if any
-    _pending: str = ""
     tokens: int = 0  # tokens received, or pieces of text if the worker reports no tokens
     logprobs: list[TokenLogprobs] = field(default_factory=list)  # a token's entry is added before its text is emitted
     reserve: Callable[[int], AbstractAsyncContextManager[None]] = lambda most: nullcontext()
@@ -120,20 +115,15 @@ class ResponseStream:
     _think_tags: ThinkTagParser = field(default_factory=ThinkTagParser)
     _expected_reasoning: str = ""  # emitted already, but not yet repeated by the worker that took over
 
-    @property
-    def received_text(self) -> str:
-        """The text so far, including what is held back."""
-        return self.emitted_text + self._pending
-
     def start_attempt(self, task: InferTask) -> InferTask:
         """Prepare for the output of the first or a further worker, and return the task to send to it.
 
         A further worker continues an answer. It starts reasoning and calls again, since a prefill cannot hold them.
         """
-        if self.received_text:
+        if self.emitted_text:
             task = msgspec.structs.replace(
                 task,
-                begun=task.begun + self.received_text,
+                begun=task.begun + self.emitted_text,
                 num_predict=max(1, task.num_predict - self.tokens),
                 thinking=False if self.reasoning else task.thinking,
                 effort=msgspec.UNSET if self.reasoning else task.effort,
@@ -149,14 +139,16 @@ class ResponseStream:
         return task
 
     def take(self, text: str, *, last: bool = False) -> None:
-        """Add the next piece of generated text, and emit what cannot belong to a stop sequence."""
+        """Add the next piece of generated text."""
         reasoning, answer = self._think_tags.feed(text, last=last)
         self.take_reasoning(reasoning)
-        self._take_answer(answer)
+        if answer and not self.emitted_text:
+            self._drop_logprobs_before(answer.encode())
+        self._emit(answer)
 
     def take_reasoning(self, text: str) -> None:
         """Emit the next piece of reasoning, unless it repeats what a failed worker wrote."""
-        if self.stop_sequence or not text:
+        if not text:
             return
         self.reasoning_tokens = self.tokens
         repeated_chars = sum(takewhile(bool, map(eq, self._expected_reasoning, text)))
@@ -170,9 +162,8 @@ class ResponseStream:
 
     def take_call(self, delta: CallDelta) -> None:
         """Add the next part of a tool call."""
-        if not self.stop_sequence:
-            self._call_deltas.append(delta)
-            self.on_call_progress()
+        self._call_deltas.append(delta)
+        self.on_call_progress()
 
     def finish(self, *, truncated: bool = False) -> None:
         """Emit the text that was held back, and set `calls`.
@@ -185,30 +176,7 @@ class ResponseStream:
             if arguments is not None and call.name in self._tool_names:
                 self.calls += (ResponseToolCall(call.name, arguments),)
             else:
-                self._pending += call_text(call)
-        self._emit(len(self._pending))
-
-    def _take_answer(self, text: str) -> None:
-        if self.stop_sequence or not text:
-            return
-        if not (self.emitted_text or self._pending):
-            self._drop_logprobs_before(text.encode())
-        self._pending += text
-        matches = [
-            (start + len(sequence), start, sequence)
-            for sequence in self.stop
-            if (start := self._pending.find(sequence)) >= 0
-        ]
-        if matches:
-            _, start, self.stop_sequence = min(matches)  # the earliest to end, however the text was split
-            self._emit(start)
-            self._pending = ""
-            self.stop_requested.set()
-        else:
-            self._emit(
-                len(self._pending)
-                - max((partial_match_length(self._pending, sequence) for sequence in self.stop), default=0)
-            )
+                self._emit(call_text(call))
 
     def _drop_logprobs_before(self, answer_start: bytes) -> None:
         """Remove the log-probabilities of the reasoning and its tags, so that the rest lines up with the answer."""
@@ -218,9 +186,7 @@ class ResponseStream:
             offset = output.rfind(answer_start)
             del self.logprobs[: sum(end <= offset for end in accumulate(map(len, token_texts)))]
 
-    def _emit(self, count: int) -> None:
-        text = self._pending[:count]
-        self._pending = self._pending[count:]
+    def _emit(self, text: str) -> None:
         if text:
             self.emitted_text += text
             self.on_text(text)

@@ -5,8 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-_OPEN = "<think>"
-_CLOSE = "</think>"
+from ...protocol.stop_sequences import THINK_CLOSE, THINK_OPEN, partial_match_length
 
 
 @dataclass(slots=True)
@@ -21,10 +20,10 @@ class ThinkTagParser:
         text = self._buffer + text
         self._buffer = reasoning = ""
         if self.state == "start":
-            if text.lstrip().startswith(_OPEN):
-                text = text.lstrip().removeprefix(_OPEN)
+            if text.lstrip().startswith(THINK_OPEN):
+                text = text.lstrip().removeprefix(THINK_OPEN)
                 self.state = "opened"
-            elif _OPEN.startswith(text.lstrip()) and not last:
+            elif THINK_OPEN.startswith(text.lstrip()) and not last:
                 self._buffer = text
                 return "", ""
             else:
@@ -32,9 +31,9 @@ class ThinkTagParser:
         if self.state == "opened" and (text := text.lstrip()):
             self.state = "reasoning"
         if self.state == "reasoning":
-            reasoning, close_tag, answer = text.partition(_CLOSE)
+            reasoning, close_tag, answer = text.partition(THINK_CLOSE)
             if not close_tag:
-                reasoning = text[: len(text) - (0 if last else partial_match_length(text, _CLOSE))].rstrip()
+                reasoning = text[: len(text) - (0 if last else partial_match_length(text, THINK_CLOSE))].rstrip()
                 self._buffer = text[len(reasoning) :]
                 return reasoning, ""
             text = answer
@@ -42,9 +41,3 @@ class ThinkTagParser:
         if self.state == "closed" and (text := text.lstrip()):
             self.state = "answer"
         return reasoning.rstrip(), text
-
-
-def partial_match_length(text: str, sequence: str) -> int:
-    """Return the length of the longest suffix of `text` that is a proper prefix of `sequence`."""
-    max_length = min(len(text), len(sequence) - 1)
-    return next((count for count in range(max_length, 0, -1) if text.endswith(sequence[:count])), 0)

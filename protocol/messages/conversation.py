@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 
 from msgspec import UNSET, Meta, UnsetType
 
-from ..inference import CallDelta, InferTask, InputTokenCount, TokenLogprobs
+from ..inference import CallDelta, InferTask, InputTokenCount, StopSequence, TokenLogprobs
 from ..limits.compute import CALLS_MAX, CONTEXT_MAX, DIMENSIONS_MAX, PREDICT_MAX, PROMPTS_MAX
 from ..limits.conversation import (
     PART_BYTES,
@@ -25,8 +25,8 @@ from ..units import Bytes32
 from .fields import Count, JobMessage, Message, Text, UInt53
 
 Number = Annotated[int, Meta(ge=1, le=2**31 - 1)]
-Outcome = Literal["end", "length", "context", "stopped", "judged", "refused", "failed"]
-"""Why a response ended. The first three are those of `inference.StopReason`. "stopped": the buyer stopped it. "judged":
+Outcome = Literal["end", "length", "context", "stop_sequence", "stopped", "judged", "refused", "failed"]
+"""Why a response ended. The first four are those of `inference.StopReason`. "stopped": the buyer stopped it. "judged":
 the prompt carried another node's response for verification. "refused" (the prompt's fault) and "failed" (the worker's
 fault) cost nothing."""
 
@@ -119,3 +119,4 @@ class Answered(JobMessage, frozen=True):
     excess_ppm: UInt53  # the deviation of a verified response; above 10^6 the response is invalid
     reason: Text
     refusal: PromptRefusal | UnsetType = UNSET  # absent unless the outcome is "refused"
+    stop_sequence: StopSequence | UnsetType = UNSET  # the one that has ended the response

@@ -72,7 +72,8 @@ async def check(server: Server, model: ModelManifest, task: InferTask, claim: Ge
         )
     except LocalError as error:
         return _invalid(f"tokens: {error}")
-    if not text_matches(claim.reasoning + claim.text, decoded_text):
+    endings = (task.stop or ()) if claim.stop_reason == "stop_sequence" else ("",)
+    if not any(text_matches(claim.reasoning + claim.text + ending, decoded_text) for ending in endings):
         return _invalid("text: does not match the decoded tokens")
     positions = [(logprobs or {}, str(token)) for token, logprobs in zip(all_tokens, prompt_logprobs, strict=False)][
         len(prompt) :

@@ -18,6 +18,7 @@ from ....protocol.inference import (
     merge_calls,
 )
 from ....protocol.limits.compute import CALLS_MAX, TOOL_NAME_MAX_CHARS
+from ....protocol.stop_sequences import StopFilter
 from ....protocol.tool_text import ToolTextParser, needs_text_tools
 from .openai_api import ServerCall, ServerChoice, chunk_logprobs
 from .repeated_text import Emit, with_text_tools
@@ -78,6 +79,7 @@ class ServerResponse:
         self._server = server
         self._parser = ToolTextParser(task) if text_tools else None
         self._call_reader = _CallReader(task)
+        self._stop_filter = StopFilter(task)
         self._started_s = trio.current_time()
         self._chunks = list[TokensGenerated]()
         self._tokens = list[int]()
@@ -90,8 +92,8 @@ class ServerResponse:
 
     @property
     def is_complete(self) -> bool:
-        """Whether the model goes on writing after its calls, so that the generation should be stopped."""
-        return self._parser is not None and self._parser.overrun
+        """Whether the generation should be stopped: at a stop sequence, or since it goes on after its calls."""
+        return bool(self._stop_filter.match) or (self._parser is not None and self._parser.overrun)
 
     async def report_progress(self, prompt_tokens: int) -> None:
         """Pass on how many input tokens the server has read."""
@@ -117,6 +119,8 @@ class ServerResponse:
             text, calls = self._parser.feed(text)
         else:
             calls = tuple(self._call_reader.read(choice.delta.tool_calls or ()))
+        text = self._stop_filter.feed(text)
+        calls = () if self._stop_filter.match else calls
         if text or reasoning or calls:
             await self._send(text, reasoning, calls)
 
@@ -128,6 +132,10 @@ class ServerResponse:
         if is_cut_off and not self.is_complete:
             stop = "length" if count >= self._task.num_predict else "context"
         text, calls = self._parser.feed("", last=True) if self._parser is not None else ("", ())
+        text = self._stop_filter.feed(text, last=True)
+        if self._stop_filter.match:
+            stop = "stop_sequence"
+            calls = ()
         if stop == "end":
             calls += tuple(self._call_reader.end_call())
         if not text:
@@ -160,6 +168,7 @@ class ServerResponse:
             reasoning=reasoning,
             calls=calls,
             cached_tokens=self.cached_tokens,
+            stop_sequence=self._stop_filter.match if stop else "",
         )
         self._chunks.append(chunk)
         self._emitted_tokens = len(self._tokens)

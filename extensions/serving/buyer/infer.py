@@ -36,6 +36,7 @@ class _Arguments(msgspec.Struct):
     max_tokens: Annotated[int, Meta(ge=1, le=PREDICT_MAX)]
     temperature: Annotated[float, Meta(ge=0, le=TEMPERATURE_MICRO_MAX / MICRO)]
     seed: Annotated[int, Meta(ge=0, le=2**53)]
+    stop: tuple[str, ...]
 
 
 def infer(
@@ -46,6 +47,7 @@ def infer(
     max_tokens: int = 128,
     temperature: float = 0.0,
     seed: int = 0,
+    stop: str | Sequence[str] = (),
     budget: str | float | None = None,
     max_cost: str | float | None = None,
     node: str | Sequence[str] | None = None,
@@ -59,7 +61,8 @@ def infer(
     Your own run or adapter's folder comes before a served model of that name. Jurors cannot verify it, or a model on an
     Ollama or other server. Such a job is sold unverified with a note, unless `min_jurors` refuses that. The terms
     are those of `Client.submit`. Raises LocalError if the job cannot be announced; a job that fails later says why in
-    `reason`. A response that `max_tokens` has cut off has the `stop_reason` "length".
+    `reason`. A response that `max_tokens` has cut off has the `stop_reason` "length". One that reaches a text of
+    `stop` ends before it, with "stop_sequence".
     """
     fields = {
         "model": model,
@@ -68,6 +71,7 @@ def infer(
         "max_tokens": max_tokens,
         "temperature": temperature,
         "seed": seed,
+        "stop": [stop] if isinstance(stop, str) else stop,
     }
     try:
         arguments = msgspec.convert(fields, _Arguments)
@@ -80,6 +84,7 @@ def infer(
         num_predict=arguments.max_tokens,
         temperature_micro=round(arguments.temperature * MICRO),
         seed=arguments.seed,
+        stop=arguments.stop or msgspec.UNSET,
     )
     check_task(task)
     limits: dict[str, object] = {"budget": budget, "max_cost": max_cost, "wait": wait, "node": node}

@@ -40,6 +40,7 @@ class InferOptions(SubmitOptions):
     top_k: int
     num_predict: int
     seed: int
+    stop: tuple[str, ...] = ()
 
     def task(self) -> InferTask:
         """Read the prompts and return the task, validated as far as is possible without the model."""
@@ -50,6 +51,7 @@ class InferOptions(SubmitOptions):
             top_k=self.top_k,
             num_predict=self.num_predict,
             seed=self.seed,
+            stop=self.stop,
         )
 
 
@@ -72,6 +74,7 @@ class InferOptions(SubmitOptions):
     help="File with one prompt per line. Responses are returned in the same order.",
 )
 @generation_options(num_predict=128)
+@click.option("--stop", multiple=True, help="Stop sequence: a response ends before this text. Can be repeated.")
 @profile_options("requester")
 @seed_options(IN_HOME)
 @term_options("budget", "max_cost", "min_jurors", "no_jury", "node", "wait")

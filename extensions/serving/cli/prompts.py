@@ -77,11 +77,15 @@ def parse_temperature(text: str) -> int:
     return micro
 
 
-def make_task(prompts: tuple[str, ...], *, system: str, temperature: str, **sampling: int) -> InferTask:
+def make_task(
+    prompts: tuple[str, ...], *, system: str, temperature: str, stop: tuple[str, ...] = (), **sampling: int
+) -> InferTask:
     """Build and validate an inference task. `sampling` holds top_k, num_predict and seed."""
     if system:
         _check_text(system, "system")
     fields = {"prompts": prompts, "system": system, **sampling}
+    if stop:
+        fields["stop"] = stop
     fields["temperature_micro"] = parse_temperature(temperature)
     try:
         task = msgspec.convert(fields, InferTask)

@@ -56,6 +56,7 @@ class PendingResponse:
     _output_tokens: int = 0
     _reported_counts: tuple[int, int] = (0, 0)
     _abort_reason: str = ""
+    _stop_sequence: str = ""
     _loaded_at: float = math.inf
     _output_at: float | None = None  # The time of the latest output.
     _has_token_ids: bool = False
@@ -156,6 +157,7 @@ class PendingResponse:
             units=self.usage.total(*billed_tokens),
             excess_ppm=excess_ppm,
             digest=output.digest,
+            stop_sequence=self._stop_sequence or UNSET,
             reason=shortened(reason),
             refusal=refusal,
         )
@@ -200,6 +202,7 @@ class PendingResponse:
         if (has_text or event.last) and not event.vector:
             self._report_counts(event.cached_tokens, event.cpu_notice)
         self._is_batched = event.is_batched
+        self._stop_sequence = event.stop_sequence
         if has_text:
             self._began.set()
         if has_text or event.tokens or event.vector or event.logprobs:

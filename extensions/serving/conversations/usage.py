@@ -124,6 +124,7 @@ class MeteredResponse:
         self._calls = list[tuple[str, _ReplayedText]]()  # the name and arguments of each call
         self._emitted_logprobs = 0
         self.outcome: Outcome = "failed"  # Replaced when the response ends.
+        self.stop_sequence = ""  # The one of the task that has ended the response.
         self.prompt_tokens = self.generated_tokens = self.units = 0
         self.signed = b""  # The worker's signed Answered envelope, once it has arrived.
         self.reset()
@@ -161,6 +162,7 @@ class MeteredResponse:
         self.prompt_tokens = min(answered.prompt_tokens, max_prompt_tokens(self._task) + unbilled_tokens)
         self.generated_tokens = min(answered.generated_tokens, self._task.num_predict)
         self.outcome = answered.outcome
+        self.stop_sequence = answered.stop_sequence or ""
         self.units = units
 
     def reply(self) -> Reply:
@@ -168,7 +170,7 @@ class MeteredResponse:
 
         Raises LocalError if it has no token ids or was stopped early.
         """
-        if not self.tokens or self.outcome not in ("end", "length", "context"):
+        if not self.tokens or self.outcome not in ("end", "length", "context", "stop_sequence"):
             fix = "use a complete response from a model that returns token ids"
             raise LocalError("cannot be verified", field="answer", fix=fix)
         return Reply(
@@ -262,6 +264,9 @@ def overcharged(usage: UsageMeter, prompt: Prompt, response: MeteredResponse, an
         return "" if answered.units == usage.units else "the worker charged for a response that was not delivered"
     if (answered.outcome == "judged") != bool(prompt.reply):
         return "the worker charged for a different request"
+    stop_sequences = (prompt.task.stop or ()) if answered.outcome == "stop_sequence" else (msgspec.UNSET,)
+    if answered.outcome != "stopped" and answered.stop_sequence not in stop_sequences:
+        return "the worker names a stop sequence that was not requested"
     output = response.output
     is_empty = not (received_tokens or output.size or prompt.task.dimensions)
     if received_tokens is not None and output_tokens != received_tokens and not is_empty:

@@ -11,10 +11,12 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from ....executor.data.tokens import TextStream
 from ....protocol.inference import Generated, InferenceCheck, InferTask, StopReason
 from ....protocol.language_model import EXCESS_MAX_PPM
 from ....protocol.limits.shared import MICRO
-from .engine import Engine, Tolerance, text_of
+from ....protocol.stop_sequences import StopFilter
+from .engine import Engine, Tolerance
 
 
 def refusal(reason: str) -> InferenceCheck:
@@ -51,20 +53,50 @@ def malformed(claim: Generated, engine: Engine, prompts: Sequence[Sequence[int]]
         return f"tokens: a token id is not below the vocabulary size {engine.vocabulary}"
     if any(map(engine.ends, tokens[:-1])):
         return "tokens: continues after the end token"
-    if claim.stop_reason != stop_reason(engine, task, len(prompt), tokens):
+    response = ResponseText(engine, task, len(prompt))
+    for token in tokens:
+        if response.stop_reason is not None:
+            return "tokens: continues after a stop sequence"
+        response.add(token)
+    if claim.stop_reason != response.stop_reason:
         return f"stop_reason: {claim.stop_reason} does not fit {len(tokens)} tokens that end with {tokens[-1]}"
-    if claim.text != text_of(engine, tokens):
+    if claim.text != response.text:
         return "text: does not match the decoded tokens"
     return ""
 
 
-def stop_reason(engine: Engine, task: InferTask, prompt_tokens: int, tokens: Sequence[int]) -> StopReason | None:
-    """Return why a response ends with its last token, or None if it would continue."""
-    if engine.ends(tokens[-1]):
-        return "end"
-    if len(tokens) == task.num_predict:
-        return "length"
-    return "context" if prompt_tokens + len(tokens) == engine.context else None
+class ResponseText:
+    """Derives a response's text and its end from its tokens, for the worker and for its verifiers."""
+
+    def __init__(self, engine: Engine, task: InferTask, prompt_tokens: int) -> None:
+        self.tokens = list[int]()
+        self.stop_reason: StopReason | None = None  # None while the response goes on.
+        self.stop_filter = StopFilter(task)
+        self._engine = engine
+        self._tokens_max = task.num_predict
+        self._context_left = engine.context - prompt_tokens
+        self._decoder = TextStream()
+        self._pieces = list[str]()
+
+    @property
+    def text(self) -> str:
+        return "".join(self._pieces)
+
+    def add(self, token: int) -> str:
+        """Add the next token, and return the text that it releases."""
+        self.tokens.append(token)
+        if self._engine.ends(token):
+            self.stop_reason = "end"
+        elif len(self.tokens) == self._tokens_max:
+            self.stop_reason = "length"
+        elif len(self.tokens) == self._context_left:
+            self.stop_reason = "context"
+        is_last = self.stop_reason is not None
+        text = self.stop_filter.feed(self._decoder.push(self._engine.spell(token), last=is_last), last=is_last)
+        if self.stop_filter.match:
+            self.stop_reason = "stop_sequence"
+        self._pieces.append(text)
+        return text
 
 
 def judge(claim: Generated, gaps: Sequence[float], trace: bytes, tolerance: Tolerance) -> InferenceCheck:

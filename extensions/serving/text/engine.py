@@ -61,8 +61,3 @@ class Engine(Protocol):
 
         They come in order, in as many arrays of shape (positions, vocabulary) as memory requires.
         """
-
-
-def text_of(engine: Engine, tokens: Sequence[int]) -> str:
-    """Decode tokens to text, replacing invalid UTF-8 with U+FFFD."""
-    return b"".join(map(engine.spell, tokens)).decode(errors="replace")

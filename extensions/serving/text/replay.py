@@ -34,6 +34,8 @@ class Replay(Draw):
     def _select(self, logits: NDArray[np.float32]) -> int:
         position = len(self.tokens)
         self.needs_grammar = False
+        if self._claim.stop_reason == "stop_sequence" and position >= len(self._claim.tokens):
+            return int(logits.argmax())  # The server runs ahead of the text in which the sequence is found.
         self.rejection = self.rejection or self._impossible(logits, position)
         if self.rejection:
             self.aborted = True
@@ -72,7 +74,8 @@ def check_by_replay(
     replay = Replay(task, claim, spell)
     try:
         response = complete(replay)
-        replay.raise_failure()
+        if response.stop_reason != "stop_sequence":
+            replay.raise_failure()
     except CyxError:
         # Forged tokens can make the server's parser fail, which must not spare them the verdict.
         reason = replay.rejection or _excessive_gaps(claim, replay)
@@ -81,7 +84,7 @@ def check_by_replay(
         return refusal(reason)
     if reason := replay.rejection or _difference(claim, response):
         return refusal(reason)
-    return judge(claim, replay.gaps, replay.trace, QUANTISED)
+    return judge(claim, replay.gaps, response.trace, QUANTISED)
 
 
 def _excessive_gaps(claim: Generated, replay: Replay) -> str:

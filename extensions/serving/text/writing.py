@@ -13,15 +13,14 @@ from collections.abc import Callable, Generator, Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from ....executor.data.tokens import TextStream
 from ....executor.device.failures import translate_torch_errors
 from ....executor.limits import TOKENS_DELAY_MAX_MS
 from ....protocol.errors import LocalError, PromptError
 from ....protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokenLogprobs, TokensGenerated
 from ....protocol.language_model import check_task
-from .claimed_text import judge, malformed, refusal, stop_reason
+from .claimed_text import ResponseText, judge, malformed, refusal
 from .constrained import GrammarCursor
-from .engine import Engine, text_of
+from .engine import Engine
 from .logprobs import token_logprobs
 from .penalties import penalised
 from .sampling import SamplingParameters, choose, gaps
@@ -81,9 +80,10 @@ def _generate_one(generator: TextGenerator, index: int) -> Generator[TokensGener
     prompt = generator.prompts[index]
     sampling = SamplingParameters.of(generator.task, index)
     started = time.monotonic()
-    tokens = list[int]()
+    response = ResponseText(engine, generator.task, len(prompt))
+    tokens = response.tokens
     chosen_logits = list[float]()
-    buffer = TokenBuffer(index, len(prompt), engine.spell)
+    buffer = TokenBuffer(index, len(prompt))
     grammar = generator.grammar_cursor()
     engine.begin()
     next_input: tuple[int, ...] = prompt
@@ -94,12 +94,12 @@ def _generate_one(generator: TextGenerator, index: int) -> Generator[TokensGener
         token = int(choose(allowed[None], sampling, len(tokens))[0])
         if grammar is not None:
             grammar.take(token)
-        tokens.append(token)
+        text = response.add(token)
         chosen_logits.append(float(logits[token]))
-        stop = stop_reason(engine, generator.task, len(prompt), tokens)
+        stop = response.stop_reason
         top_count = generator.task.logprobs
         logprobs = None if top_count is None else token_logprobs(logits, token, top_count, engine.spell)
-        yield buffer.push(token, stop, logprobs)
+        yield buffer.push(token, text, stop, logprobs, response.stop_filter.match)
         if stop is not None:
             break
         next_input = (token,)
@@ -109,15 +109,7 @@ def _generate_one(generator: TextGenerator, index: int) -> Generator[TokensGener
     if not engine.repeats:
         # Decoding sums in another order than a verifier's prefill, so redo the trace (docs/internals/verification.md).
         trace = b"".join([_trace(logits, part) for logits, part in _prefill(generator, prompt, tokens)])
-    return _claim(generator, index, tokens, stop, elapsed_ms, trace)
-
-
-def _claim(
-    generator: TextGenerator, index: int, tokens: Sequence[int], stop: StopReason, elapsed_ms: int, trace: bytes
-) -> Generated:
-    text = text_of(generator.engine, tokens)
-    size = len(generator.prompts[index])
-    return Generated(index, text, tuple(tokens), size, len(tokens), stop, elapsed_ms, trace)
+    return Generated(index, response.text, tuple(tokens), len(prompt), len(tokens), stop, elapsed_ms, trace)
 
 
 def _prefill(
@@ -141,40 +133,47 @@ class TokenBuffer:
     slower model therefore sends each token immediately.
     """
 
-    def __init__(
-        self,
-        prompt_index: int,
-        prompt_tokens: int,
-        spell: Callable[[int], bytes],
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
+    def __init__(self, prompt_index: int, prompt_tokens: int, clock: Callable[[], float] = time.monotonic) -> None:
         self._index = prompt_index
         self._prompt_tokens = prompt_tokens
         self._position = 0
-        self._spell = spell
         self._clock = clock
-        self._stream = TextStream()
+        self._text = ""
         self._pending: list[int] = []
         self._logprobs: list[TokenLogprobs] = []
         self._sent_at = float("-inf")
 
     def push(
-        self, token: int, stop: StopReason | None, logprobs: TokenLogprobs | None = None
+        self,
+        token: int,
+        text: str,
+        stop: StopReason | None,
+        logprobs: TokenLogprobs | None = None,
+        stop_sequence: str = "",
     ) -> TokensGenerated | None:
-        """Add a token, and return an event if one is due."""
+        """Add a token with its text, and return an event if one is due."""
         now = self._clock()
         last = stop is not None
         self._pending.append(token)
+        self._text += text
         self._logprobs += [] if logprobs is None else [logprobs]
         if not last and 1000 * (now - self._sent_at) < TOKENS_DELAY_MAX_MS:
             return None
         tokens = tuple(self._pending)
         self._pending = []
         self._sent_at = now
-        text = self._stream.push(b"".join(map(self._spell, tokens)), last=last)
         event = TokensGenerated(
-            self._index, self._position, tokens, text, last, self._prompt_tokens, stop, logprobs=tuple(self._logprobs)
+            self._index,
+            self._position,
+            tokens,
+            self._text,
+            last,
+            self._prompt_tokens,
+            stop,
+            logprobs=tuple(self._logprobs),
+            stop_sequence=stop_sequence,
         )
+        self._text = ""
         self._logprobs.clear()
         self._position += len(tokens)
         return event

@@ -22,7 +22,7 @@ from ..ignored import InferenceBody
 from ..notices import note_ignored, notice_headers
 from ..reply import Answer, Generation, ReplyApp, json_response
 from ..sampling import Probability, SamplingFields, SamplingOptions, Temperature
-from ..tasks import parse_output_schema, parse_stop_sequences, task_of
+from ..tasks import parse_output_schema, task_of, with_stop_sequences
 from ..thinking import Switch, effort_of, thinking_of
 from ..tools import Tool, Tools, tools_of, unsupported_tool
 from .blocks import SERVER_TOOLS, is_skipped, turns_of
@@ -161,7 +161,7 @@ async def message(answer: Answer, request: Request) -> ReplyApp:
     task = await body.task(body.max_tokens, sampling)
     if task.tool_choice and body.output_config.format:
         note_ignored(request.scope, ["output_config.format"])
-    prompt = InferenceRequest(body.model, task, parse_stop_sequences(body.stop_sequences, "stop_sequences"))
+    prompt = InferenceRequest(body.model, with_stop_sequences(task, body.stop_sequences, "stop_sequences"))
     return ReplyApp(
         answer, [Generation(prompt, MessageFormatter(body.model))], body.stream, shows_reasoning=body.asks_for_thinking
     )

@@ -30,9 +30,9 @@ from ..sampling import SamplingFields
 from ..tasks import (
     output_token_limit,
     parse_output_schema,
-    parse_stop_sequences,
     task_of,
     validate_task,
+    with_stop_sequences,
 )
 from ..thinking import Switch, effort_of, thinking_of
 from ..tools import Tool, tools_of
@@ -190,8 +190,7 @@ async def generate(market: Market, answer: Answer, request: Request) -> ASGIApp:
 
 
 def _generation(model: str, task: InferTask, options: Options, formatter: LineFormatter) -> Generation:
-    stop = parse_stop_sequences(options.stop, "options.stop")
-    return Generation(InferenceRequest(model, task, stop), formatter)
+    return Generation(InferenceRequest(model, with_stop_sequences(task, options.stop, "options.stop")), formatter)
 
 
 async def _output_schema(output_format: str | dict[str, Any]) -> str:

@@ -23,7 +23,7 @@ from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
 from ..notices import note_ignored
 from ..reply import Answer, Generation, ReplyApp, billing_metadata, encode_event
 from ..sampling import SamplingFields
-from ..tasks import parse_output_schema, parse_stop_sequences, task_of
+from ..tasks import parse_output_schema, task_of, with_stop_sequences
 from ..thinking import Switch, effort_of, thinking_of
 from ..tools import Tool, Tools, allowed_tools, tools_of, unsupported_tool
 from .choices import ChoiceStream, expand_choices, finish_reason, merge_choices, usage_of
@@ -153,7 +153,7 @@ async def chat(answer: Answer, request: Request) -> ReplyApp:
         note_ignored(request.scope, ["response_format"])
     if body.max_tokens not in (None, tokens):
         note_ignored(request.scope, ["max_tokens"])
-    prompt = InferenceRequest(body.model, task, parse_stop_sequences(body.stop))
+    prompt = InferenceRequest(body.model, with_stop_sequences(task, body.stop))
     formatter = ChatFormatter(body.model, ChoiceStream(body.n, body.stream_options.include_usage))
     generations = [
         Generation(choice, replace(formatter, index=index))

@@ -20,7 +20,7 @@ from ..ignored import InferenceBody
 from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
 from ..reply import Answer, Generation, ReplyApp, encode_event
 from ..sampling import SamplingFields
-from ..tasks import Prompts, output_token_limit, parse_prompts, parse_stop_sequences, validate_task
+from ..tasks import Prompts, output_token_limit, parse_prompts, validate_task, with_stop_sequences
 from .chat import StreamOptions
 from .choices import ChoiceStream, expand_choices, finish_reason, merge_choices, usage_of
 from .errors import error_body
@@ -73,7 +73,6 @@ async def complete(answer: Answer, request: Request) -> ReplyApp:
     sampling = body.sampling
     logprobs = parse_logprobs(body.logprobs is not None, body.logprobs)
     tokens = output_token_limit(body.max_tokens)
-    stop = parse_stop_sequences(body.stop)
     template = CompletionFormatter(body.model, ChoiceStream(count, body.stream_options.include_usage))
     generations = list[Generation]()
     for prompt in prompts:
@@ -86,7 +85,7 @@ async def complete(answer: Answer, request: Request) -> ReplyApp:
             **sampling,
         )
         validate_task(task, "prompt")
-        for choice in expand_choices(InferenceRequest(body.model, task, stop), body.n):
+        for choice in expand_choices(InferenceRequest(body.model, with_stop_sequences(task, body.stop)), body.n):
             formatter = replace(template, index=len(generations), echo=prompt if body.echo else "")
             generations.append(Generation(choice, formatter))
     return ReplyApp(answer, generations, body.stream, join=merge_choices)

@@ -227,7 +227,7 @@ def _stream_into(reply: Reply, started_at: float) -> ResponseStream:
     def add_cost(cost: MicroCyx) -> None:
         reply.cost_micro_cyx += cost
 
-    return ResponseStream((), append, on_reasoning=partial(append, ""), on_load_progress=show_progress, charge=add_cost)
+    return ResponseStream(append, on_reasoning=partial(append, ""), on_load_progress=show_progress, charge=add_cost)
 
 
 def _mark_interrupted(chat: Chat) -> None:

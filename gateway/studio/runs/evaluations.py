@@ -123,7 +123,7 @@ class Evaluations:
 
     async def _evaluate(self, key: Key, model: str, evaluator: Evaluator) -> Evaluation:
         async def ask(name: str, task: InferTask) -> tuple[str, bool]:
-            stream = ResponseStream((), lambda text: None, charge=evaluator.charge)
+            stream = ResponseStream(lambda text: None, charge=evaluator.charge)
             response = await self._answer(key, InferenceRequest(name, task), stream)
             return response.text, response.ended == "length"
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 
+from msgspec import UNSET
+
 from cyxnode.gateway.routing.market import Market
 from cyxnode.gateway.routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
 from cyxnode.gateway.routing.router import Router
@@ -31,10 +33,8 @@ async def open_router(
 async def say(
     here: Router, prompt: str, pieces: list[str] | None = None, *stop: str, tokens: int = 20, to: str = "sim"
 ) -> CompletedResponse:
-    task = InferTask(prompts=(prompt,), num_predict=tokens, seed=1)
-    return await here.answer(
-        InferenceRequest(to, task, stop), ResponseStream(stop, (pieces if pieces is not None else []).append)
-    )
+    task = InferTask(prompts=(prompt,), num_predict=tokens, seed=1, stop=stop or UNSET)
+    return await here.answer(InferenceRequest(to, task), ResponseStream((pieces if pieces is not None else []).append))
 
 
 def workers(here: Router) -> list[NodeId]:

@@ -23,7 +23,7 @@ from support.serving.llama_logits import LoadedFile
 
 REPOSITORY = "HuggingFaceTB/SmolLM2-135M-Instruct"
 EMBEDDER = "sentence-transformers/all-MiniLM-L6-v2"  # an embedding model
-KEPT = Path(sys.prefix) / "gguf"
+KEPT = (Path(sys.prefix) / "gguf").resolve()  # The sandbox of a model does not follow a link.
 
 
 @cache

@@ -56,13 +56,12 @@ class Worker:
             for call in calls:
                 response_stream.take_call(call)
         response_stream.finish()
-        finish_reason = "stop" if response_stream.stop_sequence else "end"
         return CompletedResponse(
             response_stream.emitted_text,
             1,
             2,
-            finish_reason,
-            response_stream.stop_sequence,
+            "end",
+            "",
             MicroCyx(3),
             JobId(bytes(32)),
             NodeId(bytes(32)),

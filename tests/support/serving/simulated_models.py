@@ -31,6 +31,7 @@ from cyxnode.protocol.language_model import (
 from cyxnode.protocol.limits.compute import MODELS_OFFERED_MAX
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.messages.presence import ModelOffer
+from cyxnode.protocol.stop_sequences import StopFilter
 
 _WORDS = ("boat", "lamp", "night", "harbour", "sack", "chest", "price", "captain", "water", "winner", "jar", "lot")
 _END = len(_WORDS)
@@ -59,7 +60,7 @@ class SimulatedInferenceSession:
                 raise LocalError("leaves no room for an answer", field=f"task.prompts[{index}]", fix="say less")
         # Defaults are left out, so that adding a field changes no response.
         plain = InferTask(prompts=task.prompts, logprobs=task.logprobs)
-        names = set(task.__struct_fields__) - {"salt", "date"}
+        names = set(task.__struct_fields__) - {"salt", "date", "stop"}
         settings = [getattr(task, name) for name in sorted(names) if getattr(task, name) != getattr(plain, name)]
         self._key = blake2b(model.manifest.digest + repr((task.prompts, settings)).encode(), digest_size=32).digest()
 
@@ -71,15 +72,26 @@ class SimulatedInferenceSession:
         for index in range(len(self._task.prompts)):
             tokens: list[int] = []
             started = trio.current_time()
+            stop_filter = StopFilter(self._task)
             while self._stop_reason(index, tokens) is None:
                 await trio.sleep(self._pace)
                 tokens.append(self._next(index, tokens))
                 stop = self._stop_reason(index, tokens)
                 size = self._prompt_tokens(index)
-                text = _text(tokens[-1:])
                 last = stop is not None
+                text = stop_filter.feed(_text(tokens[-1:]), last=last)
                 odds = self._odds(tokens[-1])
-                event = TokensGenerated(index, len(tokens) - 1, (tokens[-1],), text, last, size, stop, logprobs=odds)
+                event = TokensGenerated(
+                    index,
+                    len(tokens) - 1,
+                    (tokens[-1],),
+                    text,
+                    last,
+                    size,
+                    stop,
+                    logprobs=odds,
+                    stop_sequence=stop_filter.match,
+                )
                 await emit(event)
             elapsed_ms = round(1000 * (trio.current_time() - started))
             answers.append(self._claim(index, tokens, elapsed_ms))
@@ -135,12 +147,25 @@ class SimulatedInferenceSession:
         assert stop is not None
         trace = self._trace(index, tokens)
         size = self._prompt_tokens(index)
-        return Generated(index, _text(tokens), tuple(tokens), size, len(tokens), stop, elapsed_ms, trace)
+        return Generated(
+            index,
+            StopFilter(self._task).feed(_text(tokens), last=True),
+            tuple(tokens),
+            size,
+            len(tokens),
+            stop,
+            elapsed_ms,
+            trace,
+        )
 
     def _prompt_tokens(self, index: int) -> int:
         return len(encode_prompt(self._task, index))
 
     def _stop_reason(self, index: int, tokens: Sequence[int]) -> StopReason | None:
+        stop_filter = StopFilter(self._task)
+        stop_filter.feed(_text(tokens))
+        if stop_filter.match:
+            return "stop_sequence"
         if tokens and tokens[-1] == _END:
             return "end"
         if len(tokens) == self._task.num_predict:

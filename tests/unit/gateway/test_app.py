@@ -31,7 +31,7 @@ async def test_each_key_has_its_own_stable_prefix_cache_salt(tmp_path: Path, aut
         context = replace(here.context, router=(router := RecordingRouter()))  # type: ignore[arg-type]
         context.keys.add("laptop")
         for key in context.keys.all() * 2:
-            await context.answer(key, InferenceRequest("sim", InferTask(prompts=("Hello",))), ResponseStream((), print))
+            await context.answer(key, InferenceRequest("sim", InferTask(prompts=("Hello",))), ResponseStream(print))
     laptop, phone, *again = router.salts
     assert again == [laptop, phone] and laptop != phone
 

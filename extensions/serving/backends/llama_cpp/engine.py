@@ -78,6 +78,9 @@ class _ForcedTokens:
     def _next_token(self) -> int | None:
         if self._active.cancelled.is_set() or self._has_made_its_calls():
             return self._vocabulary.end_token
+        claim = self._active.request.claim
+        if claim is not None and claim.stop_reason == "stop_sequence" and len(self._tokens) >= len(claim.tokens):
+            return self._vocabulary.end_token
         sent_tokens = self._active.request.sent_tokens
         return sent_tokens[len(self._tokens)] if len(self._tokens) < len(sent_tokens) else None
 
@@ -179,7 +182,7 @@ class TextEngine:
                     stream.add(event)
             except BaseException as error:
                 errors.append(error)
-            return bool(errors) or draw.aborted or active.cancelled.is_set()
+            return bool(errors) or stream.has_met_stop_sequence or draw.aborted or active.cancelled.is_set()
 
         handle = self._server.handle_completions if task.plain else self._server.handle_chat_completions
         if stream.context < self._context:

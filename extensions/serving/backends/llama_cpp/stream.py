@@ -10,6 +10,7 @@ from .....protocol.causes import shortened
 from .....protocol.errors import CyxError, ExecutionFailed, LocalError, PromptError
 from .....protocol.inference import CallDelta, Generated, StopReason, TokensGenerated, merge_calls
 from .....protocol.limits.compute import CALLS_MAX, TOOL_NAME_MAX_CHARS
+from .....protocol.stop_sequences import StopFilter
 from .....protocol.tool_text import ToolTextParser
 from ...text.draw import Draw
 from .images import undecodable_image
@@ -38,6 +39,7 @@ class CompletionStream:
         self.context = context
         self._emit = emit
         self._tool_parser = ToolTextParser(request.task_with_tools) if request.task_with_tools else None
+        self._stop_filter = StopFilter(request.task)
         self._started_s = time.monotonic()
         self._chunks = list[TokensGenerated]()
         self._position = 0
@@ -50,8 +52,15 @@ class CompletionStream:
         self._reasoning = ""
         self._calls = list[CallDelta]()
 
+    @property
+    def has_met_stop_sequence(self) -> bool:
+        """Whether the response is over. The server's thread may be a few tokens further, which are dropped."""
+        return bool(self._stop_filter.match)
+
     def add(self, event: dict[str, Any]) -> None:
         """Take the server's next chunk. Raises LocalError or ExecutionFailed if it reports an error."""
+        if self.has_met_stop_sequence:
+            return
         self._draw.raise_failure()
         if "error" in event:
             self._add_error(event["error"])
@@ -128,6 +137,10 @@ class CompletionStream:
         if self._tool_parser is not None:
             self._text, calls = self._tool_parser.feed(self._text, last=stop_reason is not None)
             self._calls += calls
+        self._text = self._stop_filter.feed(self._text, last=stop_reason is not None)
+        if self.has_met_stop_sequence:
+            stop_reason = "stop_sequence"
+            self._calls.clear()
         span = slice(self._position, self._token_count)
         chunk = TokensGenerated(
             self._draw.index,
@@ -141,6 +154,7 @@ class CompletionStream:
             reasoning=self._reasoning,
             calls=tuple(self._calls),
             cached_tokens=self._cached_tokens,
+            stop_sequence=self._stop_filter.match,
         )
         self._chunks.append(chunk)
         self._position = self._token_count
@@ -150,16 +164,11 @@ class CompletionStream:
             self._emit(chunk)
 
     def finish(self) -> Generated:
-        """Send the final chunk, and return the whole response."""
-        self._draw.raise_failure()
-        if self._is_unparsed:
-            self._add_unparsed_text()
-        elif not self._finish_reason:
-            raise ExecutionFailed("llama.cpp ended the response early")
-        stop_reason: StopReason = "end"
-        if self._finish_reason == "length":
-            stop_reason = "length" if self._token_count >= self._request.task.num_predict else "context"
-        self._send(stop_reason)
+        """Send the final chunk unless a stop sequence has done so, and return the whole response."""
+        if not self.has_met_stop_sequence:
+            self._send_last()
+        stop_reason = self._chunks[-1].stop_reason
+        assert stop_reason is not None
         return Generated(
             self._draw.index,
             "".join(chunk.text for chunk in self._chunks),
@@ -172,6 +181,17 @@ class CompletionStream:
             reasoning="".join(chunk.reasoning for chunk in self._chunks),
             calls=merge_calls(call for chunk in self._chunks for call in chunk.calls),
         )
+
+    def _send_last(self) -> None:
+        self._draw.raise_failure()
+        if self._is_unparsed:
+            self._add_unparsed_text()
+        elif not self._finish_reason:
+            raise ExecutionFailed("llama.cpp ended the response early")
+        stop_reason: StopReason = "end"
+        if self._finish_reason == "length":
+            stop_reason = "length" if self._token_count >= self._request.task.num_predict else "context"
+        self._send(stop_reason)
 
     def _add_unparsed_text(self) -> None:
         """Deliver the rest of a finished response as plain text. Raises LocalError if the parser cut it short."""

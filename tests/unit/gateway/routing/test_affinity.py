@@ -61,9 +61,7 @@ async def test_more_chats_than_connections_each_stay_on_their_node(autojump_cloc
         for prompt, first in first_turns.items():
             await trio.sleep(5)  # A spot check may be using the worker.
             task = InferTask(prompts=("And?",), turns=(Turn("user", prompt), Turn("assistant", first.text)))
-            assert (
-                await router.answer(InferenceRequest("sim", task), ResponseStream((), print))
-            ).worker == first.worker
+            assert (await router.answer(InferenceRequest("sim", task), ResponseStream(print))).worker == first.worker
 
 
 async def test_the_idle_connections_to_a_lost_worker_are_not_tried_one_by_one(autojump_clock):

@@ -51,7 +51,7 @@ async def test_a_budget_lowers_a_large_output_limit(autojump_clock: MockClock) -
 async def test_no_contract_is_bought_for_what_the_model_cannot_read(autojump_clock: MockClock) -> None:
     async with open_router() as (router, _):
         with pytest.raises(LocalError, match="sim cannot read images"):
-            await router.answer(IMAGE_REQUEST, ResponseStream((), lambda _: None))
+            await router.answer(IMAGE_REQUEST, ResponseStream(lambda _: None))
         with pytest.raises(LocalError, match="4096 tokens") as caught:
             await say(router, "boat " * 60_000)
         assert is_context_overflow(caught.value) and not router._pools
@@ -61,7 +61,7 @@ async def test_images_go_to_the_node_that_reads_them(autojump_clock: MockClock) 
     vision = ScriptedModels(SCRIPT, image_tokens=64, price=500_000)
     async with open_router(serve=lambda name: vision if name == "node3" else ScriptedModels(SCRIPT)) as (router, _):
         await say(router, "Hi")
-        await router.answer(IMAGE_REQUEST, ResponseStream((), lambda _: None))
+        await router.answer(IMAGE_REQUEST, ResponseStream(lambda _: None))
     assert [task.images for task in vision.tasks] == [IMAGE_REQUEST.task.images]
 
 

@@ -11,7 +11,7 @@ TASK = InferTask(prompts=("Rain?",), tools=(Tool("weather"),))
 
 
 def started(task: InferTask = TASK) -> ResponseStream:
-    stream = ResponseStream(("STOP",), lambda _: None)
+    stream = ResponseStream(lambda _: None)
     stream.start_attempt(task)
     return stream
 
@@ -19,7 +19,7 @@ def started(task: InferTask = TASK) -> ResponseStream:
 @pytest.mark.parametrize(
     ("text", "reasoning", "answer"),
     [
-        ('<think>\nSTOP, a </ b.\n</think>\n\n{"a": 1}STOP!', "STOP, a </ b.", '{"a": 1}'),
+        ('<think>\nSTOP, a </ b.\n</think>\n\n{"a": 1}', "STOP, a </ b.", '{"a": 1}'),
         ("\n<think>\n\n</think>\n\nHi", "", "Hi"),
         ("<think>cut off </th", "cut off </th", ""),
         (" Write <think>a</think>", "", " Write <think>a</think>"),

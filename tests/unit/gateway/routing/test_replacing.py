@@ -139,7 +139,7 @@ async def test_a_standby_that_cannot_be_bought_does_not_delay_a_chats_next_turn(
             world.kill(first)
             start_time = trio.current_time()
             task = InferTask(prompts=("And?",), turns=turns if is_later_turn else (), num_predict=5)
-            assert (await here.answer(InferenceRequest("big", task), ResponseStream((), print))).worker != first
+            assert (await here.answer(InferenceRequest("big", task), ResponseStream(print))).worker != first
             durations_s.append(trio.current_time() - start_time)
     assert durations_s[1] < durations_s[0] + CACHED_WORKER_WAIT_S / 2
 
@@ -232,7 +232,7 @@ async def test_old_contracts_that_have_ended_do_not_count_as_failures(autojump_c
         assert len(others) == 4
         for node in world.nodes.values():
             assert node.party.me == last or node.leaser.take(JobId(b"of somebody else"), "train", b"")
-        response_stream = ResponseStream((), print)
+        response_stream = ResponseStream(print)
         response_stream.take("Good")  # by a worker that was replaced
         response = await here.answer(InferenceRequest("sim", InferTask(prompts=("a",), num_predict=9)), response_stream)
         assert response.worker == last

@@ -57,7 +57,7 @@ async def test_a_cancelled_response_is_charged_for_its_generated_part(autojump_c
         charged = list[int]()
         pieces = list[str]()
         await say(here, "a")
-        response_stream = ResponseStream((), pieces.append, charge=charged.append)
+        response_stream = ResponseStream(pieces.append, charge=charged.append)
         with trio.move_on_after(1):
             await here.answer(
                 InferenceRequest("sim", InferTask(prompts=(LONG,), num_predict=40, seed=1)), response_stream
@@ -71,7 +71,7 @@ async def test_an_unverifiable_model_is_sold_only_without_a_jury(autojump_clock:
     served = replace(MODEL, kind="server", name="big")
     async with open_router(models=[served]) as (here, world):
         response = await here.answer(
-            InferenceRequest("big", InferTask(prompts=("a",), num_predict=9)), ResponseStream((), print)
+            InferenceRequest("big", InferTask(prompts=("a",), num_predict=9)), ResponseStream(print)
         )
         assert response.text and response.cost > 0
         assert not (await world.service.party.ledger.roll(model_pool(model_id(served)))).places
@@ -85,7 +85,7 @@ async def test_concurrent_prompts_queue_when_funds_cover_one_contract(autojump_c
 
     async def one(prompt: str) -> None:
         request = InferenceRequest("sim", InferTask(prompts=(prompt,), num_predict=20, seed=1))
-        responses.append(await here.answer(request, ResponseStream((), lambda text: speakers.append(prompt))))
+        responses.append(await here.answer(request, ResponseStream(lambda text: speakers.append(prompt))))
 
     async with open_router(budget=BALANCE * 2 // 3) as (here, _), trio.open_nursery() as nursery:
         for prompt in "abcd":
@@ -133,7 +133,7 @@ async def test_a_dialogue_stays_on_the_worker_that_has_cached_it(autojump_clock:
             await trio.sleep(1)  # some answers are scored, by a worker that is busy meanwhile
             turns = (Turn("user", prompt), Turn("assistant", began[prompt].text))
             task = InferTask(prompts=("And then?",), turns=turns, num_predict=5)
-            assert (await here.answer(InferenceRequest("sim", task), ResponseStream((), print))).worker == began[
+            assert (await here.answer(InferenceRequest("sim", task), ResponseStream(print))).worker == began[
                 prompt
             ].worker
 
@@ -160,7 +160,7 @@ async def test_a_request_waiting_for_its_budget_holds_no_worker(autojump_clock: 
     async with open_router() as (here, _), trio.open_nursery() as nursery:
         for _ in range(8):
             request = InferenceRequest("sim", InferTask(prompts=("a",), num_predict=5))
-            nursery.start_soon(here.answer, request, ResponseStream((), print, reserve=wait))
+            nursery.start_soon(here.answer, request, ResponseStream(print, reserve=wait))
         await trio.sleep(5)
         with trio.fail_after(5):
             await say(here, "b")
@@ -174,7 +174,7 @@ async def test_a_model_server_serves_prompts_up_to_its_max_concurrency(autojump_
 
         async def one() -> None:
             task = InferTask(prompts=(LONG,), num_predict=40, seed=1)
-            responses.append(await here.answer(InferenceRequest("big", task), ResponseStream((), lambda text: count())))
+            responses.append(await here.answer(InferenceRequest("big", task), ResponseStream(lambda text: count())))
 
         def count() -> None:
             jobs.update(len(node.leaser.active_leases) for node in world.nodes.values())
@@ -213,17 +213,17 @@ async def test_an_answer_ends_before_a_stop_word(autojump_clock: MockClock) -> N
         cut = await say(here, LONG, None, f"{words[4]} {words[5]}", tokens=40)
         assert cut.text == " ".join(words[:4]) + " "
         assert (cut.ended, cut.stop_sequence) == ("stop", f"{words[4]} {words[5]}")
-        assert cut.generated_tokens < whole.generated_tokens and cut.cost < whole.cost
+        assert cut.generated_tokens == 5 < whole.generated_tokens and cut.cost < whole.cost
 
 
 async def test_invalid_requests_are_refused_without_breaking_the_router(autojump_clock: MockClock) -> None:
     async with open_router() as (here, _):
         with pytest.raises(Refused, match=r"no node serves 'other'.*sim"):
-            await here.answer(InferenceRequest("other", InferTask(prompts=("a",))), ResponseStream((), print))
+            await here.answer(InferenceRequest("other", InferTask(prompts=("a",))), ResponseStream(print))
         with pytest.raises(LocalError, match="cannot be used with a plain text completion"):
             await here.answer(
                 InferenceRequest("sim", InferTask(prompts=("a",), plain=True, system="Be kind.")),
-                ResponseStream((), print),
+                ResponseStream(print),
             )
         assert (await say(here, "and then?")).text
     async with open_router(budget=1_000) as (here, _):

@@ -15,7 +15,7 @@ from torch import Tensor
 from trio.testing import MockClock
 
 from cyxnode.executor.data.tensors import read_tensors, write_tensors
-from cyxnode.executor.data.tokens import END, spell
+from cyxnode.executor.data.tokens import END
 from cyxnode.executor.limits import TOKENS_DELAY_MAX_MS
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.extensions.serving.text.decoder import LOGITS, Decoder, check_model
@@ -267,11 +267,11 @@ def test_fast_tokens_are_batched_with_a_bounded_delay(token_ms: int, most_events
     now = 0.0
     waiting = dict[int, float]()
     sent = list[TokensGenerated]()
-    outbox = TokenBuffer(0, 5, spell, lambda: now)
+    outbox = TokenBuffer(0, 5, lambda: now)
     for place in range(100):
         now += token_ms / 1000
         waiting[place] = now
-        event = outbox.push(65, "length" if place == 99 else None)
+        event = outbox.push(65, "A", "length" if place == 99 else None)
         if event is not None:
             sent.append(event)
             for early in range(event.position, event.position + len(event.tokens)):
