@@ -237,7 +237,6 @@ async def observe(
         sharing_peers(home, program, presence),
     ):
         await wait_for_nodes(presence, wait_s)
-        await presence.refresh_models()
         return dict(presence.alive())
 
 

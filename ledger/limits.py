@@ -37,7 +37,7 @@ FAUCET_MAX_MICRO_CYX = 1_000_000 * MICRO
 # chain client
 CHAIN_REQUEST_TIMEOUT_S = 15.0
 RPC_ANSWER_MAX_BYTES = 64 * 1024**2
-RPC_KEEPALIVE_S = 33.0  # above a juror's 30 s between renewals, and below the 35 s of earlier releases' private chains
+RPC_KEEPALIVE_S = 45.0  # above a juror's 40 s between renewals
 BEHIND_BACKOFF_S = (0.2, 0.4, 0.8, 1.6)  # backoff for a server that is behind; the last interval repeats
 RESTART_TIMEOUT_S = 15.0  # how long a read is retried while the server is down
 REPLAY_TIMEOUT_S = 30.0  # how long a read is retried while the server is behind
@@ -81,7 +81,7 @@ FEES_TTL_S = 20.0  # how long the last priority fees are reused under a rate lim
 SUBMIT_ATTEMPTS_MAX = 5  # blockhashes that may expire before a transaction is given up
 SIGNATURES_CACHED_MAX = 1_024  # recent signatures that a client remembers, to avoid signing duplicates
 GENESIS_READ_S = 10.0  # interval between checks for a chain reset
-GENESIS_STEADY_READ_S = 60.0  # Up to this limit, the interval is half the time for which the chain has been unchanged.
+GENESIS_STEADY_READ_S = 300.0  # Up to this limit, the interval is half the time for which the chain has been unchanged.
 GENESIS_MISMATCHES_MAX = 2  # consecutive mismatches of the genesis hash that count as a reset
 CONFIRM_POLL_S = 0.1  # first interval between status polls; each later one is 25 % longer
 CONFIRM_POLL_MAX_S = 0.5

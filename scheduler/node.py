@@ -45,7 +45,7 @@ from .juror.juror import Juror
 from .juror.registration import JurorRegistrar
 from .peers.known import KnownPeers
 from .peers.service import PresenceService
-from .wire.protocols import QUEUE, QUEUE_WITH_SCRIPTS
+from .wire.protocols import QUEUE
 from .wire.supervision import plain_nursery, supervised
 from .wire.wire import Wire
 from .worker.awards.awards import AwardHandler
@@ -111,7 +111,9 @@ class Node:
         self.preloader = Preloader(self._spare_ram_bytes)
         self.juror = Juror(chain, records, compute, JudgingCapacity(compute), self.preloader, settings.rate_micro_per_s)
         stake_keeper = StakeKeeper(party.ledger, settings.stake_grows and faucet is not None, faucet)
-        self.registrar = JurorRegistrar(chain, self.juror.capacity, data.store, settings.judges_least)
+        self.registrar = JurorRegistrar(
+            chain, self.juror.capacity, data.store, settings.judges_least, lambda: self.presence.exchange.is_outdated
+        )
         self.offers = OfferSource(settings, data, interactive is not None, lambda: self.worker.shortage())
         throughput = Throughput(party.journal, party.wire.clock, settings.mflop_per_s, main_slot(compute.slots).kind)
         self.leaser = self.offers.leaser = SlotLeaser(party.wire, compute, self.offers.offer, throughput, chain.config)
@@ -165,8 +167,7 @@ class Node:
             self.quoter.ignored = defaultdict(NobodyIgnored)
             self.leaser.tolerated_slowdown = SLOWEST  # A slot need only be fast enough for a valid bid.
         self.offers.queue_ends_at_ms = self.listing.ends_at_ms
-        party.wire.serve(QUEUE, QueueRequest, self.listing.serve_without_scripts)
-        party.wire.serve(QUEUE_WITH_SCRIPTS, QueueRequest, self.listing.serve)
+        party.wire.serve(QUEUE, QueueRequest, self.listing.serve)
         open_jobs = ChainMap[JobId, Any](self.queued.jobs, self.worker.runs)
         self.market_jobs = MarketJobs(party, self.leaser, self.bidder.quote, self.quoter.ignored, data)
         self.awards = AwardHandler(

@@ -23,7 +23,7 @@ CONVERSATION_STREAM = f"`{CONVERSATION}`"
 SUMMONS = f"`{protocols.SUMMONS}`"
 ROUTES: dict[str, str] = {
     "Heartbeat": PRESENCE,
-    "Capability": f"{PRESENCE}; inside PeersRequest and PeersAnswer; answer to `{protocols.OFFERS}`",
+    "Capability": f"{PRESENCE}; inside PeersRequest and PeersAnswer",
     "PeersRequest": f"`{wire.PEERS}`",
     "PeersAnswer": f"answer to `{wire.PEERS}`",
     "Announce": f"{POOL}; inside Award",
@@ -35,7 +35,7 @@ ROUTES: dict[str, str] = {
     "Started": f"`{STARTED}`, worker to buyer",
     "Progress": f"`{protocols.PROGRESS}`, worker to buyer",
     "PublicProgress": JOBS,
-    "QueueRequest": f"`{protocols.QUEUE}` or `{protocols.QUEUE_WITH_SCRIPTS}`, member to provider",
+    "QueueRequest": f"`{protocols.QUEUE}`, member to provider",
     "QueueList": "answer to QueueRequest",
     "HostRequest": f"`{protocols.HOSTING}`, buyer to provider",
     "HostStatus": "answer to HostRequest",
@@ -65,8 +65,7 @@ ROUTES: dict[str, str] = {
     "JurorKeepalive": f"{SUMMONS}, juror to worker",
     "Opinion": f"{SUMMONS}, last frame; inside Update",
     "PrefetchRequest": f"`{protocols.PREFETCH}`, worker to juror",
-    "ShowRequest": f"`{protocols.SHOW}` or `{protocols.SHOW_REST}`, juror to worker, "
-    f"or `{protocols.SHOW_AGAIN}`, to a juror; first frame",
+    "ShowRequest": f"`{protocols.SHOW}`, juror to worker, or `{protocols.SHOW_AGAIN}`, to a juror; first frame",
     "PartHeader": "answer to ShowRequest",
     "AcceptAnswer": f"{CONVERSATION_STREAM}, buyer to worker",
     "Prompt": f"{CONVERSATION_STREAM}, buyer to worker",

@@ -11,13 +11,13 @@ from typing import Literal
 import trio
 
 from ...common.text import clock_text, plain, plain_name
-from ...protocol.errors import CyxError, PeerUnreachable, RemoteError, TransientError, with_fix
+from ...protocol.errors import CyxError, PeerUnreachable, RemoteError, TransientError
 from ...protocol.messages.queue import QueueEntry, QueueList, QueueRequest
 from ...protocol.ports.ledger import Ledger
 from ...protocol.units import JobId, NodeId, base58, parse_id
 from ...scheduler.buyer.log.job_log import number_of
 from ...scheduler.peers.service import PresenceService
-from ...scheduler.peers.versions import UPDATE_FIX, queue_protocol, too_old_text
+from ...scheduler.wire.protocols import QUEUE
 from ...scheduler.wire.supervision import plain_nursery
 from ...scheduler.wire.wire import Wire
 from ..limits import CHAIN_SURVEY_TIMEOUT_S, QUEUE_TIMEOUT_S, SLOWNESS_MAX, USUAL_ROUND_TRIP_S
@@ -140,9 +140,6 @@ async def ask_providers(
         provider = _offline_provider(wire, member)
         if node == wire.me and own_queue is not None:
             provider = _with_listing(provider, own_queue(), wire)
-        elif node in wire.outdated_peers and node in presence.state.alive():
-            detail = with_fix(too_old_text("it", wire.outdated_peers[node]), UPDATE_FIX)
-            provider = replace(provider, state="unknown", detail=detail)
         elif node in presence.alive() or node in wire.transport.connected():
             try:
                 provider = _with_listing(provider, await ask_queue(wire, node, slowness=slowness), wire)
@@ -165,9 +162,8 @@ async def ask_providers(
 async def ask_queue(wire: Wire, node: NodeId, job: JobId | None = None, *, slowness: float = 1.0) -> QueueList:
     """Ask a node for its queue, or for one job. Raises RemoteError or TransientError."""
     timeout_s = slowness * QUEUE_TIMEOUT_S
-    protocol = queue_protocol(wire, node)
     with trio.move_on_after(timeout_s):
-        return (await wire.ask(node, protocol, QueueRequest(job=job), QueueList, within_s=timeout_s)).message
+        return (await wire.ask(node, QUEUE, QueueRequest(job=job), QueueList, within_s=timeout_s)).message
     raise PeerUnreachable(f"no answer within {timeout_s:.0f} s")
 
 

@@ -23,7 +23,6 @@ from ...extensions.serving.buyer.asking import (
     check_model_kind,
     latest_alias,
     model_named,
-    outdated_servers,
     restrict_to,
 )
 from ...extensions.serving.buyer.chat.hosts import Hosts, Preparations
@@ -33,7 +32,6 @@ from ...protocol.messages.presence import ModelOffer
 from ...protocol.units import NodeId, parse_id
 from ...scheduler.buyer.auction.sellers import Sellers
 from ...scheduler.buyer.service import BuyerService
-from ...scheduler.peers.versions import UPDATE_FIX, outdated_text
 from ..limits import FASTEST_RANKED_MAX, MODEL_SEARCH_INTERVAL_S
 from ..refusals import Refused
 from .latency import LatencyHistory
@@ -102,7 +100,6 @@ class Market:
         if `vectors` disagrees with whether it is an embedding model, or if `judged` is set and jurors cannot verify it.
         With `for_job`, the hub is not searched. The key's own models come before served ones of the same name.
         """
-        await self.service.presence.refresh_models()
         stem, sellers = self._split_node(name)
         own_model = None if self.own_models is None else await self.own_models.find(stem)
         if isinstance(own_model, str):
@@ -112,8 +109,6 @@ class Market:
             await self._force_survey()
             providers = self._resolve(name) or (None if vectors or for_job else await self._find_on_hub(name))
         if providers is None:
-            if mismatch := outdated_text(self.service.party.wire, outdated_servers(self.service, name)):
-                raise Refused(404, mismatch, field="model", fix=UPDATE_FIX)
             fix = alternative_models(self._offers(), vectors=bool(vectors))
             if self.own_models is not None and not vectors:
                 fix += f"; {OWN_MODEL_HINT}"

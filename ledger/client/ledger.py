@@ -94,7 +94,7 @@ class LedgerClient:
         self._rpc = rpc
         self._randomness = randomness
         self._keypair = Keypair.from_seed(key.seed)
-        self._check_ins: dict[bytes, CheckIn] = {}  # the last one in each pool
+        self._juror_pools = set[bytes]()  # the pools in which this client has registered
         self.signer = key.node_id  # the public key that signs this client's transactions
         self._program = Pubkey.from_bytes(program)
         self._config: Config | None = None
@@ -338,7 +338,8 @@ class LedgerClient:
         # Only a private chain has short registrations. Their renewals are frequent, and it has no fee market.
         is_routine = (
             len(check_ins) == len(actions)
-            and check_ins.items() <= self._check_ins.items()
+            and check_ins.keys() <= self._juror_pools
+            and all(check_in.memory_mb for check_in in check_ins.values())
             and (await self.config()).waits.check_in <= SHORT_REGISTRATION_SLOTS
         )
         for attempt in range(CHECK_IN_ATTEMPTS_MAX):
@@ -358,7 +359,8 @@ class LedgerClient:
                 if rejection.code != PLACE_TAKEN or attempt == CHECK_IN_ATTEMPTS_MAX - 1:
                     raise rejection from fault
             else:
-                self._check_ins |= check_ins
+                self._juror_pools -= check_ins.keys()
+                self._juror_pools |= {pool for pool, check_in in check_ins.items() if check_in.memory_mb}
                 if is_routine and signature in self._sent_fees:
                     self._renewal_fees[signature] = self._sent_fees[signature]
                 for job, contract in encoder.contracts.items():

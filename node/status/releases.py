@@ -8,20 +8,18 @@ from msgspec.structs import replace
 
 from ... import __version__
 from ...protocol.envelope.envelope import PROTOCOL_VERSION
-from ...scheduler.peers.versions import is_outdated, mismatch_text, release_of, too_old_text
+from ...scheduler.peers.versions import mismatch_text, release_of
 from .status import Diagnosis, MemberRow
 
 
 def with_releases(members: Sequence[MemberRow], versions: Mapping[str, int]) -> tuple[MemberRow, ...]:
-    """Mark the running members that are outdated or speak another protocol version. `versions` is keyed by node id."""
-
-    def marked(member: MemberRow) -> MemberRow:
-        if member.node in versions:
-            return replace(member, state="incompatible", release=release_of(versions[member.node]))
-        is_running = member.state not in ("missing", "unknown")
-        return replace(member, state="incompatible") if is_running and is_outdated(member.release) else member
-
-    return tuple(map(marked, members))
+    """Mark the running members that speak another protocol version. `versions` is keyed by node id."""
+    return tuple(
+        replace(member, state="incompatible", release=release_of(versions[member.node]))
+        if member.node in versions
+        else member
+        for member in members
+    )
 
 
 def incompatibility(subject: str, protocol_version: int) -> Diagnosis:
@@ -36,9 +34,6 @@ def release_warnings(members: Sequence[MemberRow], versions: Mapping[str, int]) 
     for member in members:
         if member.node in versions:
             yield incompatibility(f"The provider {member.short_id}", versions[member.node])
-        elif member.state == "incompatible":
-            text = too_old_text(f"The provider {member.short_id}", member.release)
-            yield Diagnosis("release", f"{text}.", "Its operator has to update cyxnode.")
         elif member.state not in ("missing", "unknown"):
             releases.add(member.release)
     if others := sorted(releases - {__version__, ""}):

@@ -43,8 +43,8 @@ TOPIC_MAX_CHARS = 128
 KEEPALIVE_INTERVAL_S = 10.0
 assert KEEPALIVE_INTERVAL_S < STREAM_IDLE_TIMEOUT_S, "a healthy stream would break whenever it is idle"
 PING_INTERVAL_S = 4.0  # interval between checks of a connection, and between pings of a silent peer
-PING_AFTER_S = 8.0  # silence before the first ping; after less, pings would fill every gap between two heartbeats
-CONNECTION_SILENCE_MAX_S = 16.0  # silence that ends a connection; checked every PING_INTERVAL_S
+PING_AFTER_S = 12.0  # silence before the first ping; after less, pings would fill the gaps between two heartbeats
+CONNECTION_SILENCE_MAX_S = 20.0  # silence that ends a connection; checked every PING_INTERVAL_S
 assert 1_000 * (CONNECTION_SILENCE_MAX_S + PING_INTERVAL_S) < DEAD_AFTER_MS, (
     "presence would take a peer for dead before its connection is closed"
 )
@@ -54,7 +54,7 @@ GOSSIP_OFFER_AFTER_S = 0.2  # minimum age of an offered message, so that peers d
 GOSSIP_REPLAYED_HEARTBEATS = 3  # a new subscriber is offered the messages of this many heartbeats
 GOSSIP_HEARTBEAT_S = 1
 GOSSIP_RESUBSCRIBE_S = 30.0  # interval for resending subscriptions, since a peer that missed one forwards nothing
-GOSSIP_STEADY_ROUNDS = 4  # While peers and topics are unchanged, subscriptions are resent once in so many intervals.
+GOSSIP_STEADY_ROUNDS = 10  # While peers and topics are unchanged, subscriptions are resent once in so many intervals.
 GOSSIP_OUTBOUND_QUEUE_MAX = 1024
 GOSSIP_OUTBOUND_MAX_BYTES = 4 * 1024 * 1024  # queued bytes per peer; further messages are dropped and counted
 GOSSIP_STALL_S = 30.0  # a peer that reads no queued gossip for this long is disconnected

@@ -83,7 +83,7 @@ RESULT_SEARCH_S = 120.0  # how long a buyer tries to fetch a closed contract's r
 
 # the juror
 CHECK_IN_RETRY_S = 60.0  # retry interval after a failed registration
-SHORT_REGISTRATION_SLOTS = 300  # a registration up to this length, as on a private chain, is renewed after a quarter
+SHORT_REGISTRATION_SLOTS = 300  # a registration up to this length, as on a private chain, is renewed after a third
 SHORT_CHECK_IN_RETRY_S = 5.0  # retry interval for such a registration
 CHECK_INS_MAX = 4  # registrations that one transaction renews
 MEMORY_RISE_MIN = 1.05  # a smaller rise of a juror's memory is registered only with the next renewal

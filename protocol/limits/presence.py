@@ -8,6 +8,7 @@ from .shared import HEARTBEAT_INTERVAL_MS, HEARTBEAT_LATEST_MS
 # scheduler: presence (cells, peer exchange)
 CELL_NODES_MAX = 64  # registered nodes of a class that share one cell; a larger class is cut into 2, 4, 8, … shards
 CAPABILITIES_PER_INTERVAL = 16  # records per cell and CAPABILITY_INTERVAL_MS; larger cells publish less often
+CAPABILITY_STEADY_ROUNDS = 4  # while a record and its cell stay the same, it is published once in so many intervals
 NEWCOMER_PAUSES_S = (2.0, 4.0, 8.0)  # delays after which a new node repeats its record for its new connections
 CELL_REVIEW_S = 600.0  # interval between checks whether the class needs more cells, with 10 % jitter
 CELL_LINGER_S = 720.0  # how long a node keeps publishing to its old cells after resharding
@@ -36,9 +37,6 @@ CLOCK_REVIEW_MIN_S = 1.0  # the pause after a reading of the chain's clock, whic
 CLOCK_REVIEW_MAX_S = 60.0
 CLOCK_WARNING_INTERVAL_S = 3_600.0
 PROBE_TIMEOUT_S = 2.0
-DETAILS_TIMEOUT_S = 4.0  # for a provider's whole model offers, including the time to dial it
-DETAILS_AGE_MAX_S = 300.0  # after which a buyer asks for them again
-DETAILS_AT_ONCE = 64  # providers that one survey asks for them
 # scheduler: partition detection
 SPLIT_MEMORY_MS = 150_000  # retention of our own membership views, longer than the age of any forwarded digest
 SPLIT_VIEWS_MAX = 1_024

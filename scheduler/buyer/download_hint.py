@@ -12,7 +12,6 @@ from ...protocol.contract.statements import FLOAT32
 from ...protocol.messages.hosting import DownloadHint
 from ...protocol.messages.presence import Capability
 from ...protocol.units import NodeId
-from ..peers.versions import knows_scripts
 from ..wire.protocols import DOWNLOAD_HINT
 from .pricing import Pricing
 from .terms import JobTerms
@@ -41,5 +40,5 @@ async def send_download_hint(buyer: Pricing, hint: DownloadHint, terms: JobTerms
         await buyer.presence.exchange.survey(FLOAT32)
     offers = buyer.presence.alive(FLOAT32)
     node = likely_worker(offers, terms)
-    if node is not None and knows_scripts(offers[node].version):  # No earlier release knows the hint either.
+    if node is not None:
         await buyer.party.wire.deliver(node, DOWNLOAD_HINT, buyer.party.wire.seal(hint))

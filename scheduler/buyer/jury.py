@@ -23,7 +23,6 @@ from ...protocol.messages.presence import Capability
 from ...protocol.order import ProgramOrder
 from ...protocol.units import NodeId
 from ..peers.service import PresenceService
-from ..peers.versions import outdated_text
 from ..wire.party import Party
 from ..wire.supervision import plain_nursery
 from .auction.sellers import Sellers
@@ -209,8 +208,7 @@ class JuryFinder:
             await self._wait_for_answer(node)
             silent.discard(node)
             offer = self.presence.alive().get(node)
-            has_disk = offer is None or offer.disk_mb >= fetch_mb
-            if has_disk and node not in self.party.wire.outdated_peers:  # The worker checks both too.
+            if offer is None or offer.disk_mb >= fetch_mb:  # The worker checks that too.
                 online.add(node)
             if not JuryChoice(min_jury, len(online) - 1, len(candidates) - 1).missing:
                 scope.cancel()
@@ -226,9 +224,7 @@ class JuryFinder:
         if self.network_min:  # On a cluster, a registration outlasts its node by up to an hour.
             registered |= eligible_at_claim
         choice = choose_jury(min_jury, registered, online, workers, absent=len(eligible_at_claim - registered))
-        choice = replace(
-            choice, occupied=self._count_occupied(request, capable), obstacle=outdated_text(self.party.wire, capable)
-        )
+        choice = replace(choice, occupied=self._count_occupied(request, capable))
         if choice.missing or choice.awaits_expiry:
             self._silent_until_s |= dict.fromkeys(silent, trio.current_time() + JURORS_ASKED_S)
         away = self._recent_jurors(registry, slot, request) - answered

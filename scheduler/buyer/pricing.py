@@ -38,7 +38,6 @@ from ...protocol.messages.trade import PRICE_REASONS
 from ...protocol.order import SlotOrder
 from ...protocol.units import JobId, MicroCyx, NodeId, Precision, parse_id
 from ..peers.service import PresenceService
-from ..peers.versions import refuse_outdated
 from ..wire.party import Party
 from .auction.declines import QUEUEING_REASONS, TEMPORARY_REASONS
 from .auction.effects import Unsold
@@ -342,9 +341,7 @@ class Pricing:
         if not isinstance(request.order, SlotOrder):  # The search for the model has found its nodes.
             return None
         await find_named_nodes(self.presence, request.terms.sellers.only)
-        if (absence := absence_error(request.terms.sellers.only, self.presence.alive())) is not None:
-            refuse_outdated(self.party.wire, request.terms.sellers.only)
-        return absence
+        return absence_error(request.terms.sellers.only, self.presence.alive())
 
     def check_max_cost(self, request: JobRequest) -> None:
         """Raise LocalError if the request's `max_cost` is too low for every live node."""
@@ -374,8 +371,6 @@ class Pricing:
         if mismatch := exchange.release_mismatch():
             cause, fix = mismatch
             raise LocalError(cause, field="release", fix=fix)
-        if (error := self.providers.release_error(request, self.presence.alive())) is not None:
-            raise error
         if not self.presence.alive():
             fix = "start one with `cyxnode up`, give a wait such as 1h, or give a budget to announce the job anyway"
             message = "no provider is online, so the price cannot be estimated"

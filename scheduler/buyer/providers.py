@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable
 from dataclasses import dataclass, field
 
 import trio
@@ -19,7 +19,6 @@ from ...protocol.messages.presence import Capability, ModelOffer
 from ...protocol.order import ClaimedOrder, SlotOrder
 from ...protocol.units import NodeId, base58
 from ..peers.service import PresenceService
-from ..peers.versions import SCRIPTS_RELEASE, UPDATE_FIX, too_old_text
 from ..wire.party import Party
 from .capacity import shortfall
 from .named_nodes import IDS_SHOWN_MAX
@@ -146,8 +145,7 @@ class Providers:
             *(offer.memory_mb for offer in workers),
         ]
         if memory_sizes:
-            error = self.release_error(request, offers) or _fits_no_member(request, workers, max(memory_sizes))
-            raise error.caused_by(CauseCode.NO_PROVIDER)
+            raise _fits_no_member(request, workers, max(memory_sizes)).caused_by(CauseCode.NO_PROVIDER)
         return Absence(NOBODY_ONLINE)
 
     def _is_away(self, request: JobRequest, node: NodeId) -> bool:
@@ -198,16 +196,6 @@ class Providers:
         """Return the wait that a node announces, or None if that may be only the time limit of a script."""
         wait_ms = max(0, offer.free_at_ms - self.party.wire.clock.unix_ms())
         return None if wait_ms and self.party.policy.runs_scripts else wait_ms
-
-    def release_error(self, request: JobRequest, offers: Mapping[NodeId, Capability]) -> LocalError | None:
-        """Return the error that names a node which could take a script, but for its release."""
-        for node, offer in sorted(offers.items()):
-            is_too_old = request.needs_newer_release(offer)
-            if is_too_old and _may_take(request, node, structs.replace(offer, version=SCRIPTS_RELEASE)):
-                subject = f"the provider {self.party.wire.members.home_of(node) or base58(node)[:8]}"
-                message = f"{too_old_text(subject, offer.version, SCRIPTS_RELEASE)} to run scripts"
-                return LocalError(message, field="release", fix=UPDATE_FIX)
-        return None
 
     def judge_only_nodes(self) -> frozenset[NodeId]:
         """Return the live nodes that verify, but never bid."""

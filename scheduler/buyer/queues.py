@@ -14,15 +14,14 @@ from ...protocol.messages.presence import Capability
 from ...protocol.messages.queue import QueueList, QueueRequest
 from ...protocol.units import JobId, NodeId
 from ..peers.service import PresenceService
-from ..peers.versions import queue_protocol
+from ..wire.protocols import QUEUE
 from ..wire.wire import Wire
 
 
 async def ask_queue(wire: Wire, node: NodeId, job: JobId | None = None) -> QueueList | None:
     """Return a node's queue, or only one job of it. Returns None if the node does not answer."""
-    protocol = queue_protocol(wire, node)
     try:
-        return (await wire.ask(node, protocol, QueueRequest(job=job), QueueList, within_s=QUEUE_ASKED_S)).message
+        return (await wire.ask(node, QUEUE, QueueRequest(job=job), QueueList, within_s=QUEUE_ASKED_S)).message
     except (RemoteError, TransientError):
         return None
 

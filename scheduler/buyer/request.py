@@ -34,7 +34,6 @@ from ...protocol.order import (
 from ...protocol.units import JobKind, MicroCyx, NodeId
 from ..contract.instalments import pool_of_order
 from ..contract.stage_facts import StageFacts
-from ..peers.versions import knows_scripts
 from .capacity import Requirement, requirements
 from .log.account import Money
 from .log.delays import Delay
@@ -273,8 +272,6 @@ class JobRequest:
     def fits(self, offer: Capability) -> bool:
         """Return whether a node could run the job, according to its published capability."""
         order = self.order
-        if self.needs_newer_release(offer):
-            return False
         if isinstance(order, SlotOrder):
             is_capable = offer.execution_class == FLOAT32 and all(need.is_met(offer) for need in self.requirements)
         else:
@@ -282,9 +279,6 @@ class JobRequest:
                 self.pool in model.pools for model in offer.models
             )
         return is_capable and self.is_placed(offer)
-
-    def needs_newer_release(self, offer: Capability) -> bool:
-        return traits(self.kind).runs_buyers_code and not knows_scripts(offer.version)
 
     def needs_offloading(self, offer: Capability) -> bool:
         """Return whether a node that `fits` would have to keep parts of the job in RAM."""

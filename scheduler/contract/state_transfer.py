@@ -35,7 +35,7 @@ from ...protocol.saved_weights import check_saved
 from ...protocol.tree import HASHED, SHARED_FROM_BYTES, STATE, Part, PartHashes, ShownState, check_proof, leaf_hash
 from ...protocol.units import Buffer, JobId, NodeId
 from ..data.places import PeerLimiter
-from ..wire.protocols import SHOW, SHOW_REST
+from ..wire.protocols import SHOW
 from ..wire.supervision import plain_nursery
 from ..wire.wire import Wire, next_frame, send_frame
 
@@ -66,8 +66,7 @@ async def check_saved_blob(blob: Buffer, claim: ClaimFile, leaf: int) -> tuple[i
 def serve_states(wire: Wire, protocol: str, authorize: StateAuthorizer) -> None:
     """Serve training states on `protocol` to the peers that `authorize` admits."""
     limiter = PeerLimiter(SHOWS_PER_PEER_MAX, CONCURRENT_SHOWS_MAX)
-    for protocol_id in (SHOW, SHOW_REST) if protocol == SHOW else (protocol,):
-        wire.transport.serve_stream(protocol_id, lambda stream: show(wire, stream, authorize, limiter))
+    wire.transport.serve_stream(protocol, lambda stream: show(wire, stream, authorize, limiter))
 
 
 async def show(wire: Wire, stream: Stream, authorize: StateAuthorizer, limiter: PeerLimiter) -> None:
@@ -220,7 +219,7 @@ class _PartReader:
         while trio.current_time() < deadline:
             await self.stream.reset()
             with suppress(Refusal, TransientError):
-                self.stream = await self.wire.transport.open_stream(peer, SHOW_REST)
+                self.stream = await self.wire.transport.open_stream(peer, SHOW)
                 await self.stream.send(self.wire.seal(replace(request, offset=offset)))
                 if await _receive_header(self.wire, self.stream) == header:
                     return True

@@ -30,7 +30,7 @@ from ..contract.records import ContractStore
 from ..contract.state_transfer import StateLookup, serve_states
 from ..contract.watcher import ContractWatcher, log
 from ..data.preload import Preloader
-from ..wire.protocols import SHOW_AGAIN, SUMMONS, SUMMONS_AFTER_ACCEPTANCE
+from ..wire.protocols import SHOW_AGAIN, SUMMONS
 from ..wire.supervision import plain_nursery, supervised
 from .capacity import JudgingCapacity
 from .postponement import Postponement
@@ -68,7 +68,6 @@ class Juror:
     def start(self) -> None:
         wire = self.chain.party.wire
         wire.transport.serve_stream(SUMMONS, self._handle_summons)
-        wire.transport.serve_stream(SUMMONS_AFTER_ACCEPTANCE, self._handle_summons)
         serve_states(wire, SHOW_AGAIN, self._state_lookup_for)
         Prefetcher(self.records, self.compute, self.preloader).start()
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -28,11 +28,11 @@ def is_dispensable(juror: NodeId, registry: JurorRegistry, slot: int, memory_mb:
 def renewal_plan(lifetime_slots: int) -> tuple[int, float]:
     """Return the slots between two renewals of a registration, and the seconds until a failed one is retried."""
     if lifetime_slots <= limits.SHORT_REGISTRATION_SLOTS:
-        return lifetime_slots // 4, limits.SHORT_CHECK_IN_RETRY_S
+        return lifetime_slots // 3, limits.SHORT_CHECK_IN_RETRY_S
     return lifetime_slots // 2, limits.CHECK_IN_RETRY_S
 
 
-def is_outdated(registered_mb: int, memory_mb: int) -> bool:
+def is_worth_updating(registered_mb: int, memory_mb: int) -> bool:
     """Return whether a change of memory is worth a transaction. Any loss is, or claims would wait for this juror."""
     return not registered_mb <= memory_mb <= limits.MEMORY_RISE_MIN * registered_mb
 
@@ -45,11 +45,12 @@ class JurorRegistrar:
     capacity: JudgingCapacity
     store: Store
     min_jurors: int = JURORS_MIN  # the network's setting
+    needs_update: Callable[[], bool] = lambda: False  # whether the network speaks a newer protocol than this node
     pools: dict[bytes, trio.CancelScope] = field(default_factory=dict)
     retired: bool = False  # the node shuts down, and registers no more
     refusals: dict[bytes, str] = field(default_factory=dict)  # why the chain has rejected a registration, by pool
-    _routine: dict[bytes, tuple[int, float]] = field(default_factory=dict)
-    """The short registrations that are renewed together, each with its memory and the time of its last renewal."""
+    _routine: dict[bytes, float] = field(default_factory=dict)
+    """The short registrations that are renewed together, each with the time of its last renewal."""
     _routine_lock: trio.Lock = field(default_factory=trio.Lock)
     _is_paused: bool = False
     _changed: trio.Event = field(default_factory=trio.Event)
@@ -95,7 +96,7 @@ class JurorRegistrar:
     def memory_mb(self, pool: bytes) -> int:
         """Return the memory of the largest job that this node can verify in a pool now, or 0 if there is none."""
         has_disk = self.store.room() >= limits.JUROR_DISK_MIN_BYTES
-        return self.capacity.memory_mb(pool) if has_disk else 0
+        return self.capacity.memory_mb(pool) if has_disk and not self.needs_update() else 0
 
     async def _read(self, pool: bytes) -> tuple[JurorRegistry, int, Registration | None]:
         """Return the registry, the current slot, and our registration if it is valid beyond that slot."""
@@ -131,9 +132,15 @@ class JurorRegistrar:
                 if registration is not None and memory_mb:
                     slots_left += registration.until - lifetime_slots - slot
                 delay_s = slots_left * self.chain.slot_s
-                if is_outdated(registration.memory_mb if registration is not None else 0, memory_mb) or slots_left <= 0:
+                if (
+                    is_worth_updating(registration.memory_mb if registration is not None else 0, memory_mb)
+                    or slots_left <= 0
+                ):
                     if not capacity_mb and not is_paused:
-                        log.warning("leaving a juror pool: the disk is full, or no device has memory to verify")
+                        cause = "the disk is full, or no device has memory to verify"
+                        log.warning(
+                            f"leaving a juror pool: {'cyxnode needs an update' if self.needs_update() else cause}"
+                        )
                     delay_s = retry_s
                     if await self.chain.send(
                         NO_JOB, CheckIn(pool, memory_mb), on_rejected=partial(self._note_refusal, pool)
@@ -142,7 +149,7 @@ class JurorRegistrar:
                         lifetime_slots = await self._lifetime_slots(pool, registration) or lifetime_slots
                         delay_s = renewal_plan(lifetime_slots)[0] * self.chain.slot_s
                         if memory_mb and not is_paused and lifetime_slots <= limits.SHORT_REGISTRATION_SLOTS:
-                            await self._renew_routinely(pool, memory_mb, max(1.0, delay_s))
+                            await self._renew_routinely(pool, max(1.0, delay_s))
                             delay_s = renewal_plan(lifetime_slots)[1]
                 await self._wait_for_change(pool, capacity_mb, is_paused, max(1.0, delay_s))
 
@@ -151,31 +158,32 @@ class JurorRegistrar:
             log.warning("the chain refuses this node as a juror", cause=str(error))
         self.refusals[pool] = str(error)
 
-    async def _renew_routinely(self, pool: bytes, memory_mb: int, interval_s: float) -> None:
-        """Renew a short registration until the node's capacity changes, it pauses, or a transaction fails.
+    async def _renew_routinely(self, pool: bytes, interval_s: float) -> None:
+        """Renew a short registration until the node can no longer verify, it pauses, or a transaction fails.
 
-        These renewals are most of an idle node's traffic, so the pool that is due first takes the others along.
+        These renewals are much of an idle node's traffic. So the pool that is due first takes the others along, and a
+        change of memory only brings the next renewal forward.
         """
-        self._routine[pool] = memory_mb, trio.current_time()
+        self._routine[pool] = trio.current_time()
         try:
             while True:
-                _, renewed_at_s = self._routine[pool]
+                renewed_at_s = self._routine[pool]
                 remaining_s = max(0.0, renewed_at_s + interval_s - trio.current_time())
-                await self._wait_for_change(pool, memory_mb, False, remaining_s)
+                await self._wait_for_change(pool, self.memory_mb(pool), False, remaining_s)
                 async with self._routine_lock:
-                    if self._is_paused or self.memory_mb(pool) != memory_mb:
+                    if self._is_paused or not self.memory_mb(pool):
                         return
-                    if self._routine[pool][1] == renewed_at_s and not await self._renew_oldest():
+                    if self._routine[pool] == renewed_at_s and not await self._renew_oldest():
                         return
         finally:
             del self._routine[pool]
 
     async def _renew_oldest(self) -> bool:
-        pools = sorted(self._routine, key=lambda pool: self._routine[pool][1])[: limits.CHECK_INS_MAX]
-        if not await self.chain.send(NO_JOB, *(CheckIn(pool, self._routine[pool][0]) for pool in pools)):
+        pools = sorted(self._routine, key=self._routine.__getitem__)[: limits.CHECK_INS_MAX]
+        if not await self.chain.send(NO_JOB, *(CheckIn(pool, self.memory_mb(pool)) for pool in pools)):
             return False
         for pool in self._routine.keys() & pools:
-            self._routine[pool] = self._routine[pool][0], trio.current_time()
+            self._routine[pool] = trio.current_time()
         return True
 
     async def _lifetime_slots(self, pool: bytes, previous: Registration | None) -> int:

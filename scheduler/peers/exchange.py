@@ -27,11 +27,10 @@ from ..wire.network_time import author_time_ms
 from ..wire.wire import PEERS
 from .access import MEMBERS_ONLY, is_members_only, join_fix
 from .sight import PeerView
-from .versions import UPDATE_FIX, IncompatiblePeers, mismatch_text, outdated_text, upgrade_advice, version_behind
+from .versions import IncompatiblePeers, mismatch_text, upgrade_advice, version_behind
 
 SURVEY_NODES = 2
 VERSION_PROOFS_MAX = 8  # envelopes of incompatible peers in one response
-VERSION_WARNING_INTERVAL_S = 600.0  # a key costs nothing, so warnings are limited in time and not per peer
 
 AgedRecords = list[tuple[Signed[msgspec.Struct], int]]
 """A node's signed records, each with the milliseconds since the reporting peer last saw that node."""
@@ -50,7 +49,8 @@ class PeerExchange:
     _unreachable: set[str] = field(default_factory=set)  # Bootstrap addresses already logged as unreachable.
     _closed_to_us: set[NodeId] = field(default_factory=set)  # Bootstrap nodes already logged as members-only.
     _surveyed_at_s: dict[bytes, float] = field(default_factory=dict)
-    _warned_at_s: float = -math.inf
+    _bootstrap_versions: dict[NodeId, int] = field(default_factory=dict)  # The protocol of each one's last response.
+    _warnings: set[tuple[bool, bool]] = field(default_factory=set)  # Those that `_report_version` has given.
 
     async def answer(self, peer: NodeId, payload: bytes) -> bytes:
         """Handle a PeersRequest: store the requester's own records, and return those of known peers."""
@@ -99,13 +99,17 @@ class PeerExchange:
         except CyxError as error:
             self.candidates.pop(peer, None)
             log.info("peer exchange failed", peer=base58(peer), cause=str(error))
+            if self._bootstrap_versions.get(peer) == PROTOCOL_VERSION:  # It must not outvote those that answer.
+                del self._bootstrap_versions[peer]
             if peer_version := version_behind(error):
+                self._note_bootstrap_version(peer, peer_version)
                 self._report_version(peer, peer_version)
             elif peer in self.bootstrap_nodes - self._closed_to_us and await is_members_only(wire.transport, peer):
                 self._closed_to_us.add(peer)
                 log.warning(f"the bootstrap node {MEMBERS_ONLY}", peer=base58(peer), fix=join_fix())
             return False
         self.incompatible.forget(peer)
+        self._note_bootstrap_version(peer, PROTOCOL_VERSION)
         records_by_node = self._open_new_records(peer, answer.message)
         for signed, _ in records_by_node.pop(wire.me, []):
             if isinstance(signed.message, Heartbeat):
@@ -134,24 +138,18 @@ class PeerExchange:
         versions = self.incompatible.versions(self.presence.wire.clock.monotonic_ms())
         return {peer: version for peer, version in versions.items() if peer not in alive}
 
-    def outdated_providers(self) -> dict[NodeId, Capability]:
-        """Return the live nodes that are too old to trade with. Keys are free, so only members and jurors count."""
-        state = self.presence.state
-        wire = self.presence.wire
-        return {
-            node: offer
-            for node, offer in state.alive().items()
-            if node in wire.outdated_peers and (node in state.staked or wire.members.home_of(node) is not None)
-        }
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the network has moved on: every bootstrap node that responds speaks a newer protocol."""
+        return min(self._bootstrap_versions.values(), default=0) > PROTOCOL_VERSION
+
+    def _note_bootstrap_version(self, peer: NodeId, version: int) -> None:
+        if peer in self.bootstrap_nodes:
+            self._bootstrap_versions[peer] = version
 
     def release_mismatch(self) -> tuple[str, str] | None:
-        """Return a cause and a fix if no provider is known, and a peer that matters runs an unsuitable release."""
-        alive = self.presence.alive()
-        if all(offer.judge_only for offer in alive.values()):
-            workers = (node for node, offer in self.outdated_providers().items() if not offer.judge_only)
-            if cause := outdated_text(self.presence.wire, workers):
-                return cause, UPDATE_FIX
-        if alive:
+        """Return a cause and a fix if no provider is known, and a peer that matters speaks another protocol."""
+        if self.presence.alive():
             return None
         for peer, version in self.other_versions().items():
             if peer in self.bootstrap_nodes:
@@ -162,10 +160,10 @@ class PeerExchange:
 
     def _report_version(self, peer: NodeId, peer_version: int, envelope: bytes = b"") -> None:
         self.incompatible.record(peer, peer_version, self.presence.wire.clock.monotonic_ms(), envelope)
-        write_log = log.info
-        if trio.current_time() >= self._warned_at_s + VERSION_WARNING_INTERVAL_S:
-            write_log = log.warning
-            self._warned_at_s = trio.current_time()
+        # Keys are free, so a warning is given once for each kind of peer, and not for each peer.
+        warning = peer_version > PROTOCOL_VERSION, peer in self.bootstrap_nodes
+        write_log = log.info if warning in self._warnings else log.warning
+        self._warnings.add(warning)
         versions = {"theirs": peer_version, "ours": PROTOCOL_VERSION}
         write_log(
             "peer speaks another protocol version", peer=base58(peer), **versions, fix=upgrade_advice(peer_version)
@@ -254,13 +252,9 @@ class PeerExchange:
                     # If nobody is heard, the registered jurors may run another release.
                     jurors = () if self.presence.alive() else sorted(self.presence.state.staked)[:VERSION_PROOFS_MAX]
                     await self.ask_all(bootstrap_nodes, execution_class, wanted=tuple(jurors))
-        if not execution_class:
-            await self.presence.refresh_models()
 
     def is_fresh(self, execution_class: bytes) -> bool:
-        """Return whether a pool was surveyed within the last heartbeat interval, and no model has appeared since."""
-        if not execution_class and self.presence.model_details.has_new_models(self.presence.state.alive()):
-            return False
+        """Return whether a pool was surveyed within the last heartbeat interval."""
         return trio.current_time() < self._surveyed_at_s.get(execution_class, -math.inf) + HEARTBEAT_INTERVAL_MS / 1000
 
     @property

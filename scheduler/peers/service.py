@@ -29,7 +29,6 @@ from ...protocol.messages.presence import Capability, Heartbeat
 from ..presence.cells import Cell, cell_of, coarser
 from ..presence.split import PartitionDetector
 from ..wire.network_time import CLOCK_FIX
-from ..wire.protocols import OFFERS
 from ..wire.wire import PEERS
 from .connections import Connections
 from .exchange import PeerExchange
@@ -43,6 +42,11 @@ if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
 log = structlog.get_logger()
+
+
+def _essentials(record: Capability) -> Capability:
+    """Return a record without its times, and with the two leading digits of its free disk space."""
+    return msgspec.structs.replace(record, sequence=0, sent_at_ms=0, disk_mb=int(float(f"{record.disk_mb:.1e}")))
 
 
 @dataclass(slots=True)
@@ -67,7 +71,6 @@ class PresenceService(PeerView):
         self.wire.transport.serve(PEERS, self.exchange.answer)
         async with trio.open_nursery() as nursery:
             if self.offer is not None:
-                self.wire.transport.serve(OFFERS, self.serve_offers)
                 await nursery.start(self._maintain_shard, nursery)
                 nursery.start_soon(self._send_heartbeats)
                 nursery.start_soon(self.duplicate_guard.run, self._query_neighbours)
@@ -201,19 +204,28 @@ class PresenceService(PeerView):
             await self.wire.post(cell.topic, *records, window_s=GOSSIP_WINDOW_S)
 
     async def _send_heartbeats(self) -> None:
-        """Publish heartbeats periodically, and include the capability record whenever it is due."""
+        """Publish heartbeats periodically, and include the capability record whenever it is due.
+
+        It is left out for a few rounds while it says the same, and no node has appeared that may not have it.
+        """
         await self.announce_capability()
         # Repeat the record a few times at startup, for peers that were not connected or running yet.
         startup_delays = iter(limits.NEWCOMER_PAUSES_S)
         due_s = 0.0
+        published_state: object = None
+        skipped_rounds = 0
         while True:
             delay_s = next(startup_delays, None)
             await trio.sleep(self.jittered(delay_s or HEARTBEAT_INTERVAL_MS / 1000))
             records = [self._make_heartbeat()]
             if delay_s or trio.current_time() >= due_s:
-                self._make_record()
-                records = [self.own_record, *records]
+                state = _essentials(self._make_record()), self.changed  # a new event after each change of members
                 due_s = self._record_due_s()
+                skipped_rounds += 1
+                if delay_s or state != published_state or skipped_rounds >= limits.CAPABILITY_STEADY_ROUNDS:
+                    records = [self.own_record, *records]
+                    published_state = state
+                    skipped_rounds = 0
             await self._publish(*records)
 
     def _record_due_s(self) -> float:

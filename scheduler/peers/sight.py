@@ -19,8 +19,6 @@ from ..presence.machine import Member, Presence
 from ..presence.split import PartitionDetector
 from ..wire.wire import Wire
 from .known import KnownPeers
-from .model_details import ModelDetails, without_details
-from .versions import is_outdated, knows_scripts
 
 RegistryReader = Callable[[bytes], Awaitable[tuple[frozenset[NodeId], int]]]
 log = structlog.get_logger()
@@ -101,7 +99,6 @@ class PeerView:
     changed: trio.Event = field(default_factory=trio.Event)
     split: PartitionDetector = field(init=False)
     duplicate_guard: DuplicateGuard = field(init=False)
-    model_details: ModelDetails = field(init=False)
     own_record: bytes = b""
     own_heartbeat: bytes = b""
     cell: Cell = Cell(b"")  # noqa: RUF009 - frozen. This node's gossip shard.
@@ -116,33 +113,15 @@ class PeerView:
 
     def __post_init__(self) -> None:
         self.duplicate_guard = DuplicateGuard(self.wire.clock.unix_ms())
-        self.model_details = ModelDetails(self.wire)
         self.split = PartitionDetector(self.wire.me)
         if self.offer is None:
             self.state.forget_after_ms = OBSERVER_FORGETS_MS
 
     def alive(self, execution_class: bytes = b"") -> dict[NodeId, Capability]:
-        """Return the capabilities of the live, tracked nodes of one pool, or of all pools by default.
-
-        Outdated nodes are left out, so that nobody counts on them.
-        """
+        """Return the capabilities of the live, tracked nodes of one pool, or of all pools by default."""
         nodes = self.state.alive(execution_class)
-        for node in self.wire.outdated_peers:
-            nodes.pop(node, None)
-        nodes |= {node: self.model_details.completed(node, offer) for node, offer in nodes.items() if offer.models}
         members = self.wire.members
         return {node: offer for node, offer in nodes.items() if members.admits(node)} if members.has_list else nodes
-
-    async def refresh_models(self) -> None:
-        """Complete the model offers that `alive` returns, by asking their providers."""
-        await self.model_details.refresh(self.state.alive())
-
-    async def serve_offers(self, peer: NodeId, payload: bytes) -> bytes:
-        """Return our signed capability record with its whole model offers."""
-        await trio.lowlevel.checkpoint()
-        assert self.offer is not None, "only providers serve this"
-        # With the sequence number 0, nobody can pass it on as our latest record.
-        return self.wire.seal(self.offer(0, 0))
 
     def is_tracked(self, node: NodeId, execution_class: bytes) -> bool:
         """Return whether we track the liveness of `node`. Providers track their own shard, and observers all nodes."""
@@ -172,8 +151,6 @@ class PeerView:
         if isinstance(message, Capability):
             if member.capability is None or member.capability.addresses != message.addresses:
                 self.wire.transport.learn(node, message.addresses)
-            if not member.has(message):
-                self._note_release(node, message.version)
         elif self.cell.execution_class and delay_ms < SPLIT_MEMORY_MS and not member.has(message):
             digest = message.membership_digest if message.shards == self.cell.shards else None
             self.split.on_heartbeat(node, digest, now_ms, is_forwarded=reported_age_ms is not None)
@@ -181,16 +158,6 @@ class PeerView:
             delay_ms = min(delay_ms, member.lag_ms)
         if self.state.apply_record(node, message, raw, now_ms, delay_ms, reported_age_ms or 0):
             self._notify_change("NodeAppeared", node)
-
-    def _note_release(self, node: NodeId, release: str) -> None:
-        if is_outdated(release):
-            self.wire.outdated_peers[node] = release
-        else:
-            self.wire.outdated_peers.pop(node, None)
-        if knows_scripts(release):
-            self.wire.script_peers[node] = None
-        else:
-            self.wire.script_peers.pop(node, None)
 
     def _was_set_back(self, node: NodeId, record: Heartbeat | Capability) -> bool:
         """Return whether a node has restarted after its fast clock was set, so that its sequence numbers fell."""
@@ -210,7 +177,7 @@ class PeerView:
         assert self.offer is not None
         now_ms = self.wire.clock.unix_ms()
         record = self.offer(self._next_sequence(now_ms), now_ms)
-        self.own_record = self.wire.seal(without_details(record))
+        self.own_record = self.wire.seal(record)
         self._record_at_ms = self.wire.time.unix_ms()
         self._record_activity = self.activity()
         return record

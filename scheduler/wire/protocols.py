@@ -10,14 +10,12 @@ PROGRESS = "/cyx/1/progress"
 UPDATE = "/cyx/1/update"
 # Served by the worker.
 SHOW = "/cyx/1/show"
-SHOW_REST = "/cyx/1/show-rest"  # Like SHOW, for a ShowRequest with an offset.
 CANCEL = "/cyx/1/cancel"
 UNPAID = "/cyx/1/unpaid"
 ACCEPT = "/cyx/1/accept"
 COMPUTED = "/cyx/1/computed"
 METRICS = "/cyx/1/metrics"
-QUEUE = "/cyx/1/queue"  # Lists a script as a training, since release 0.6.0 could not read the list otherwise.
-QUEUE_WITH_SCRIPTS = "/cyx/1/queue-with-scripts"
+QUEUE = "/cyx/1/queue"
 SCRIPT_OUTPUT = "/cyx/1/script-output"
 SCRIPT_SNAPSHOT = "/cyx/1/script-snapshot"
 SCRIPT_RECEIVED = "/cyx/1/script-received"
@@ -25,14 +23,11 @@ SCRIPT_LISTING = "/cyx/1/script-listing"
 SCRIPT_FILE = "/cyx/1/script-file"
 HOSTING = "/cyx/1/hosting"
 DOWNLOAD_HINT = "/cyx/1/download-hint"
-OFFERS = "/cyx/1/offers"
 CONVERSATION = "/cyx/1/chat"
-OUTDATED_CONVERSATION = "/cyx/1/conversation"  # Release 0.4.0 dials it, and is told to update.
 # Buyer and worker serve the order to jurors. Nodes that store a paid claim serve it to the buyer.
 JUDGED_ORDER = "/cyx/1/judged-order"
 CLAIM_FILE = "/cyx/1/claim-file"
 # Served by jurors.
 SUMMONS = "/cyx/1/summons"
-SUMMONS_AFTER_ACCEPTANCE = "/cyx/1/summons-after-acceptance"  # Like SUMMONS. Only release 0.6.0 dials it.
 SHOW_AGAIN = "/cyx/1/show-again"
 PREFETCH = "/cyx/1/prefetch"

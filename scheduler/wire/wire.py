@@ -27,7 +27,6 @@ from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import NotReady, PeerUnreachable, Refusal, RemoteError
 from ...protocol.limits.shared import (
     GOSSIP_RECORDS_KNOWN_MAX,
-    PEERS_KNOWN_MAX,
     REQUEST_TIMEOUT_S,
     RESPONSE_MAX_BYTES,
     SHUTDOWN_TIMEOUT_S,
@@ -69,10 +68,6 @@ class Wire:
     is_replaced: Callable[[], bool] = field(default=lambda: False, kw_only=True)  # see `NetworkPolicy`
     read_chain_time: Callable[[], Awaitable[int]] | None = field(default=None, kw_only=True)
     time: NetworkTime = field(init=False)
-    outdated_peers: BoundedDict[NodeId, str] = field(default_factory=lambda: BoundedDict(PEERS_KNOWN_MAX), init=False)
-    """The release of each peer whose latest capability record names one that is too old to trade with."""
-    script_peers: BoundedDict[NodeId, None] = field(default_factory=lambda: BoundedDict(PEERS_KNOWN_MAX), init=False)
-    """The peers whose latest capability record names a release that knows script jobs."""
     _pending: dict[str, list[bytes]] = field(default_factory=dict)  # Records waiting to be batched, by topic.
 
     def __post_init__(self) -> None:

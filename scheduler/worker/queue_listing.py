@@ -52,14 +52,6 @@ class QueueListing:
             return self._list(())
         return self._list((entry,))
 
-    async def serve_without_scripts(self, signed: Signed[QueueRequest]) -> QueueList:
-        """Answer a peer that may not know script jobs. Whoever asks for one by its id does know them."""
-        listing = await self.serve(signed)
-        if signed.message.job is not None:
-            return listing
-        entries = (replace(entry, kind="train") if traits(entry.kind).pool else entry for entry in listing.entries)
-        return replace(listing, entries=tuple(entries))
-
     def entry_of(self, job: JobId, turns: Mapping[JobId, ExpectedTurn] | None = None) -> QueueEntry | None:
         """Return a job's status, or None if it is unknown or its contract has ended as agreed.
 

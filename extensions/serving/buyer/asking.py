@@ -44,7 +44,6 @@ from ....scheduler.buyer.request import JobRequest, OrderSize
 from ....scheduler.buyer.service import BuyerService
 from ....scheduler.buyer.terms import JobTerms
 from ....scheduler.buyer.waiting import with_deadline
-from ....scheduler.peers.versions import refuse_outdated
 from ....scheduler.wire.party import Party
 from ..models.home_registry import PRIVATE_PREFIX
 
@@ -174,19 +173,11 @@ async def find_model(
             await trio.sleep(POLL_INTERVAL_S)
     providers = model_named(name, offers)
     if providers is None:
-        refuse_outdated(service.party.wire, only or outdated_servers(service, name))
         if (absence := absence_error(only, offers)) is not None:
             raise absence
         fix = alternative_models(offers) + f"; {OWN_MODEL_HINT}" * takes_runs
         raise LocalError(f"no {'named ' * bool(only)}node serves {plain(name)}", field="model", fix=fix)
     return replace(check_model_kind(providers, offers, judged=judged), sellers=Sellers(only=only))
-
-
-def outdated_servers(service: BuyerService, name: str) -> list[NodeId]:
-    """Return the providers that offer a model, but are too old to trade with."""
-    outdated_peers = service.party.wire.outdated_peers
-    offers = {node: offer for node, offer in service.presence.state.alive().items() if node in outdated_peers}
-    return [node for node, offer in offers.items() if model_named(name, {node: offer})]
 
 
 def restrict_to(offers: Offers, only: frozenset[NodeId]) -> Offers:

@@ -12,7 +12,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import partial
 from hashlib import sha256
 
 import msgspec
@@ -41,8 +40,7 @@ from ....protocol.ports.transport import Stream
 from ....protocol.units import JobId, base58
 from ....scheduler.contract.record_keys import INTERACTIVE_PREFIX
 from ....scheduler.contract.watcher import ContractWatcher, FollowedContract
-from ....scheduler.peers.versions import too_old_text
-from ....scheduler.wire.protocols import CONVERSATION, OUTDATED_CONVERSATION
+from ....scheduler.wire.protocols import CONVERSATION
 from ....scheduler.wire.supervision import plain_nursery, supervised
 from ....scheduler.wire.wire import Wire
 from ....scheduler.worker.extension import InteractiveSelling, SlotLeases
@@ -396,14 +394,6 @@ class ConversationWorker:
         await conversation.serve_stream(stream)
 
 
-async def _refuse_outdated_buyer(wire: Wire, stream: Stream) -> None:
-    """Refuse the first prompt free of charge, which is the only way to show such a buyer a text."""
-    opening = await wire.receive(stream, AcceptAnswer, within_s=limits.STREAM_ATTACH_TIMEOUT_S)
-    prompt = await wire.receive(stream, Prompt, within_s=limits.STREAM_ATTACH_TIMEOUT_S)
-    reason = f"{too_old_text('this machine', '0.4.0')} (fix: update cyxnode)"
-    await stream.send(wire.seal(_unanswered(prompt.message, "refused", opening.message.units, reason)))
-
-
 def _unanswered(request: Prompt | PromptPart | Replay, outcome: Outcome, units: int, reason: str) -> Answered:
     return Answered(
         job=request.job,
@@ -423,7 +413,6 @@ async def open_worker(chain: ContractWatcher, models: Models) -> ConversationWor
     wire = chain.party.wire
     worker = ConversationWorker(chain, wire, chain.party.journal, models)
     wire.transport.serve_stream(CONVERSATION, worker.answer)
-    wire.transport.serve_stream(OUTDATED_CONVERSATION, partial(_refuse_outdated_buyer, wire))
     await worker.resume()
     return worker
 

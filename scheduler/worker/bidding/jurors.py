@@ -25,7 +25,6 @@ class JurorCount:
     registered: int
     lasting: int
     live: int
-    mismatch: str = ""  # Names a juror that does not count as online because of its release.
 
     def lacking(self, quorum: int) -> int:
         """Return how many more jurors must be online to form a majority, or to guarantee the agreed `quorum` in any
@@ -41,7 +40,7 @@ class JurorCount:
     def __str__(self) -> str:
         if not self.registered:
             return "no capable juror is online"
-        return f"{self.live} of {self.registered} capable jurors are online" + (self.mismatch and f" ({self.mismatch})")
+        return f"{self.live} of {self.registered} capable jurors are online"
 
 
 def count_jurors(

@@ -22,7 +22,6 @@ from ....protocol.messages.trade import BUSY_REASONS, MEMORY_REASONS, Announce, 
 from ....protocol.units import JobId, JobKind, MicroCyx, NodeId, base58, format_cyx
 from ...contract.ignore_list import IgnoreList
 from ...contract.stake import FreeStake, fixed_stake
-from ...peers.versions import outdated_jurors_text
 from ...wire.party import Party
 from .chain_cache import REGISTRY_FRESH_S, ChainCache
 from .jurors import IsLive, JurorCount, count_jurors
@@ -221,8 +220,7 @@ class Quoter:
         self, slot: int, registry: JurorRegistry, buyer: NodeId, announce: Announce, terms: Terms
     ) -> JurorCount:
         ahead = min(terms.work_slots, 1_000 * announce.instalment_s // (announce.slot_ms or SLOT_MS))
-        count = count_jurors(registry, slot, terms, self.is_live, buyer, self.party.me, ahead=ahead)
-        return replace(count, mismatch=outdated_jurors_text(self.party.wire, registry, slot))
+        return count_jurors(registry, slot, terms, self.is_live, buyer, self.party.me, ahead=ahead)
 
     def _quote_on(
         self, job: JobId, announce: Announce, group: Group, offer: Offer, situation: Situation, reserved_stake: int

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from ....protocol.contract.accounts import Contract
 from ....protocol.contract.draw import capable_jurors
 from ....protocol.contract.instructions import Instruction, Stake
@@ -12,7 +10,6 @@ from ....protocol.limits.deal import CLAIM_SIGNATURES, CLAIM_TRANSACTIONS
 from ....protocol.units import NodeId, base58, format_cyx
 from ...contract.stake import FreeStake
 from ...contract.watcher import ContractWatcher
-from ...peers.versions import outdated_jurors_text
 from ..bidding.jurors import IsLive, count_jurors
 
 
@@ -25,7 +22,6 @@ async def why_no_jury(chain: ContractWatcher, contract: Contract, is_live: IsLiv
     if any(entry.since == slot for entry in registry.places):  # Only jurors from before a claim's slot are drawn.
         await chain.wait_for_slot(job, slot + 1)
     count = count_jurors(registry, slot, terms, is_live, contract.requester, contract.worker)
-    count = replace(count, mismatch=outdated_jurors_text(chain.party.wire, registry, slot))
     return "" if count.can_approve(terms) else f"{count}, and a jury needs {terms.min_jury}"
 
 

@@ -25,7 +25,6 @@ from ....protocol.units import NodeId, base58
 from ...contract.records import StoredClaim
 from ...contract.state_transfer import slowest_download_s
 from ...contract.watcher import ContractWatcher
-from ...peers.versions import outdated_text
 from ...wire.protocols import SUMMONS
 from ...wire.supervision import plain_nursery
 from .quorum import Answer, QuorumTracker
@@ -174,8 +173,6 @@ class SignatureCollector:
     async def _request_opinion(self, juror: NodeId) -> Signed[Opinion]:
         wire = self._chain.party.wire
         claim = self._claim
-        if mismatch := outdated_text(wire, [juror]):  # It might take an order that it cannot read for invalid work.
-            raise RemoteError(mismatch, peer=juror)
         try:
             stream = await wire.transport.open_stream(juror, SUMMONS)
         except CyxError:

@@ -27,7 +27,6 @@ from .....scheduler.buyer.auction.busy import NodesBusy
 from .....scheduler.buyer.auction.sellers import Sellers
 from .....scheduler.buyer.named_nodes import absence_error, find_named_nodes
 from .....scheduler.buyer.service import BuyerService
-from .....scheduler.peers.versions import refuse_outdated
 from .....scheduler.wire.protocols import HOSTING
 from .....scheduler.wire.supervision import plain_nursery
 from ..asking import FIND_TIMEOUT_S, POLL_INTERVAL_S, HostedModel, ModelProviders, Offers
@@ -196,7 +195,6 @@ class Hosts:
         if only.isdisjoint(presence.alive()):
             await find_named_nodes(presence, only)
         if (absence := absence_error(only, presence.alive())) is not None:
-            refuse_outdated(presence.wire, only)
             if model.is_private:
                 raise TransientError(f"only a node of this home serves {plain(model.name)}", fix="run cyxnode up")
             note = "" if sellers.only else "; the fine-tuning was limited to it, so name another node to use that"
@@ -207,7 +205,6 @@ class Hosts:
             if _limited(model, sellers).admit(node) and not offer.judge_only
         }
         if not providers:
-            refuse_outdated(presence.wire, presence.exchange.outdated_providers())
             raise TransientError(f"no provider is online to serve {plain(model.name)}")
         if not self.service.party.policy.downloads_on_request:
             await self.service.funds.open_escrow()

@@ -38,7 +38,7 @@ async def new_buyer(world):
     return buyer.service
 
 
-@pytest.mark.parametrize("release", [__version__, "0.6.0", "0.5.0"])
+@pytest.mark.parametrize("release", [__version__, "9.0.0"])
 async def test_each_provider_is_listed_with_its_release(release, autojump_clock, tmp_path, monkeypatch):
     monkeypatch.setattr(offers, "__version__", release)
     async with open_world(PLAN) as world:
@@ -47,7 +47,7 @@ async def test_each_provider_is_listed_with_its_release(release, autojump_clock,
         status = await network_status(world, tmp_path)
     assert release in network_lines(status)[-1]
     assert len(status.warnings) == (release != __version__)
-    assert (status.members[0].state == "incompatible") == (release == "0.5.0")
+    assert status.members[0].state != "incompatible"
     assert not status.problems
 
 

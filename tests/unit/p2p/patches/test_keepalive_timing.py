@@ -30,21 +30,21 @@ def test_an_active_peer_is_not_pinged() -> None:
 
 
 def test_a_silent_peer_is_pinged_and_then_disconnected() -> None:
-    assert actions_at((4, 3), (8, 3), (12, 3), (16, 3), (20, 3)) == [NOTHING, NOTHING, ASK, ASK, HANG_UP]
+    assert actions_at((4, 3), (8, 3), (12, 3), (16, 3), (20, 3), (24, 3)) == [*[NOTHING] * 3, ASK, ASK, HANG_UP]
 
 
 def test_a_response_resets_the_silence_timer() -> None:
-    times = (4, 0), (8, 0), (12, 0), (16, 15.9), (20, 15.9), (24, 15.9)
-    assert actions_at(*times) == [NOTHING, ASK, ASK, NOTHING, NOTHING, ASK]
+    times = (4, 0), (8, 0), (12, 0), (16, 0), (20, 19.9), (24, 19.9), (28, 19.9), (32, 19.9)
+    assert actions_at(*times) == [NOTHING, NOTHING, ASK, ASK, NOTHING, NOTHING, NOTHING, ASK]
 
 
 def test_a_process_that_was_suspended_pings_before_it_disconnects() -> None:
     """A process that was stopped for a minute, or a machine that slept, has not yet read what came meanwhile."""
-    assert actions_at((4, 3), (8, 3), (64, 3), (68, 64.1)) == [NOTHING, NOTHING, ASK, NOTHING]
-    assert actions_at((4, 3), (64, 3), (68, 3), (72, 3), (76, 3)) == [NOTHING, NOTHING, ASK, ASK, HANG_UP]
+    assert actions_at((4, 3), (8, 3), (12, 3), (64, 3), (68, 64.1)) == [NOTHING, NOTHING, NOTHING, ASK, NOTHING]
+    assert actions_at((4, 3), (64, 3), (68, 3), (72, 3), (76, 3), (80, 3)) == [*[NOTHING] * 3, ASK, ASK, HANG_UP]
 
 
-@pytest.mark.parametrize(("heartbeats_s", "pings"), [(range(1, 600, 10), 30), ((), 50)])
+@pytest.mark.parametrize(("heartbeats_s", "pings"), [(range(1, 600, 10), 0), ((), 37)])
 def test_an_idle_connection_needs_few_pings_in_ten_minutes(heartbeats_s: Sequence[int], pings: int) -> None:
     silence = SilenceTimer(0.0, 0.0)
     answers_s = [0.1]

@@ -15,14 +15,13 @@ from support.network.sample_messages import MESSAGES
 
 FREE = SlotGroup(kind="cpu", model="", slots=1, memory_mb=1, busy=0, paused=0)
 SAMPLE = next(message for message in MESSAGES if isinstance(message, Capability))
-SLOW = replace(SAMPLE, version="0.7.0", device="cpu", region="eu", mflop_per_s=1, hardware=(FREE,), judge_only=False)
+SLOW = replace(SAMPLE, device="cpu", region="eu", mflop_per_s=1, hardware=(FREE,), judge_only=False)
 
 
 @pytest.mark.parametrize(
     ("changes", "terms", "recipients"),
     [
         ({}, {}, [b"fast"]),
-        ({"version": "0.6.0"}, {}, []),
         ({"judge_only": True}, {}, [b"slow"]),
         ({"hardware": (replace(FREE, busy=1),)}, {}, [b"slow"]),
         ({"hardware": (replace(FREE, paused=1),)}, {}, [b"slow"]),

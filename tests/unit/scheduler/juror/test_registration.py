@@ -5,12 +5,17 @@ from itertools import pairwise
 
 import pytest
 import trio
+from structlog.testing import capture_logs
 
 from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.protocol.contract.instructions import CheckIn
 from cyxnode.protocol.contract.pools import PROGRAM_POOLS
-from cyxnode.protocol.errors import ChainRejected, ChainUnreachable
+from cyxnode.protocol.contract.statements import FLOAT32
+from cyxnode.protocol.envelope.envelope import PROTOCOL_VERSION, seal
+from cyxnode.protocol.errors import ChainRejected, ChainUnreachable, VersionMismatch
+from cyxnode.protocol.messages.presence import PeersAnswer
 from cyxnode.scheduler.juror.capacity import JudgingCapacity
+from cyxnode.scheduler.wire.wire import PEERS
 from cyxnode.simulation.plan import A100
 from cyxnode.simulation.world.world import open_world
 from support.market.deal_world import HOUR, open_deals
@@ -92,7 +97,7 @@ async def test_a_node_that_shuts_down_leaves_only_a_pool_that_can_do_without_it(
         assert is_registered(world, "juror0") == stays
 
 
-async def test_a_two_minute_registration_is_renewed_every_30_s_and_retried_after_5_s(autojump_clock):
+async def test_a_two_minute_registration_is_renewed_every_40_s_and_retried_after_5_s(autojump_clock):
     """The chain is upgraded while the node runs, so the node has read the earlier lifetime."""
 
     def drop_the_third(instructions):
@@ -105,8 +110,8 @@ async def test_a_two_minute_registration_is_renewed_every_30_s_and_retried_after
         program.config = replace(program.config, waits=replace(program.config.waits, check_in=300))
         times_s = []
         world["juror0"].ledger.before = drop_the_third
-        await trio.sleep(HOUR / 2 + 110)
-        assert [later - earlier for earlier, later in pairwise(times_s)] == pytest.approx([30, 30, 5, 30], abs=1.5)
+        await trio.sleep(HOUR / 2 + 140)
+        assert [later - earlier for earlier, later in pairwise(times_s)] == pytest.approx([40, 40, 5, 40], abs=1.5)
 
 
 async def test_short_registrations_share_one_transaction_and_follow_a_change(autojump_clock, monkeypatch):
@@ -120,12 +125,58 @@ async def test_short_registrations_share_one_transaction_and_follow_a_change(aut
             return await send(*instructions)
 
         monkeypatch.setattr(ledger, "submit", submit)
-        await trio.sleep(165)
+        await trio.sleep(215)
         assert sizes == [2] * 5
         assert (await registered(world, peer))[0] == {"float32", "bf16"}
         peer.node.registrar.set_pools(list(peer.node.registrar.pools)[:1])
         await trio.sleep(70)
         assert (await registered(world, peer))[0] == {"float32"}
+
+
+async def test_a_change_of_memory_travels_with_a_short_registrations_renewal(autojump_clock, monkeypatch):
+    async with open_world(replace(PLAN, private=True)) as world:
+        peer = await started(world, CPU, 300)
+        ledger = peer.node.party.ledger
+        sent = []
+
+        async def submit(*instructions, send=ledger.submit):
+            sent.append([instruction.memory_mb for instruction in instructions])
+            return await send(*instructions)
+
+        monkeypatch.setattr(ledger, "submit", submit)
+        monkeypatch.setattr(JudgingCapacity, "memory_mb", lambda *_: 1_234)
+        await trio.sleep(31)
+        assert sent == [[1_234, 1_234]]
+        assert [place.memory_mb for place in (await ledger.roll(FLOAT32)).places] == [1_234]
+
+
+@pytest.mark.parametrize("is_private", [False, True])
+@pytest.mark.parametrize(("version", "stays"), [(PROTOCOL_VERSION + 1, False), (PROTOCOL_VERSION - 1, True)])
+async def test_a_node_is_no_juror_while_its_bootstrap_node_speaks_a_newer_protocol(
+    autojump_clock, is_private, version, stays
+):
+    async def respond(peer, payload):
+        if bootstrap_version != PROTOCOL_VERSION:
+            raise VersionMismatch(PROTOCOL_VERSION, bootstrap_version)
+        return seal(founder.key, world.cluster.genesis_hash, PeersAnswer(records=(), silent_ms=()))
+
+    bootstrap_version = PROTOCOL_VERSION
+    async with open_world(replace(PLAN, private=is_private)) as world:
+        founder = world.ports(world.new_peer("founder"))
+        async with founder.transport.run():
+            founder.transport.serve(PEERS, respond)
+            world.bootstrap = tuple(founder.transport.addresses())
+            peer = await started(world, MACHINE, 300)
+            assert (await registered(world, peer))[0] == {"float32"}
+            bootstrap_version = version
+            with capture_logs() as logs:
+                await trio.sleep(1_300)
+            assert bool((await registered(world, peer))[0]) == stays
+            warnings = [entry["event"] for entry in logs if entry["log_level"] == "warning"]
+            assert warnings.count("peer speaks another protocol version") == 1 + is_private  # and the real founder
+            bootstrap_version = PROTOCOL_VERSION
+            await trio.sleep(100)
+            assert (await registered(world, peer))[0] == {"float32"}
 
 
 async def test_small_memory_fluctuations_cause_no_new_registrations(autojump_clock, monkeypatch):

@@ -1,7 +1,6 @@
 """What a buyer is told about a script's start, with real services in virtual time."""
 
 import os
-from dataclasses import replace
 
 import pytest
 import trio
@@ -13,16 +12,13 @@ from cyxnode.extensions.scripts.buyer.logs import LogReader
 from cyxnode.extensions.scripts.buyer.script_command import script_command
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
-from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.buyer.log.commands import read_command
 from cyxnode.scheduler.wire.supervision import plain_nursery
-from cyxnode.scheduler.worker.bidding.offers import OfferSource
-from support.market.group_world import WEAK_MACHINE, until
-from support.market.node_world import MACHINE, sample_request
+from support.market.group_world import until
+from support.market.node_world import sample_request
 from support.market.script_world import DETAILS, open_script_group, sleeping_script
 
 pytestmark = pytest.mark.slow
-NEEDS_UPDATE = "the provider pc0 runs cyxnode 0.6.0 and needs an update to 0.7.0 or later to run scripts"
 
 
 async def test_no_job_behind_a_script_takes_its_time_limit_for_the_wait(autojump_clock, tmp_path):
@@ -49,38 +45,6 @@ async def test_a_job_behind_a_training_still_gets_an_estimate(autojump_clock, tm
             estimate = await JobSession(service, nursery, tmp_path).estimate(sleeping_script(1))
             assert "starts in about" in str(estimate)
             assert 300 < await service.providers.earliest_start_s(sample_request()) < 900
-
-
-@pytest.fixture
-def old_release(monkeypatch):
-    """Let MACHINE announce release 0.6.0."""
-    capability = OfferSource.capability
-
-    def with_release(self, *arguments, **options):
-        offer = capability(self, *arguments, **options)
-        return structs.replace(offer, version="0.6.0") if offer.rate_micro_per_s == MACHINE.rate else offer
-
-    monkeypatch.setattr(OfferSource, "capability", with_release)
-
-
-@pytest.mark.parametrize("situation", ["alone", "named", "only fit", "offline"])
-async def test_a_script_for_a_node_of_release_0_6_names_the_update(autojump_clock, tmp_path, old_release, situation):
-    others = [WEAK_MACHINE] if situation in ("named", "only fit") else []
-    async with open_script_group(replace(MACHINE, gpu=situation == "only fit"), *others) as (group, old_peer, *_):
-        terms = {
-            "named": {"sellers": Sellers(only=frozenset({old_peer.node_id}))},
-            "only fit": {"device": "cuda"},
-        }
-        request = sleeping_script(1).with_terms(waits_for_provider=True, **terms.get(situation, {}))
-        async with group.command() as (service, _), plain_nursery() as nursery:
-            assert NEEDS_UPDATE in str(await JobSession(service, nursery, tmp_path).estimate(request))
-            service.providers.remember()
-        if situation == "offline":
-            await group.shut_down(old_peer)
-            await trio.sleep(300)
-        async with group.command() as (service, _):
-            with pytest.raises(LocalError, match=NEEDS_UPDATE):
-                await service.priced(await service.wait_for_provider(request, None))
 
 
 async def test_a_node_full_of_results_names_the_commands_that_free_it(autojump_clock):
