@@ -62,3 +62,5 @@ HEADER_CHUNKS = 5  # the chunks that hold a dataset's header; see TENSOR_HEADER_
 RESULT_MIN_BYTES_PER_S = 100_000  # a worker's uplink carries its result to the buyer and three jurors at once
 READS_MAX = 2  # attempts to read a blob; a chunk that is damaged on disk is fetched again in between
 assert RANGE_CHUNKS * FRAME_MAX_BYTES <= SLOW_AFTER_S * DATA_MIN_BYTES_PER_S, "no range would come in time"
+ATTACHED_BLOBS_MAX = 16  # blobs that travel with an order
+ATTACHED_MAX_BYTES = 32 * 1024  # their total size, which even a stalling uplink sends within a request's timeout

@@ -25,6 +25,7 @@ COUNTERBID_SAVING_MIN = 0.01  # the share of the leader's cost that a counterbid
 COUNTERBID_POLL_S = 0.1
 BID_BURST_S = 0.25  # a bid that follows a node's previous one within this time is part of a burst
 BID_BATCH_S = 0.05  # how long such a bid waits to share a gossip message, whose overhead is larger than a bid
+AWARD_ANSWERED_S = 0.3  # a winner that is taken has usually declined its award within this time
 REOPENING_DELAY_S = 0.15  # time allowed for hearing the award that has made a leader withdraw
 REOPENED_S = COUNTERBID_POLL_S + COUNTERBID_ARRIVES_S  # how long the buyer waits after it has reopened the bidding
 REOPENINGS_MAX = 3  # per auction, or a key that bids a little more each time could delay it for minutes

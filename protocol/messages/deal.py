@@ -12,7 +12,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from ..early_stopping import Plateau
 from ..limits.compute import EVALUATIONS_MAX, LEARNING_RATE_NANO_MAX, METRICS_MAX, SAVED_MAX
-from ..limits.data import RANGE_CHUNKS, STORED_MAX_BYTES
+from ..limits.data import ATTACHED_BLOBS_MAX, ATTACHED_MAX_BYTES, RANGE_CHUNKS, STORED_MAX_BYTES
 from ..limits.deal import CLAIM_MAX_BYTES, LOSSES_MAX, MOMENTS_MAX, PROOF_MAX, UNPAID_MAX, WORK_REPORT_MAX_BYTES
 from ..limits.shared import SPEC_MAX_BYTES
 from ..limits.trade import UNITS_MAX
@@ -38,6 +38,10 @@ class OrderAnswer(Message, frozen=True):
     """The encoded order, whose SHA-256 is public."""
 
     order: Annotated[bytes, Meta(max_length=SPEC_MAX_BYTES)]
+    blobs: Annotated[
+        tuple[Annotated[bytes, Meta(max_length=ATTACHED_MAX_BYTES)], ...], Meta(max_length=ATTACHED_BLOBS_MAX)
+    ] = ()
+    """The order's smallest blobs, for a winner. Downloading each would take three round trips."""
 
 
 class Started(JobMessage, frozen=True):

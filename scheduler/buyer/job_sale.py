@@ -345,6 +345,7 @@ class JobSeller:
         with self.job.unless_stopped():
             backlogs_ms = await self.purchases.chain.ask(providers.backlogs_ms) if self._can_queue else {}
         self.promised_delay = None
+        attached_blobs = await self.purchases.records.data.smallest_blobs(request.blobs)
         number = await self.sales.next_number()
         encoded = encode_order(request.order)
         job = job_id(party.me, number)
@@ -374,6 +375,7 @@ class JobSeller:
             selling.prepare(sale, job, request, providers, recorder)
         sale.judge_only_nodes = providers.judge_only_nodes()
         sale.on_download = self._show_download
+        sale.attached_blobs = attached_blobs
         until_ms = recorder.clock.unix_ms() + round(1_000 * limits.ORDER_KEPT_S)
         for cid in request.blobs:
             self.purchases.records.data.grant(cid, sale.admitted, job=job, until_ms=until_ms)

@@ -20,7 +20,7 @@ import trio
 from msgspec.structs import replace as replace_struct
 
 from ...protocol.envelope import codec
-from ...protocol.envelope.cid import chunks_in
+from ...protocol.envelope.cid import chunks_in, cid_of
 from ...protocol.errors import LocalError, PeerUnreachable, Refusal, RemoteError, TransientError
 from ...protocol.hub import HubFile
 from ...protocol.job_kinds import traits
@@ -91,6 +91,23 @@ class DataService:
     def keep(self, cid: str, until_ms: int) -> None:
         """Keep a blob at least until `until_ms`. Hub files are kept by reservations in `weights` instead."""
         self.blobs.keep(cid, until_ms)
+
+    async def store_attached(self, blobs: Sequence[bytes], cids: Collection[str]) -> None:
+        """Store those of the blobs that came with an order which it names by these CIDs."""
+        for blob in blobs:
+            if (cid := cid_of(blob)) in cids and self.blobs.size(cid) is None:
+                await self.blobs.put(blob, until_ms=self._retention_deadline_ms())
+
+    async def smallest_blobs(self, cids: Collection[str]) -> tuple[bytes, ...]:
+        """Return as many of these stored blobs as can travel with their order."""
+        blobs = list[bytes]()
+        room = limits.ATTACHED_MAX_BYTES
+        sizes = ((size, cid) for cid in cids if (size := self.blobs.size(cid)) is not None)
+        for size, cid in sorted(sizes)[: limits.ATTACHED_BLOBS_MAX]:
+            if size <= room and (blob := await self.blobs.read(cid)) is not None:
+                blobs.append(blob)
+                room -= size
+        return tuple(blobs)
 
     def start(self) -> None:
         self.wire.transport.serve_stream(DATA, self.serve)
@@ -309,21 +326,29 @@ class DataService:
         return self.wire.clock.unix_ms() + round(1000 * limits.FETCHED_KEPT_S)
 
 
-async def ask_order(wire: Wire, job: JobId, spec_hash: bytes, sources: Sequence[NodeId], award: bytes = b"") -> bytes:
-    """Return the encoded order from the first source whose copy matches `spec_hash`.
+async def ask_awarded_order(wire: Wire, job: JobId, spec_hash: bytes, buyer: NodeId, award: bytes) -> OrderAnswer:
+    """Present an award to its buyer, and return the order that matches `spec_hash`."""
+    return await _ask_for_order(wire, buyer, ORDER, OrderRequest(job=job, award=award), spec_hash)
 
-    A source serves a peer that presents an award, or that is a party or juror of the contract. If all sources fail, the
-    last error is raised.
+
+async def _ask_for_order(
+    wire: Wire, source: NodeId, protocol: str, request: OrderRequest, spec_hash: bytes
+) -> OrderAnswer:
+    answer = (await wire.ask(source, protocol, request, OrderAnswer)).message
+    if order_hash(answer.order) != spec_hash:
+        raise RemoteError("the order that was sent does not belong to this job", peer=source)
+    return answer
+
+
+async def ask_order(wire: Wire, job: JobId, spec_hash: bytes, sources: Sequence[NodeId]) -> bytes:
+    """Return a contract's encoded order from the first source whose copy matches `spec_hash`.
+
+    A source serves the parties and the jurors of the contract. If all sources fail, the last error is raised.
     """
     failure: Exception = Refusal("no peer is known to have the order")
-    protocol = ORDER if award else JUDGED_ORDER
-    request = OrderRequest(job=job, award=award)
     for source in sources:
         try:
-            answer = await wire.ask(source, protocol, request, OrderAnswer)
-            if order_hash(answer.message.order) == spec_hash:
-                return answer.message.order
-            failure = RemoteError("the order that was sent does not belong to this job", peer=source)
+            return (await _ask_for_order(wire, source, JUDGED_ORDER, OrderRequest(job=job, award=b""), spec_hash)).order
         except (RemoteError, TransientError) as error:
             failure = error
     raise failure

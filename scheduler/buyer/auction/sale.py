@@ -111,7 +111,7 @@ class Sales:
             raise Refusal("the award was not issued by this buyer, or is for another worker or job", peer=node)
         sale.admit(node)
         log.info("order sent to worker", job=base58(job), peer=base58(node))
-        return OrderAnswer(order=sale.order)
+        return OrderAnswer(sale.order, sale.attached_blobs)
 
     async def _serve_credentials(self, request: Signed[CredentialsRequest]) -> ScriptCredentials:
         sale = self.sales.get(JobId(request.message.job))
@@ -145,6 +145,7 @@ class Sale:
     on_download: Callable[[QueueEntry], None] = lambda entry: None  # Called with the hub download that is furthest.
     judge_only_nodes: frozenset[NodeId] = frozenset()  # They never respond, so the bidding does not wait for them.
     known_sellers: frozenset[NodeId] = frozenset()  # The nodes to wait for in a pool that has no registry.
+    attached_blobs: tuple[bytes, ...] = ()  # see `OrderAnswer.blobs`
     credentials: ScriptCredentials | None = field(default=None, repr=False)  # What a script's winners also get.
     on_pause_rules: Callable[[str], None] = lambda pauses: None  # Called with the occasions on which a winner pauses.
     is_cancelled: Callable[[], bool] = lambda: False  # It is asked before each decision.

@@ -17,7 +17,7 @@ from ....protocol.order import AnyOrder, ClaimedOrder, decode_order
 from ....protocol.ports.compute import Order
 from ...contract.instalments import pool_of_order
 from ...data.hub import stored_access_key
-from ...data.service import DataService, ask_order, gather_order
+from ...data.service import DataService, ask_awarded_order, gather_order
 from ...data.source import FetchCause, NotFetched, buyer_source
 from ...wire.party import Party
 from ..bidding.quoting import Unfit
@@ -43,7 +43,8 @@ async def fetch_order(party: Party, data: DataService, job: AwardedJob, check_or
     context_token = buyer_source.set((award.requester, min_bytes_per_s))
     with trio.move_on_after(math.inf if job.is_queued else timeout_s):
         try:
-            encoded = await ask_order(party.wire, award.job, announce.spec_hash, sources, award.raw)
+            answer = await ask_awarded_order(party.wire, award.job, announce.spec_hash, award.requester, award.raw)
+            encoded = answer.order
             order = decode_order(encoded)
             if order.kind != announce.kind:
                 raise RemoteError(f"the order is not of kind {announce.kind}, which was announced")
@@ -66,6 +67,8 @@ async def fetch_order(party: Party, data: DataService, job: AwardedJob, check_or
             if check_order is not None:
                 await check_order(order)
             job.set_order(encoded)
+            if answer.blobs:
+                await data.of_buyer(award.requester).store_attached(answer.blobs, order.blobs)
             return await gather_order(
                 data.of_buyer(award.requester),
                 award.job,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass, field
 from random import Random
@@ -46,6 +45,7 @@ class Counterbidder:
 
     def __post_init__(self) -> None:
         self.bidder.on_own_bid = lambda bid: self.auctions.on_bid(self.bidder.party.me, bid, self.bidder.now_ms())
+        self.leaser.on_award_taken = self._withdraw_if_full
 
     def on_announce(self, signed: Signed[Announce]) -> None:
         """Follow an auction in a pool that is not known to be small. Chats and members' jobs take no counterbids."""
@@ -66,7 +66,8 @@ class Counterbidder:
             case Bid() as bid:
                 self.auctions.on_bid(signed.sender, bid, now_ms)
             case NoBid() as decline:
-                self.auctions.on_decline(signed.sender, JobId(decline.job), now_ms)
+                if self.auctions.on_decline(signed.sender, JobId(decline.job), now_ms):
+                    self._withdraw_if_full()
             case Award() as award:
                 self.auctions.on_award(signed.sender, JobId(award.job), NodeId(award.worker), now_ms)
 
@@ -84,7 +85,7 @@ class Counterbidder:
                     self._review(job, auction)
                 if not self._free_slots():
                     self._full_at_ms = self.bidder.now_ms()
-                    await self._withdraw_bids()
+                    self._withdraw_if_full()
                     continue
                 if (chosen_job := await self._choose()) is not None:
                     await self._counterbid(chosen_job)
@@ -123,19 +124,24 @@ class Counterbidder:
         if own_cost is not None and was_free and self.bidder.may_bid_first(job):
             self.distrust.on_missed_auction(auction, own_cost, self.bidder.now_ms())
 
-    async def _withdraw_bids(self) -> None:
-        """Tell the buyers in large pools that this node is taken, or each would find out by an award of its own."""
+    def _withdraw_if_full(self) -> None:
+        """Tell the buyers in large pools that this node is taken, or each would find out by an award of its own.
+
+        That includes a buyer who has just chosen another node, since in a burst that one is often taken too.
+        """
+        if not self.auctions.by_job or self._free_slots():
+            return
         party = self.bidder.party
-        declines = defaultdict[bytes, list[bytes]](list)
+        decided_before_ms = self.bidder.now_ms() - 1_000 * limits.AWARD_ANSWERED_S
         for job, auction in self.auctions.by_job.items():
             pool = auction.announce.message.pool
             is_large = self.bidder.chain.known_pool_size(pool) > limits.FIRST_ASKED
-            is_open = auction.winner is None and job not in self.leaser.active_leases
-            if is_large and is_open and party.me in auction.bids:
+            is_open = auction.winner is None or (auction.winner != party.me and auction.heard_at_ms > decided_before_ms)
+            if is_large and is_open and party.me in auction.bids and job not in self.leaser.active_leases:
                 auction.remove_bid(party.me)
-                declines[pool].append(party.wire.seal(self.bidder.decline_award(job, TAKEN)))
-        for pool, records in declines.items():
-            await party.wire.post(trade_topic(pool), *records)
+                decline = self.bidder.decline_award(job, TAKEN)
+                # Those of one call share a gossip message.
+                party.nursery.start_soon(supervised, job, party.wire.publish, trade_topic(pool), decline)
 
     async def _choose(self) -> JobId | None:
         """Return the job to counterbid on now, if there is one."""

@@ -38,6 +38,7 @@ class SlotLeaser:
     hosted_kinds: tuple[JobKind, ...] = ()  # The kinds that extensions run, each in a pool of its own.
     tolerated_slowdown: int = 1  # How many times slower than a pool's jurors a slot may be, and still work in it.
     sharing_obstacle: Callable[[bytes], Decline | None] = lambda pool: None  # see `SlotSharing.obstacle`
+    on_award_taken: Callable[[], None] = lambda: None
     leases: Leases = field(default_factory=Leases)
     _throughputs: dict[tuple[SlotKind, bytes], Throughput] = field(default_factory=dict)
     _measurements: dict[tuple[bytes, Precision], int] = field(default_factory=dict)
@@ -154,6 +155,7 @@ class SlotLeaser:
                 )
                 lease.memory_mb = announce.memory_mb if precision_of(announce.pool) else 0
                 lease.stake = largest_deposit(terms, self.config)
+                self.on_award_taken()
         return award.job in self.active_leases
 
     def take_for_prompt(self, job: JobId, kind: JobKind, pool: bytes) -> bool:

@@ -110,13 +110,16 @@ class OpenAuctions:
         if (auction := self._responded_to(JobId(bid.job), now_ms)) and len(auction.bids) < limits.BIDS_HEARD_MAX:
             auction.bids.setdefault(node, bid)
 
-    def on_decline(self, node: NodeId, job: JobId, now_ms: int) -> None:
-        """Record a NoBid. One from the winner opens the bidding again."""
-        if (auction := self._responded_to(job, now_ms)) is not None:
-            auction.remove_bid(node)
-            if auction.winner == node:
-                auction.winner = None
-                auction.heard_at_ms = now_ms
+    def on_decline(self, node: NodeId, job: JobId, now_ms: int) -> bool:
+        """Record a NoBid, and return whether it is the winner's, which opens the bidding again."""
+        if (auction := self._responded_to(job, now_ms)) is None:
+            return False
+        auction.remove_bid(node)
+        if auction.winner != node:
+            return False
+        auction.winner = None
+        auction.heard_at_ms = now_ms
+        return True
 
     def on_award(self, buyer: NodeId, job: JobId, worker: NodeId, now_ms: int) -> None:
         if (auction := self.by_job.get(job)) is not None and auction.announce.sender == buyer:

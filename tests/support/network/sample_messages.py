@@ -79,7 +79,7 @@ MESSAGES: tuple[Message, ...] = (
         signature=run(30, 64), bids=(b"bid",),
     ),
     deal.OrderRequest(job=JOB, award=b"award"),
-    deal.OrderAnswer(order=b"order"),
+    deal.OrderAnswer(order=b"order", blobs=(b"blob",)),
     deal.Started(job=JOB, transaction="5" * 88),
     deal.Update(job=JOB, reason="two claims failed", opinions=(b"opinion",)),
     deal.Claimed(job=JOB, claim=APPROVED, history=CID),

@@ -171,6 +171,26 @@ async def test_a_node_that_is_taken_withdraws_its_other_bids_and_bids_again_when
         assert len(seller.engaged) == 1
 
 
+async def test_a_winner_withdraws_its_other_bids_without_waiting_for_its_next_poll(autojump_clock, monkeypatch):
+    monkeypatch.setattr("cyxnode.protocol.limits.trade.COUNTERBID_POLL_S", 60)
+    async with world() as market:
+        seller = await market.seller()
+        seller.data.delay_s = 10
+        for index in range(FIRST_ASKED):
+            market.chain.fund(bytes([100 + index]) * 32, stake=10**8, pools=(POOL,))
+        first_sale, _ = sale(await market.buyer(), announce())
+        second_sale, events = sale(await market.buyer(), announce())
+        await trio.sleep(5)
+        for count, job_sale in enumerate((first_sale, second_sale), 1):
+            market.nursery.start_soon(job_sale.run)
+            while seller.bidder.bid_log.counts["bid"] < count:  # noqa: ASYNC110
+                await trio.sleep(0.01)
+            await trio.sleep(0.1)
+        await trio.sleep(3)
+        assert list(seller.leaser.active_leases) == [first_sale.job]
+        assert "awarded" not in [event.stage for _, event in events if isinstance(event, Reached)]
+
+
 async def test_ever_lower_false_bids_delay_an_award_only_briefly(autojump_clock):
     async with world() as market:
         sellers = await large_pool(market)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -10,10 +11,12 @@ import trio
 
 from cyxnode.executor.inprocess.simulated import simulated_order
 from cyxnode.protocol.contract.instructions import Notice
+from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.envelope.envelope import open_any
 from cyxnode.protocol.errors import DeviceFailed, OrderAtFault, Refusal
 from cyxnode.protocol.hub import HubFile, HubTensor
 from cyxnode.protocol.limits import trade as limits
+from cyxnode.protocol.limits.data import ATTACHED_MAX_BYTES
 from cyxnode.protocol.messages.deal import Cancel
 from cyxnode.protocol.messages.trade import Bid, NoBid
 from cyxnode.scheduler.data import service as data_service
@@ -250,6 +253,31 @@ async def test_a_free_gpu_goes_to_a_waiting_juror_first_but_not_for_ever(autojum
         await machine.submit(await machine.buyer("ada"))
         await trio.sleep(10)
         assert not machine.turns
+        assert await machine.finish() == 1
+
+
+@pytest.mark.parametrize(("size", "is_downloaded"), [(ATTACHED_MAX_BYTES, False), (ATTACHED_MAX_BYTES + 1, True)])
+async def test_only_small_data_travels_with_its_order(autojump_clock, monkeypatch, size, is_downloaded):
+    send_frame = data_service.send_frame
+    chunks = []
+
+    async def record_chunk(stream, frame, within_s):
+        chunks.append(frame)
+        await send_frame(stream, frame, within_s)
+
+    monkeypatch.setattr(data_service, "send_frame", record_chunk)
+    async with shared_machine() as machine:
+        await machine.submit(await machine.buyer("ada"), request_with_data(bytes(size)))
+        assert await machine.finish() == 1
+        assert (bytes(size) in chunks) == is_downloaded
+
+
+async def test_an_attached_blob_that_the_order_does_not_name_is_not_stored(autojump_clock, monkeypatch):
+    monkeypatch.setattr(data_service.DataService, "smallest_blobs", AsyncMock(return_value=(b"other data",)))
+    async with shared_machine() as machine:
+        job = await machine.submit(await machine.buyer("ada"))
+        blobs = machine.node.records.data_for(machine.node.records.of(job)).blobs
+        assert blobs.size(cid_of(b"other data")) is None
         assert await machine.finish() == 1
 
 
