@@ -162,7 +162,7 @@ class SubmitOptions(AccountOptions):
         """The terms that say how long the job waits. A program, which reads --json without a terminal, fails soon."""
         return {
             "waits_for_provider": not self.as_json or sys.stderr.isatty(),
-            "is_script": not (sys.stderr.isatty() or self.terms.get("wait")),
+            "is_unattended": not (sys.stderr.isatty() or self.terms.get("wait")),
             "start_by_ms": self.start_by_ms,
         }
 

@@ -108,7 +108,7 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
             return Estimate(reason=with_fix(cause, fix), fix=fix)
         if all(offer.judge_only for offer in service.presence.alive().values()):
             return NoProviderEstimate()
-        if (error := service.misplacement(request)) is not None:
+        if (error := service.providers.misplacement(request)) is not None:
             return Estimate(reason=with_fix(error.message, error.fix), fix=error.fix)
         fix = "compare the job's device, region and memory with `cyxnode market nodes`"
         return Estimate(reason=with_fix("no known node meets the job's requirements", fix), fix=fix)

@@ -45,6 +45,6 @@ async def wait_for_network(account: Account, terms: JobTerms, clock: Clock, repo
         policy = joined_policy(profile.home, profile.rpc)
         draft = current_draft()
         async with nullcontext() if draft is None else draft.unless_cancelled():
-            await wait_while(find_blocker, terms, clock, report, policy)
+            await wait_while(find_blocker, terms, clock, report, lambda: chain_blocker(policy))
     await check_network(account)
     return start_by_ms

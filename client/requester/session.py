@@ -136,7 +136,10 @@ class JobSession:
                 if not exchange.is_fresh(execution_class):  # The next round of peer exchange may be seconds away.
                     await exchange.survey(execution_class)
         quote = await service.with_jury(Quote.of(request))
-        if not service.offers(quote.request) and (absence := await service.offline_fit(quote.request)) is not None:
+        if (
+            not service.offers(quote.request)
+            and (absence := await service.providers.offline_fit(quote.request)) is not None
+        ):
             return Estimate(reason=absence.message, fix=absence.fix)
         return await self.estimate_on_known_nodes(quote)
 
@@ -160,7 +163,7 @@ class JobSession:
         request = await self.service.resolved(request)
         request = (await self.service.with_jury(Quote.of(request))).request
         refusal = self.service.shortfall(request)
-        return None if refusal is None or await self.service.offline_fit(request) else refusal
+        return None if refusal is None or await self.service.providers.offline_fit(request) else refusal
 
     async def submit(self, job: JobRequest | Quote, results: Path | None = None, *, detach: bool = False) -> str:
         """Submit a job, and return its id just before it is announced.

@@ -14,6 +14,7 @@ from .jury import JuryChoice, JuryFinder
 from .log.blocker import BlockerCause
 from .log.job_log import JobLog
 from .named_nodes import find_named_nodes
+from .network_kinds import NetworkKind
 from .plan import read_plan, write_plan
 from .purchase.unpaid import AcceptedWork, accept_unpaid, ask_unpaid, payment_blocker
 
@@ -24,6 +25,7 @@ class Decisions:
 
     chain: ContractWatcher
     juries: JuryFinder
+    network: NetworkKind
 
     async def accept(self, job_log: JobLog) -> AcceptedWork:
         """Sign for the instalments that wait for jurors or were refused."""
@@ -64,7 +66,7 @@ class Decisions:
         quote = plan.quote
         if same_workers:
             sellers = plan.request.terms.sellers
-            last = sellers.last | sellers.failed if self.chain.party.policy.shuns_peers else sellers.last
+            last = sellers.last.union(filter(self.network.suspects, sellers.failed))
             quote = quote.with_terms(sellers=replace(sellers, failed=frozenset(), last=last))
         if no_jury:
             quote = quote.with_terms(no_jury=True, min_jurors=0).with_jury(JuryChoice.decided(0))

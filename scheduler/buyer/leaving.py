@@ -16,8 +16,8 @@ from ...protocol.errors import CauseCode, with_fix
 from ...protocol.job_kinds import traits
 from ...protocol.messages.queue import QueueEnding
 from ...protocol.messages.trade import Reason
-from ...protocol.network_policy import NetworkPolicy
 from ...protocol.problems import Problem
+from ...protocol.units import NodeId
 from ..contract.decline_text import PASSED_OVER, decline_text
 from ..contract.events import Declined, Reached, clipped
 from ..contract.ignore_list import IgnoreList
@@ -25,6 +25,7 @@ from ..contract.stage_facts import StageFacts
 from .auction.effects import Unsold
 from .job import CannotResume, Job
 from .job_ending import UNVERIFIABLE_FIX, JobEnding
+from .network_kinds import NetworkKind
 from .plan import JobPlan
 from .purchase.checkpoints import PaidWork
 from .purchase.purchase import Purchase
@@ -100,16 +101,16 @@ def _rank_last(plan: JobPlan, leaving: Leaving) -> JobPlan:
 class _Consequences:
     standing: Callable[[JobPlan, Leaving], JobPlan]
     """Returns the plan with the worker's standing in this job's later auctions."""
-    is_shunned: Callable[[NetworkPolicy], bool] = lambda policy: False
+    is_shunned: Callable[[NetworkKind, NodeId], bool] = lambda network, worker: False
     """Whether a worker that has delivered nothing is ignored for a while. A cheap one would win our other jobs too."""
 
 
 _CONSEQUENCES = {
-    Why.FAILED_CLAIM: _Consequences(_exclude_home, is_shunned=lambda policy: policy.shuns_peers),
-    Why.UNVERIFIABLE: _Consequences(_exclude_home, is_shunned=lambda policy: policy.shuns_peers),
+    Why.FAILED_CLAIM: _Consequences(_exclude_home, is_shunned=lambda network, worker: network.suspects(worker)),
+    Why.UNVERIFIABLE: _Consequences(_exclude_home, is_shunned=lambda network, worker: network.suspects(worker)),
     Why.DECLINED: _Consequences(_rank_last),  # It is also excluded from a job that has no paid work.
     Why.WAITING: _Consequences(_rank_last),
-    Why.ABANDONED: _Consequences(_rank_last, is_shunned=lambda policy: True),
+    Why.ABANDONED: _Consequences(_rank_last, is_shunned=lambda network, worker: True),
 }
 
 
@@ -172,7 +173,7 @@ class Failover:
             job.recorder.emit(Declined(contract.worker, PASSED_OVER, clipped(leaving.cause), _decline_code(leaving)))
             if not job.has_paid_work:
                 plan = plan.with_sellers(but=plan.request.terms.sellers.but | {contract.worker})
-        elif job.stop is None and consequences.is_shunned(self.successors.policy):
+        elif job.stop is None and consequences.is_shunned(self.successors.network, contract.worker):
             self.ignored.ignore(contract.worker, job.recorder.clock.monotonic_ms())
         job.save(
             quote=plan.quote,

@@ -27,11 +27,15 @@ from ...protocol.messages.trade import Announce
 from ...protocol.network_policy import NetworkPolicy
 from ...protocol.order import SlotOrder
 from ...protocol.units import JobKind, NodeId
+from ..peers.service import PresenceService
+from ..wire.party import Party
 from .auction.bidding import Bidding, OpenBidding, QueueBidding
 from .auction.bids import WinnerRule, earliest_end, lowest_cost, lowest_cost_unless_it_waits
 from .auction.reopening import Reopenings
 from .auction.sellers import Sellers
 from .log.blocker import Blocker, chain_blocker
+from .member_providers import MemberProviders
+from .providers import Providers
 from .request import JobRequest
 from .terms import JobTerms
 
@@ -43,6 +47,9 @@ class OpenMarket:
     policy: NetworkPolicy = NetworkPolicy()  # noqa: RUF009
 
     # pricing
+
+    def providers(self, party: Party, presence: PresenceService) -> Providers:
+        return Providers(party, presence)
 
     def adapted(self, request: JobRequest) -> JobRequest:
         """Return a request with the terms that this network sets. Raises LocalError if it cannot run the job's kind."""
@@ -67,6 +74,10 @@ class OpenMarket:
         return bool(terms.wait_s)
 
     def waits_for_faucet(self, terms: JobTerms) -> bool:
+        return False
+
+    def waits_for_worker(self, worker: NodeId) -> bool:
+        """Return whether a silent or late worker keeps its job unless another can start now and nothing is lost."""
         return False
 
     def chain_blocker(self) -> Blocker:
@@ -96,19 +107,25 @@ class OpenMarket:
         """Return an auction's sellers and the nodes that it ignores, given the nodes that have failed other jobs."""
         return sellers, nodes - sellers.last
 
-    def suspects(self, workers: frozenset[NodeId]) -> frozenset[NodeId]:
-        """Return those workers of failed claims that may have cheated, and are therefore avoided in later auctions."""
-        return workers
+    def suspects(self, worker: NodeId) -> bool:
+        """Return whether the worker of a failed claim may have cheated, and is therefore avoided in later auctions."""
+        return True
 
 
 class MemberMarket(OpenMarket):
     """A network with a member list and real money."""
+
+    def providers(self, party: Party, presence: PresenceService) -> Providers:
+        return MemberProviders(party, presence)
 
     def adapted(self, request: JobRequest) -> JobRequest:
         return request.with_terms(allows_slow_worker=False)
 
     def is_patient(self, terms: JobTerms) -> bool:
         return bool(terms.wait_s) or terms.waits_for_provider
+
+    def waits_for_worker(self, worker: NodeId) -> bool:
+        return self.policy.members.admits(worker)
 
     def queues(self, kind: JobKind) -> bool:
         return traits(kind).is_queued
@@ -143,7 +160,7 @@ class Group(MemberMarket):
         return request.allowing_dead_steps()
 
     def waits_for_faucet(self, terms: JobTerms) -> bool:
-        return self.is_patient(terms) and not terms.is_script
+        return self.is_patient(terms) and not terms.is_unattended
 
     def _default_winner_rule(self) -> WinnerRule:
         return earliest_end
@@ -151,8 +168,8 @@ class Group(MemberMarket):
     def after_failures(self, sellers: Sellers, nodes: frozenset[NodeId]) -> tuple[Sellers, frozenset[NodeId]]:
         return replace(sellers, last=sellers.last | nodes, proven_first=False), frozenset()
 
-    def suspects(self, workers: frozenset[NodeId]) -> frozenset[NodeId]:
-        return frozenset()
+    def suspects(self, worker: NodeId) -> bool:
+        return False
 
 
 def _has_plausible_rate(offer: Capability) -> bool:

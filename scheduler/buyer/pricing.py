@@ -21,13 +21,13 @@ from ...protocol.errors import CauseCode, LocalError
 from ...protocol.job_kinds import traits
 from ...protocol.limits.job import (
     CPU_PRICED_MAX_S,
-    GROUP_RATE_SPREAD,
     PRICE_MARGIN_DIVISOR,
     PRICE_POLL_S,
     PRICE_POLLS,
     PRICE_SPREAD,
 )
 from ...protocol.limits.trade import (
+    FIRST_ASKED,
     REFERENCE_GPU_MFLOP_PER_S,
     REFERENCE_GPU_MICRO_PER_S,
     REFERENCE_MFLOP_PER_S,
@@ -42,25 +42,21 @@ from ..wire.party import Party
 from .auction.declines import QUEUEING_REASONS, TEMPORARY_REASONS
 from .auction.effects import Unsold
 from .auction.sellers import Sellers
-from .capacity import NoNodeFits, gpu_precision, misplacement, shortfall
+from .capacity import NoNodeFits, gpu_precision, shortfall
 from .jury import JuryChoice, JuryFinder
 from .log.blocker import Blocker, BlockerCause
 from .log.job_log import number_of, read_job_log
 from .named_nodes import absence_error, find_named_nodes
+from .network_kinds import NetworkKind
 from .node_names import resolve_names
 from .providers import Providers
 from .quote import Quote
 from .request import JobRequest
 from .spending import check_max_cost, within_limits
 from .terms import JobTerms
-from .waiting import is_patient, wait_while, with_deadline
+from .waiting import wait_while, with_deadline
 
 log = structlog.get_logger()
-
-
-def _has_plausible_rate(offer: Capability) -> bool:
-    reference_rate = REFERENCE_GPU_MICRO_PER_S if offer.device == "cuda" else REFERENCE_MICRO_PER_S
-    return offer.rate_micro_per_s <= GROUP_RATE_SPREAD * reference_rate
 
 
 @dataclass(slots=True)
@@ -71,6 +67,7 @@ class Pricing:
     presence: PresenceService
     juries: JuryFinder
     providers: Providers
+    network: NetworkKind
 
     def prices(self, request: JobRequest) -> list[int]:
         """Return the price of each suitable live node, in micro-CYX."""
@@ -85,11 +82,9 @@ class Pricing:
         if quote.has_decided_jury:
             return quote.with_jury(await self.juries.keep(quote.request, self.offers(quote.request)))
         request = self._without_optional_jury(quote).request
-        workers = self.offers(request)
-        if self.party.policy.knows_members:  # A paused worker leaves the registry, and a juror must not pass for it.
-            price_limit = quote.price_limit or self.quoted(request).price_limit
-            sellers = self.providers.online(request).items()
-            workers = {node: offer for node, offer in sellers if request.price_at(offer) <= price_limit} or workers
+        price_limit = quote.price_limit or self.quoted(request).price_limit
+        # A paused worker leaves the registry, and a juror must not pass for it.
+        workers = self.providers.likely_workers(request, price_limit) or self.offers(request)
         return quote.with_jury(await self.juries.find(quote.request, workers))
 
     def _without_optional_jury(self, quote: Quote) -> Quote:
@@ -130,9 +125,7 @@ class Pricing:
                 if offer.device == "cuda" or request.times_ms(offer)[0] <= 1_000 * CPU_PRICED_MAX_S
             ]
         prices = [request.price_at(offer) for offer in priced_offers]
-        highest = max(price for price in prices if price <= PRICE_SPREAD * median_low(prices))
-        if isinstance(request.order, SlotOrder) and not self.party.policy.ranks_by_price:
-            highest = max(map(request.price_at, filter(_has_plausible_rate, priced_offers)), default=highest)
+        highest = self.network.highest_price(request, priced_offers)
         limit = quote.price_limit or MicroCyx(highest + highest // PRICE_MARGIN_DIVISOR)
         # the escrow has to cover the fees of the slowest worker's instalments, but only of one that could win
         bidders = [offer for offer in offers if request.price_at(offer) <= limit] or priced_offers
@@ -183,15 +176,6 @@ class Pricing:
             refusal.min_jury = request.terms.min_jury
         return refusal
 
-    def misplacement(self, request: JobRequest) -> LocalError | None:
-        """Return the error for a job whose device or region no member has. In a market, an unknown node may have it."""
-        terms = request.terms
-        if not isinstance(request.order, SlotOrder) or not self.party.policy.knows_members or terms.sellers.only:
-            return None
-        alive = self.presence.alive(FLOAT32).items()
-        offers = [offer for node, offer in alive if terms.sellers.admit(node) and not offer.judge_only]
-        return misplacement(terms.device, terms.region, offers)
-
     async def gpu_precision(self, terms: JobTerms) -> Precision:
         """Ask who is online, and return the default precision of a GPU-sized job with these terms."""
         terms = replace(terms, sellers=await self.resolve(terms.sellers))
@@ -218,7 +202,7 @@ class Pricing:
         quote = self._like_previous_job(Quote.of(job))
         quote = replace(quote, request=quote.request.with_patience())
         wire = self.party.wire
-        if not is_patient(quote.request.terms, wire.policy):
+        if not self.network.is_patient(quote.request.terms):
             return await self._priced_now(replace(quote, request=await self.resolved(quote.request)))
         quote = replace(quote, request=replace(quote.request, terms=with_deadline(quote.request.terms, wire.clock)))
         priced_quotes = list[Quote]()
@@ -229,7 +213,7 @@ class Pricing:
                 priced_quotes.append(await self._priced_now(resolved_quote))
             return blocker
 
-        await wait_while(find_blocker, quote.request.terms, wire.clock, log.warning, wire.policy)
+        await wait_while(find_blocker, quote.request.terms, wire.clock, log.warning, self.network.chain_blocker)
         return priced_quotes[0]
 
     async def _priced_now(self, job: Quote) -> Quote:
@@ -245,8 +229,7 @@ class Pricing:
         if self.offers(quote.request).keys() != self.offers(base_quote.request).keys():
             quote = await self._survey_and_quote(Quote.of(job).with_jury(quote.jury))
         self.check_max_cost(quote.request)
-        if self.party.policy.is_group or not quote.request.terms.min_jury:
-            quote = replace(quote, request=quote.request.allowing_dead_steps())
+        quote = replace(quote, request=self.network.with_final_jury(quote.request))
         absent_nodes = request.terms.sellers.only.difference(self.presence.alive())
         return within_limits(replace(quote, absent_nodes=absent_nodes))
 
@@ -256,7 +239,7 @@ class Pricing:
         `report` is told why the job waits. Raises LocalError at the deadline, and if the job fits no member.
         """
         wire = self.party.wire
-        if not is_patient(request.terms, wire.policy):
+        if not self.network.is_patient(request.terms):
             return request
         request = replace(request, terms=with_deadline(request.terms, wire.clock))
         quote = self._like_previous_job(Quote.of(request))
@@ -266,7 +249,9 @@ class Pricing:
             quote = replace(quote, request=await self.resolved(quote.request))
             return await self.missing_provider(quote, has_waited)
 
-        await wait_while(find_blocker, quote.request.terms, wire.clock, report or log.warning, wire.policy)
+        await wait_while(
+            find_blocker, quote.request.terms, wire.clock, report or log.warning, self.network.chain_blocker
+        )
         return request.with_terms(sellers=quote.request.terms.sellers)
 
     async def missing_provider(self, quote: Quote, has_waited: bool) -> Blocker | None:
@@ -287,16 +272,6 @@ class Pricing:
             jury = (await self.with_jury(quote)).jury
             return Blocker.of(BlockerCause.NO_PROVIDER, jury.cause) if jury is not None and jury.refusal() else None
         return None
-
-    async def offline_fit(self, request: JobRequest) -> LocalError | None:
-        """Return the error for a job that fits no live node, but may fit a member that is switched off."""
-        if not (self.party.policy.knows_members and self.presence.alive()):
-            return None
-        absence = await self.providers.absence(request)
-        if absence is None or not absence.has_offline_fit:
-            return None
-        fix = "ask its owner to start it, and give a wait such as 12h"
-        return LocalError(absence.text, field="wait", fix=fix).caused_by(CauseCode.NO_PROVIDER)
 
     def _like_previous_job(self, quote: Quote) -> Quote:
         """Give a job of a multi-node run the jury and the named nodes of the job before it."""
@@ -321,20 +296,12 @@ class Pricing:
 
     async def resolved(self, request: JobRequest) -> JobRequest:
         """Return a request with the keys of its named nodes. Raises LocalError if this network cannot run its kind."""
-        if traits(request.kind).runs_buyers_code:
-            self._check_runs_scripts()
-        return request.with_terms(
-            sellers=await self.resolve(request.terms.sellers), allows_slow_worker=not self.party.policy.limits_speed
-        )
-
-    def _check_runs_scripts(self) -> None:
-        if not self.party.policy.runs_scripts:
-            fix = "use a group with a closed member list, or a job that is captured and verified"
-            raise LocalError("anybody can join this network, so no node of it runs scripts", field="network", fix=fix)
-        if min_jury := self.juries.network_min:
+        request = self.network.adapted(request)
+        if traits(request.kind).runs_buyers_code and (min_jury := self.juries.network_min):
             message = f"its minimum jury is {min_jury}, and no juror can verify a script"
             fix = "its founder allows work without a jury with `cyxnode network run --min-jurors 0`"
             raise LocalError(message, field="network", fix=fix)
+        return request.with_terms(sellers=await self.resolve(request.terms.sellers))
 
     async def find_named(self, request: JobRequest) -> LocalError | None:
         """Look for the nodes to which a job is limited, and return an error if none of them is online."""
@@ -353,6 +320,8 @@ class Pricing:
         is_program = isinstance(request.order, SlotOrder)
         if quote.price_limit and (quote.going_price or not is_program):
             return quote
+        if quote.price_limit and not request.terms.max_cost and len(self.prices(request)) >= FIRST_ASKED:
+            return self.quoted(quote)  # A budget needs only the going price, and the auction finds the other nodes.
         exchange = self.presence.exchange
         execution_class = FLOAT32 if is_program else b""
         for attempt in range(PRICE_POLLS + 1):
@@ -367,7 +336,7 @@ class Pricing:
             if quote.price_limit and (too_large is None or await self._has_unseen_nodes(request)):
                 return replace(quote, going_price=quote.price_limit if is_large(request.pool) else MicroCyx(0))
             if too_large is not None and attempt:  # Fail only on a later attempt, since a node may just have started.
-                raise await self.offline_fit(request) or too_large
+                raise await self.providers.offline_fit(request) or too_large
         if mismatch := exchange.release_mismatch():
             cause, fix = mismatch
             raise LocalError(cause, field="release", fix=fix)
@@ -375,12 +344,12 @@ class Pricing:
             fix = "start one with `cyxnode up`, give a wait such as 1h, or give a budget to announce the job anyway"
             message = "no provider is online, so the price cannot be estimated"
             raise LocalError(message, field="budget", fix=fix).caused_by(CauseCode.NO_PROVIDER)
-        if (absence := await self.offline_fit(request)) is not None:
+        if (absence := await self.providers.offline_fit(request)) is not None:
             raise absence
         if request.terms.sellers.only:
             fix = "compare the job's device, region and memory with `cyxnode market nodes`, or name another node"
             raise LocalError("no named node that is online meets the job's requirements", field="node", fix=fix)
-        if (error := self.misplacement(request)) is not None:
+        if (error := self.providers.misplacement(request)) is not None:
             raise error
         if traits(request.kind).runs_buyers_code:
             fix = "compare --vram, --gpus, --memory-mb and --region with `cyxnode market nodes`"

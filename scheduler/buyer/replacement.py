@@ -19,13 +19,13 @@ from ...protocol.contract.money import instalment_slots
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.limits import deal as limits
 from ...protocol.limits.job import CLAIMS_AWAITED_MAX, MOVE_DOWNLOAD_BYTES_PER_S, MOVE_GAIN_MS, RESALE_INTERVAL_S
-from ...protocol.network_policy import NetworkPolicy
 from ...protocol.order import ProgramOrder
 from ...protocol.units import NodeId
 from ..contract.watcher import ContractWatcher
 from .job import Job
 from .jury import JuryFinder
 from .named_nodes import find_named_nodes
+from .network_kinds import NetworkKind
 from .providers import Providers
 from .purchase.purchase import Purchase
 from .queues import can_start_now, remaining_slots
@@ -39,17 +39,14 @@ class Successors:
     providers: Providers
     juries: JuryFinder
     chain: ContractWatcher
+    network: NetworkKind
     _reserved: dict[int, NodeId] = field(default_factory=dict)
     """The free node to which each job is about to move, by job number. One free slot must not attract a whole sweep."""
-
-    @property
-    def policy(self) -> NetworkPolicy:
-        return self.chain.party.policy
 
     async def exists(self, request: JobRequest, worker: NodeId) -> bool:
         """Return whether another live node could run the request, with enough nodes left to verify it."""
         presence = self.providers.presence
-        if not self.policy.members.admits(worker):  # A removed worker never returns, so waiting gains nothing.
+        if not self.chain.party.wire.members.admits(worker):  # A removed worker never returns.
             return True
         await presence.exchange.survey(FLOAT32 if isinstance(request.order, ProgramOrder) else b"")
         await find_named_nodes(presence, request.terms.sellers.only - {worker})
@@ -65,7 +62,7 @@ class Successors:
         if not await self.exists(job.request, contract.worker):
             return False
         quote = job.quote
-        request = quote.request.with_terms(sellers=quote.request.terms.sellers.among(self.policy.members))
+        request = quote.request.with_terms(sellers=quote.request.terms.sellers.among(self.chain.party.wire.members))
         price_limit = quote.limits.budget if contract.paid_units else quote.price_limit
         ends_in_ms = wait_ms + remaining_slots(contract) * self.chain.party.ledger.slot_ms
         moving_ms = MOVE_GAIN_MS + 1_000 * request.data_bytes // MOVE_DOWNLOAD_BYTES_PER_S
@@ -175,7 +172,6 @@ class Replacement:
     async def _should_replace(self, overdue: Overdue) -> bool:
         purchase = self.purchase
         contract = purchase.contract
-        policy = self.successors.policy
         if contract.paid_units == contract.terms.units:
             return True
         if purchase.is_cancelled:
@@ -184,7 +180,7 @@ class Replacement:
             is_due = await self.successors.exists(self.job.request, contract.worker)
         else:
             is_due = await self._jurors_had_time()
-        if not (is_due and policy.waits_for_peers and policy.members.admits(contract.worker)):
+        if not (is_due and self.successors.network.waits_for_worker(contract.worker)):
             return is_due
         return not self._computed_work_waits and await self.successors.reserve(self.job, contract, math.inf)
 
@@ -214,7 +210,7 @@ class Replacement:
 
     def _explain_patience(self, overdue: Overdue) -> None:
         explanation = "no other worker could take the job, so it waits for this one"
-        if self.successors.policy.waits_for_peers and self._computed_work_waits:
+        if self.successors.network.waits_for_worker(self.purchase.contract.worker) and self._computed_work_waits:
             explanation = "it has computed work that is not paid yet, so the job waits for it"
         if overdue.is_silent or self.purchase.status.payment_blocker is None:
             self.job.recorder.stage("waiting for worker", f"{overdue.cause}; {explanation}")

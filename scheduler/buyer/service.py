@@ -38,7 +38,6 @@ from .jury import JuryFinder
 from .log.job_log import JobLog
 from .network_kinds import network_kind
 from .pricing import Pricing
-from .providers import Providers
 from .purchase.checkpoints import PaidWork, Save, fetch_paid_work
 from .purchase.link import ask_to_stop
 from .purchase.purchases import Purchases
@@ -122,7 +121,7 @@ class BuyerService(Pricing):
 
     @property
     def decisions(self) -> Decisions:
-        return Decisions(self.purchases.chain, self.juries)
+        return Decisions(self.purchases.chain, self.juries, self.network)
 
     async def cancel(self) -> None:
         """Cancel all running jobs. Work that is already done is still claimed and paid."""
@@ -223,9 +222,11 @@ async def open_requester(
         nursery.start_soon(supervised, NO_JOB, bookkeeper.run)
         funds = Funds(party.ledger, bookkeeper, party.programs, ports.faucet)
         juries = JuryFinder(party, presence, min_jury)
-        providers = Providers(party, presence)
-        successors = Successors(providers, juries, chain)
-        buyer = BuyerService(party, presence, juries, providers, purchases, sales, observe, funds, successors, runs)
+        providers = network.providers(party, presence)
+        successors = Successors(providers, juries, chain, network)
+        buyer = BuyerService(
+            party, presence, juries, providers, network, purchases, sales, observe, funds, successors, runs
+        )
         nursery.start_soon(supervised, NO_JOB, buyer.deliver_stops)
         yield buyer
         nursery.cancel_scope.cancel()

@@ -11,24 +11,19 @@ import trio
 from ...common.text import duration_text
 from ...protocol.errors import CyxError, RpcRefused, TransientError
 from ...protocol.limits.job import PROVIDER_POLL_S
-from ...protocol.network_policy import NetworkPolicy
 from ...protocol.ports.machine import Clock
 from ..wire.supervision import plain_nursery
 from .draft import current_draft
 from .job import Job, timeout_error
-from .log.blocker import Blocker, chain_blocker
+from .log.blocker import Blocker
 from .log.phases import JobPhase, Outcome
 from .log.stops import Stop
+from .network_kinds import NetworkKind
 from .purchase.purchases import Purchases
 from .request import Stage
 from .terms import JobTerms
 
 TIMED_OUT = "timed out"  # The stage of a job that is being cancelled because of `wait`.
-
-
-def is_patient(terms: JobTerms, policy: NetworkPolicy) -> bool:
-    """Return whether a job waits for a provider that is offline, or that is busy and cannot queue it."""
-    return bool(terms.wait_s) or (terms.waits_for_provider and policy.waits_for_peers)
 
 
 def is_outage(error: CyxError) -> bool:
@@ -52,7 +47,7 @@ async def wait_while(
     terms: JobTerms,
     clock: Clock,
     report: Callable[[str], None],
-    policy: NetworkPolicy,
+    chain_blocker: Callable[[], Blocker],
 ) -> None:
     """Wait before a job is placed, until `find_blocker`, which is told whether the job has waited yet, finds none.
 
@@ -66,7 +61,7 @@ async def wait_while(
         except CyxError as error:
             if not is_outage(error):
                 raise
-            blocker = chain_blocker(policy)
+            blocker = chain_blocker()
         if draft is not None:
             draft.show(blocker)
         if blocker is None:
@@ -82,11 +77,13 @@ async def wait_while(
 
 
 @asynccontextmanager
-async def enforce_deadline(terms: JobTerms, job: Job, purchases: Purchases) -> AsyncIterator[None]:
+async def enforce_deadline(
+    terms: JobTerms, job: Job, purchases: Purchases, network: NetworkKind
+) -> AsyncIterator[None]:
     """Stop a placed job if it misses its deadline while the context is open."""
 
     async def stop_if_overdue() -> None:
-        if (cause := await _wait_until_overdue(job, purchases, terms.start_by_ms)) and job.stop is None:
+        if (cause := await _wait_until_overdue(job, purchases, network, terms.start_by_ms)) and job.stop is None:
             message = _timeout_message(terms, cause)
             job.recorder.observe(Stage(TIMED_OUT, job.recorder.clock.unix_ms(), message))
             job.request_stop(Stop(Outcome.UNSOLD, message))
@@ -98,7 +95,7 @@ async def enforce_deadline(terms: JobTerms, job: Job, purchases: Purchases) -> A
         nursery.cancel_scope.cancel()
 
 
-async def _wait_until_overdue(job: Job, purchases: Purchases, deadline_ms: int) -> str:
+async def _wait_until_overdue(job: Job, purchases: Purchases, network: NetworkKind, deadline_ms: int) -> str:
     """Return what a job still waits for after its deadline, or an empty string once it has run."""
     clock = job.recorder.clock
     # Unlike a timer, the wall clock advances while the machine is suspended.
@@ -110,7 +107,7 @@ async def _wait_until_overdue(job: Job, purchases: Purchases, deadline_ms: int) 
         if purchase is None and job_log.phase in (JobPhase.DRAFT, JobPhase.QUEUED, JobPhase.AWARDED):
             hints = [decline.hint for decline in job_log.declines.values() if decline.hint]
             return "no provider has taken it" + (f", and one said: {hints[-1]}" if hints else "")
-        if purchase is not None and purchases.chain.party.policy.queues_jobs:
+        if purchase is not None and network.queues(job_log.kind):
             has_answered = await purchase.status.refresh()
             delay = purchase.status.delay
             is_open = not (await purchase.followed.refresh()).closed

@@ -69,7 +69,7 @@ async def test_a_person_waits_for_an_empty_faucet_and_a_script_does_not(autojump
         service.funds.faucet = refill_later
         refilled_at_s = trio.current_time() + 30
         with pytest.raises(LocalError, match="today's quota is used"):
-            await service.submit(request.with_terms(is_script=True))
+            await service.submit(request.with_terms(is_unattended=True))
         assert (await service.submit(request)).phase is JobPhase.SETTLED
         assert "for the network's faucet" in str(group.events)
 

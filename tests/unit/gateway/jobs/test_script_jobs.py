@@ -16,9 +16,9 @@ from cyxnode.gateway.description import DECLARATIONS
 from cyxnode.gateway.refusals import Refused
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.cid import cid_of
-from cyxnode.protocol.network_policy import NetworkPolicy
 from cyxnode.protocol.order import ScriptOrder
 from cyxnode.protocol.scripts import FileEntry, Manifest, ScriptExit, ScriptResult
+from cyxnode.scheduler.buyer.network_kinds import MemberMarket, OpenMarket
 from cyxnode.scheduler.buyer.terms import JobTerms
 from support.gateway.gateway_world import opened
 
@@ -55,7 +55,7 @@ def keys(gateway):
 @pytest.fixture
 async def job_id(gateway, monkeypatch):
     """An ended script job of the command line, whose result is on this machine but for one checkpoint."""
-    monkeypatch.setattr(NetworkPolicy, "runs_scripts", True)  # No node of this network will bid.
+    monkeypatch.setattr(OpenMarket, "adapted", MemberMarket.adapted)  # No node of this network will bid.
     session = gateway.context.session
     job_id = await session.submit(request_for_script())
     await session.cancel(job_id)

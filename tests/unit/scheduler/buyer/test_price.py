@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -11,10 +12,10 @@ from msgspec.structs import replace
 
 from cyxnode.protocol.contract.statements import FLOAT32
 from cyxnode.protocol.messages.presence import Capability
-from cyxnode.protocol.network_policy import NetworkPolicy
 from cyxnode.protocol.ports.members import PUBLIC
 from cyxnode.protocol.units import MicroCyx, NodeId
 from cyxnode.scheduler.buyer.jury import JuryFinder
+from cyxnode.scheduler.buyer.network_kinds import OpenMarket
 from cyxnode.scheduler.buyer.pricing import Pricing
 from cyxnode.scheduler.buyer.providers import Providers
 from cyxnode.simulation.workloads import GPU_WORKLOADS, workload_request
@@ -25,11 +26,11 @@ CPU = Capability(
     mflop_per_s=5_000, region="", version="", addresses=(), disk_mb=1_000, uplink_kb_per_s=2_500,
 )  # fmt: skip
 
-PARTY = SimpleNamespace(wire=SimpleNamespace(members=PUBLIC, policy=NetworkPolicy()), policy=NetworkPolicy())
+PARTY = SimpleNamespace(wire=SimpleNamespace(members=PUBLIC))
 
 
 def pricing_of(nodes) -> Pricing:
-    return Pricing(PARTY, nodes, JuryFinder(None, None), Providers(PARTY, nodes))
+    return Pricing(PARTY, nodes, JuryFinder(None, None), Providers(PARTY, nodes), OpenMarket())
 
 
 class Nodes:
@@ -67,6 +68,23 @@ def test_cpus_that_would_take_days_do_not_set_the_default_of_a_gpu_job(gpus: int
     pricing = pricing_of(nodes)
     quote = trio.run(pricing.priced, workload_request(GPU_WORKLOADS["resnet50"], 41_860))
     assert 760 * 10**6 < quote.cost_limit < 1_100 * 10**6
+
+
+@pytest.mark.parametrize(
+    ("node_count", "terms", "surveys"),
+    [
+        (16, {"budget": 10**6}, 0),
+        (15, {"budget": 10**6}, 1),
+        (16, {}, 1),
+        (16, {"budget": 10**6, "max_cost": 10**7}, 1),
+    ],
+)
+def test_only_a_job_with_a_budget_and_many_known_nodes_needs_no_fresh_survey(node_count, terms, surveys) -> None:
+    nodes = Nodes(*[20_000] * node_count)
+    nodes.is_fresh = lambda execution_class: False
+    nodes.survey = AsyncMock()
+    quote = trio.run(pricing_of(nodes).priced, sample_request(20).with_terms(**terms))
+    assert (nodes.survey.await_count, quote.going_price) == (surveys, 20_000)
 
 
 class NodesFoundBySurvey(Nodes):
