@@ -82,7 +82,7 @@ class Group:
         """Run a job, and return the seconds until it is settled and its weights are saved, and its receipt."""
         start_s = time.monotonic()
         outcome = self.run(host, "submit", "train", self._job)
-        if outcome["status"] != "settled" or not Path(outcome["weights"]).is_file():
+        if outcome["outcome"] != "completed" or not Path(outcome["weights"]).is_file():
             raise SystemExit(f"the job gave no weights: {outcome}")
         return round(time.monotonic() - start_s, 1), json.loads(Path(outcome["receipt"]).read_text())
 

@@ -71,7 +71,7 @@ async def submit(network: DemoNetwork, buyer: str, jobs: list[Job], count: int) 
     for _ in range(count):
         with (network.home / f"{buyer}.log").open("ab") as log:
             process = await trio.run_process(command, capture_stdout=True, stderr=log, check=False)
-        job = json.loads(process.stdout) if process.stdout.strip() else {"status": f"exit code {process.returncode}"}
+        job = json.loads(process.stdout) if process.stdout.strip() else {"outcome": f"exit code {process.returncode}"}
         jobs.append(job | job_overhead(job.get("timeline_ms", {})))
         report_progress(f"{buyer:10} {job['status']:10} overhead {jobs[-1].get('overhead_ms', '-')} ms")
 
@@ -98,7 +98,7 @@ async def audit(rpc: FaucetRpc, buyer: KeyPair, jobs: list[Job]) -> tuple[int, i
     paid_once = 0
     position = 0
     for job in jobs:
-        if job["status"] == "settled":
+        if job["outcome"] == "completed":
             contract = open_receipt(load_receipt(await trio.Path(job["receipt"]).read_bytes())).contract
             address = bytes(contract_address(PROGRAM, contract.job))
             extra_contracts = addresses.index(address) - position
@@ -152,7 +152,7 @@ async def measure(home: Path, options: argparse.Namespace) -> dict[str, Any]:
         "nodes": options.nodes,
         "jobs": options.jobs,
         "at_once": options.at_once,
-        "settled": sum(job["status"] == "settled" for job in concurrent_jobs),
+        "settled": sum(job["outcome"] == "completed" for job in concurrent_jobs),
         "paid_exactly_once": sum(paid_once for paid_once, _ in audits),
         "contracts_started": sum(started for _, started in audits),
         "http_429": after["rate_limited"],

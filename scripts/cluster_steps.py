@@ -148,7 +148,7 @@ class ClusterRun:
         before = await self._holdings()
         job = str(EXAMPLES / "tiny_lm.py")
         outcome = json.loads(await self._command("train", "submit", "train", job, "--name", BUYER, "--json"))
-        _require(outcome["status"] == "settled", f"the job ended as {outcome['status']}")
+        _require(outcome["outcome"] == "completed", f"the job ended as {outcome['outcome']}")
         await self._command(
             "verify",
             "receipt",

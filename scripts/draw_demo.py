@@ -87,7 +87,7 @@ def extract_run(output: str, outcome: dict[str, Any], receipt: dict[str, Any], a
         "timeline_ms": outcome["timeline_ms"],
         "budget_cyx": audit["limit_micro_cyx"] / 1e6,
         "price_cyx": receipt["price_micro_cyx"] / 1e6,
-        "accuracy": outcome["held_out"]["accuracy"],
+        "accuracy": outcome["validation_metrics"]["accuracy"],
         "worker": names[receipt["worker"]],
         "jurors": sorted(names[node] for node in receipt["verified_by"]),
         "bids_cyx": {names[bid["bidder"]]: bid["price_micro_cyx"] / 1e6 for bid in audit["ranking"]},

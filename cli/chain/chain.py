@@ -9,7 +9,6 @@ from pathlib import Path
 import click
 import trio
 
-from ...client.json_keys import with_standard_keys
 from ...client.profile import identity
 from ...common.files import make_home
 from ...common.options import unlisted
@@ -139,7 +138,7 @@ def chain_info(home: Path, rpc: str, program: str | None, as_json: bool) -> None
             registry = await reader.roll(pool_id("float32"))
             if not wallet.rpc.slot_ms_measured:
                 click.echo("the cluster reports no slot time yet, so slot_ms and waits are assumed", err=True)
-            fields = {
+            return {
                 "rpc": redact_url(rpc),
                 "slot": slot,
                 "slot_ms": reader.slot_ms,
@@ -147,7 +146,7 @@ def chain_info(home: Path, rpc: str, program: str | None, as_json: bool) -> None
                 "program": base58(reader.program),
                 "mint": base58(config.mint),
                 "treasury": base58(config.treasury),
-                "place_stake_cyx": format_cyx(config.place_stake),
+                "registration_stake_cyx": format_cyx(config.place_stake),
                 "deposit_divisor": config.deposit_divisor,
                 "verdict_slots": config.former_verdict_slots,
                 "waits": describe_waits(config.waits, reader.slot_ms),
@@ -155,10 +154,9 @@ def chain_info(home: Path, rpc: str, program: str | None, as_json: bool) -> None
                     registration.until >= slot and registration.memory_mb > 0 for registration in registry.places
                 ),
             }
-            return with_standard_keys(fields)
 
     info = trio.run(read)
-    # `verdict_slots` is obsolete. It remains in the JSON output for existing scripts.
+    # `verdict_slots` is stored on every chain, and no longer has an effect.
     lines = [f"{name:20} {value}" for name, value in info.items() if name != "verdict_slots"]
     click.echo(json.dumps(info) if as_json else "\n".join(lines))
 

@@ -53,7 +53,7 @@ def earnings_lines(earnings: Earnings) -> list[str]:
     sources = ", ".join(f"{name} {format_cyx(amount)}" for name, amount in parts.items())
     rows = [
         ("earned", f"{format_cyx(totals.earned_micro_cyx)} CYX ({sources}), {today} CYX today"),
-        ("lost", f"{format_cyx(totals.slashed_micro_cyx)} CYX of the stake" if totals.slashed_micro_cyx else ""),
+        ("lost", f"{format_cyx(totals.lost_micro_cyx)} CYX of the stake" if totals.lost_micro_cyx else ""),
         (
             "fees paid",
             f"{format_sol(totals.fee_lamports)} SOL; buyers refunded {format_sol(totals.refund_lamports)} SOL",

@@ -9,7 +9,6 @@ import click
 import trio
 
 from ...client.config import load_config
-from ...client.json_keys import with_standard_keys
 from ...client.profile import Profile
 from ...common.options import option
 from ...protocol.contract.instructions import Deposit, Instruction, Stake, Withdraw
@@ -105,9 +104,7 @@ def _send(
             if new_purse
             else ""
         )
-        print_transaction(
-            as_json, f"done: {text}{balance_line}", with_standard_keys({**summary, "purse": purse_json(new_purse)})
-        )
+        print_transaction(as_json, f"done: {text}{balance_line}", {**summary, "escrow": purse_json(new_purse)})
 
     trio.run(transact)
 

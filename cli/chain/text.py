@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
-from ...client.json_keys import with_standard_keys
 from ...common.text import plain, utc_text
 from ...protocol.contract.accounts import Contract, Purse, Wallet
 from ...protocol.units import base58, format_cyx, format_sol
@@ -43,11 +42,11 @@ def balance_json(
 
     `contracts` holds its open contracts as a buyer, and `jobs` the total costs of the jobs in its journal.
     """
-    fields = {
+    return {
         "address": base58(address),
         "micro_cyx": wallet.micro_cyx,
         "lamports": wallet.lamports,
-        "purse": purse_json(purse),
+        "escrow": purse_json(purse),
         "locked_micro_cyx": locked_in(contracts),
         "open_contracts": [
             {
@@ -59,7 +58,6 @@ def balance_json(
         ],
         "jobs": None if jobs is None else {name: value for name, value in asdict(jobs).items() if name != "contracts"},
     }
-    return with_standard_keys(fields)
 
 
 def balance_lines(
@@ -94,7 +92,7 @@ def balance_lines(
 def entry_json(entry: HistoryEntry, jobs: Mapping[bytes, Money]) -> dict[str, Any]:
     """Return a transaction as JSON. `jobs` maps each contract id in the journal to the costs of its whole job."""
     job_cost = next((jobs[movement.finished] for movement in entry.moved if movement.finished in jobs), None)
-    fields = {
+    return {
         "signature": entry.signature,
         "slot": entry.slot,
         "unix_s": entry.unix_s,
@@ -103,10 +101,10 @@ def entry_json(entry: HistoryEntry, jobs: Mapping[bytes, Money]) -> dict[str, An
         "lamports": entry.lamports,
         "fee_lamports": entry.fee,
         "error": entry.error,
-        **{f"{name}_micro_cyx": _sum_movements(entry, name) for name in ("purse", "stake", "locked", "cost", "earned")},
+        "escrow_micro_cyx": _sum_movements(entry, "purse"),
+        **{f"{name}_micro_cyx": _sum_movements(entry, name) for name in ("stake", "locked", "cost", "earned")},
         "job": None if job_cost is None else asdict(job_cost),
     }
-    return with_standard_keys(fields)
 
 
 def entry_lines(entry: HistoryEntry, jobs: Mapping[bytes, Money]) -> list[str]:

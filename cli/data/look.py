@@ -7,7 +7,6 @@ from typing import Any
 
 import msgspec
 
-from ...client.json_keys import with_standard_keys
 from ...common.text import aligned, plain
 from ...executor.data.tensors import Array, as_numeric
 from ...prepare.datasets import store
@@ -41,7 +40,7 @@ def dataset_entries(home: Path) -> list[dict[str, Any]]:
 def dataset_json(name: str, dataset: Dataset) -> dict[str, Any]:
     """Return a dataset's metadata and column statistics as JSON."""
     manifest = dataset.manifest
-    fields = {
+    return {
         "name": name,
         "source": manifest.source,
         "examples": manifest.rows,
@@ -49,14 +48,14 @@ def dataset_json(name: str, dataset: Dataset) -> dict[str, Any]:
         "splits": manifest.splits,
         "columns": [_column_json(column) for column in manifest.columns],
         "notes": manifest.notes,
-        "picture_size": manifest.picture_size,
+        "image_size": manifest.picture_size,
     }
-    return with_standard_keys(fields)
 
 
 def _column_json(column: Column) -> dict[str, Any]:
     fields: dict[str, Any] = msgspec.to_builtins(column)
-    return fields | {"statistics": with_standard_keys(fields["statistics"])}
+    names = {"least": "min", "most": "max", "deviation": "std"}  # The dataset's hash covers the stored names.
+    return fields | {"statistics": {names.get(name, name): value for name, value in fields["statistics"].items()}}
 
 
 def summary(dataset: Dataset) -> str:

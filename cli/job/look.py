@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ...client.json_keys import with_standard_keys
 from ...client.limits import JOBS_LISTED_MAX
 from ...common.extensions import part_for_kind
 from ...protocol.errors import LocalError
@@ -88,7 +87,7 @@ def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None,
     ]
     if as_json:
         for summary in summaries:
-            fields = with_standard_keys(asdict(summary))
+            fields = asdict(summary)
             if summary.number in details:
                 fields |= details[summary.number].fields
             click.echo(json.dumps({**fields, "cancel_pending": summary.job_state == JobState.CANCELLING}))
@@ -135,7 +134,7 @@ def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, p
         paths = {label: files.get(label, "") for label in RESULT_FILES}
         if kind_commands is not None:
             run_fields |= kind_commands.status_fields(logged_result(job_log, files)) | details[job_log.number].fields
-        click.echo(json.dumps({**with_standard_keys(asdict(summary)), **paths, **run_fields}))
+        click.echo(json.dumps({**asdict(summary), **paths, **run_fields}))
     else:
         lines = status_lines(summary, files, current_display())
         if traits(summary.kind).has_weights:

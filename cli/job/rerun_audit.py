@@ -137,7 +137,7 @@ def _inputs(runs: list[PaidRun], options: SubmitOptions) -> Blobs:
 
 
 def _show_without_verdict(original: PaidRun, result: Result, *, as_json: bool) -> int:
-    reason = f"the rerun is {result.status}: {result.reason}"
+    reason = f"the rerun is {result.view.label}: {result.reason}"
     if as_json:
         click.echo(json.dumps({"job_id": original.name, "rerun_id": result.job, "verdict": None, "reason": reason}))
     else:

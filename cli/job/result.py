@@ -107,14 +107,13 @@ def _stored_result(job_index: JobIndex, job_log: JobLog, profile: Profile, *, ru
     folder = job_index.results_folder(job_log)
     changes: dict[str, Any] = {"activity": None}
     if job_log.archived is not None and not job_log.is_deleted:
-        from ...client.legacy.jobs import old_job
         from ...client.legacy.unfinished_jobs import recover_files
 
-        changes |= {"status": old_job(job_log).state, "reason": job_log.cause}
+        changes["reason"] = job_log.cause
         if job_log.phase is JobPhase.SETTLED and len(job_index.results(job_log)) < 2:
             changes["reason"] = recover_files(job_log, profile.identity()[0], profile.home, folder) or job_log.cause
     elif not job_log.ended and len(job_index.results(job_log)) > 1:  # The files are newer than our copy of the log.
-        changes |= {"status": "settled", "reason": "", "job_state": JobState.ENDED, "outcome": Outcome.COMPLETED}
+        changes |= {"reason": "", "job_state": JobState.ENDED, "outcome": Outcome.COMPLETED}
     elif running and not job_log.ended:
         advice = f"its `submit` is still running and will write it: see cyxnode job explain {job_log.name}"
         changes["reason"] = job_log.decision or advice
@@ -135,7 +134,6 @@ def print_result(job_result: Result, *, as_json: bool, more_json: Mapping[str, o
     from ...client.requester.job_index import RESULT_FILES, RESULTS
     from ...client.requester.results import money_json
     from ...client.requester.saved_checkpoints import checkpoints_json
-    from ...client.requester.status_words import status_text
     from ...client.requester.summary import cost_rows
     from ...client.requester.worker_figures import saved_worker_figures
     from ...scheduler.contract.start_comparison import comparison_json
@@ -143,7 +141,6 @@ def print_result(job_result: Result, *, as_json: bool, more_json: Mapping[str, o
     if job_result.errors:
         raise job_result.errors[0]
     name = job_result.job
-    state = job_result.status
     reason = job_result.reason
     files = job_result.files
     money = job_result.money
@@ -157,9 +154,9 @@ def print_result(job_result: Result, *, as_json: bool, more_json: Mapping[str, o
         figures = money_json(money) | saved_worker_figures(files) | checkpoints_json(files, name)
         figures |= comparison_json(job_result.start_comparison)
         figures |= {"verification": asdict(job_result.verification), **(more_json or {})}
-        click.echo(json.dumps({"job_id": name, **ending, "status": state, "reason": reason, **paths, **figures}))
+        click.echo(json.dumps({"job_id": name, **ending, "reason": reason, **paths, **figures}))
     else:
-        lines = [f"job id        {name}", f"status        {status_text(job_result.view, plain(reason))}"]
+        lines = [f"job id        {name}", f"status        {job_result.view.with_reason(plain(reason))}"]
         lines += [f"{label:13} {files[label]}" for label in file_labels if label in files]
         lines += [f"{label:13} {value}" for label, value in checkpoints_json(files, name).items()]
         lines += [f"{label:13} {text}" for label, text in cost_rows(money, current_display())]

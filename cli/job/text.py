@@ -10,14 +10,12 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from ...client.json_keys import with_standard_keys
 from ...client.limits import ID_SHOWN
 from ...client.network.display import MARKET, Display
 from ...client.record.states import JobState
 from ...client.requester.explanation import Explanation
 from ...client.requester.job_index import RESULTS
 from ...client.requester.progress import comparison_lines
-from ...client.requester.status_words import status_text
 from ...client.requester.summary import JobPart, JobSummary, PhaseSpan
 from ...common.text import aligned, elapsed_text, plain, unmarked, utc_text
 from ...protocol.evidence.frozen.protocol1 import AuditedAward
@@ -100,7 +98,7 @@ def list_lines(
             is_said_by_wait = summary.waiting and activity.state in (JobState.WAITING_FOR_JUROR, JobState.STOPPED)
             detail = remark if is_said_by_wait else "; ".join(filter(None, dict.fromkeys([activity.detail, remark])))
             next_command = activity.next_command
-            if summary.left and summary.job_state == JobState.CANCELLING:
+            if summary.detached and summary.job_state == JobState.CANCELLING:
                 next_command = f"cyxnode job result {summary.job_id[:ID_SHOWN]}"
             command = "" if summary.waiting else f"({next_command})"
             lines.append(" " * (ID_SHOWN + 2) + f"{detail}  {command}".strip())
@@ -128,7 +126,7 @@ def status_lines(summary: JobSummary, files: dict[str, str], display: Display = 
         money.append(("max cost", f"{format_cyx(summary.max_cost_micro_cyx)} CYX"))
     lines = [
         f"job id        {summary.job_id}",
-        f"status        {status_text(summary.view, reason)}",
+        f"status        {summary.view.with_reason(reason)}",
         f"result        {summary.result or files.get('answers', '-')}",
         f"receipt       {files.get('receipt', '-')}",
         f"completed in  {duration}",
@@ -208,7 +206,6 @@ def explanation_json(name: str, explanation: Explanation) -> dict[str, Any]:
         "job_id": name,
         "job_state": explanation.view.state,
         "outcome": explanation.view.outcome,
-        "status": explanation.state,
         "activity": asdict(explanation.view.activity),
         "since_ms": explanation.since_ms,
         "why": explanation.why,
@@ -328,16 +325,14 @@ def audit_json(award: AuditedAward) -> dict[str, Any]:
         "limit_micro_cyx": award.announce.price_limit,
         "fault": award.fault,
         "ranking": [
-            with_standard_keys(
-                {
-                    "bidder": base58(bid.sender),
-                    "price_micro_cyx": bid.message.price,
-                    "work_ms": bid.message.work_ms,
-                    "done_micro_cyx": bid.message.done,
-                    "failed_micro_cyx": bid.message.failed,
-                    "counts_as_micro_cyx": award.rules.cost(award.announce, bid.message),
-                }
-            )
+            {
+                "bidder": base58(bid.sender),
+                "price_micro_cyx": bid.message.price,
+                "work_ms": bid.message.work_ms,
+                "done_micro_cyx": bid.message.done,
+                "failed_micro_cyx": bid.message.failed,
+                "effective_cost_micro_cyx": award.rules.cost(award.announce, bid.message),
+            }
             for bid in award.ranking
         ],
     }

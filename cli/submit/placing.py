@@ -127,7 +127,7 @@ def show_run(
 def conclude(result: Result, view: JobView, *, as_json: bool, file: Path | None = None, **extra_fields: Any) -> int:
     """Print a job's result and return the exit code. `extra_fields` is added to the JSON output."""
     from ...client.requester.results import summary
-    from ...scheduler.buyer.log.phases import FINAL, JobPhase, Outcome
+    from ...scheduler.buyer.log.phases import Outcome
     from .render import last_lines, show_waterfall
 
     if file is not None and "outputs" in result.files:
@@ -151,7 +151,7 @@ def conclude(result: Result, view: JobView, *, as_json: bool, file: Path | None 
         click.echo("\n".join(last_lines(result, view.progress.display, validation_step)))
     if result.errors:  # the job is paid, so its summary comes first
         raise result.errors[0]
-    if JobPhase(result.status) not in FINAL:  # detached
+    if result.outcome is None:  # detached
         return 0
     return exit_code(result, has_result=result.is_there)
 

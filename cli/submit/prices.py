@@ -6,7 +6,6 @@ import json
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from ...client.json_keys import with_standard_keys
 from ...protocol.errors import LocalError
 from ...protocol.units import MicroCyx, format_cyx, parse_cyx
 
@@ -54,4 +53,4 @@ def show_estimate(console: Console, estimate: Estimate, terms: JobTerms, *, limi
 
 def estimate_json(estimate: Estimate) -> str:
     min_cost = estimate.cost_low_micro_cyx or None
-    return json.dumps(with_standard_keys({**asdict(estimate), "least_max_cost_micro_cyx": min_cost}))
+    return json.dumps({**asdict(estimate), "required_max_cost_micro_cyx": min_cost})

@@ -13,13 +13,11 @@ from ...client.network.display import MARKET, Display
 from ...client.requester.progress import TICK_S, JobProgress, Line, comparison_lines, loss_lines, metrics_text
 from ...client.requester.result import Result
 from ...client.requester.saved_checkpoints import checkpoints_json
-from ...client.requester.status_words import status_text
 from ...client.requester.summary import cost_rows
 from ...client.runs.events import Estimated, Note, RunEvent
 from ...common.screen import Show, elapsed_s, print_notes, terminal_bar
 from ...common.text import elapsed_text, plain, unmarked
 from ...scheduler.buyer.log.blocker import RUNNING, BlockerCause, stage_of_cause
-from ...scheduler.buyer.log.phases import FINAL, JobPhase
 from ...scheduler.buyer.request import JobUpdate, Stage
 from ..extension import adapter_hints
 from ..options.display import current_display
@@ -178,10 +176,10 @@ def last_lines(result: Result, display: Display = MARKET, validation_step: int |
     jurors = receipt.get("verified_by", [])
     lines = [
         f"job id        {result.job}",
-        f"status        {status_text(result.view, plain(result.reason))}",
+        f"status        {result.view.with_reason(plain(result.reason))}",
     ]
     money = [f"{name:13} {text}" for name, text in cost_rows(result.money, display)]
-    if JobPhase(result.status) not in FINAL:
+    if result.outcome is None:
         return [
             lines[0],
             f"status        {result.view}",

@@ -6,11 +6,9 @@ import json
 
 import click
 
-from ...client.json_keys import with_standard_keys
 from ...client.requester.progress import comparison_lines
 from ...client.requester.result import Result
 from ...client.requester.results import check_free_space, money_json, save_combined
-from ...client.requester.status_words import status_text
 from ...client.requester.summary import cost_rows
 from ...client.training.chart import VALIDATION_PREFIX
 from ...client.training.following import end_metrics, follow, tracking
@@ -73,22 +71,16 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
         if name.startswith(VALIDATION_PREFIX)
     }
     if options.as_json:
-        outcome = {"job_id": result.job, "status": result.status, "reason": result.reason, "weights": weights}
+        outcome = {"job_id": result.job, "reason": result.reason, "weights": weights}
         outcome |= {"job_state": result.job_state, "outcome": result.outcome or result.job_state, "fix": result.fix}
         parts = {"jobs": [job.job for job in jobs], "receipts": receipts, **result.files}
-        metrics = {"held_out": validation, "training_metrics": end_metrics(metric_rows)}
-        click.echo(
-            json.dumps(
-                with_standard_keys(
-                    {**outcome, **parts, **money_json(result.money), **metrics}
-                    | comparison_json(result.start_comparison)
-                )
-            )
-        )
+        metrics = {"validation_metrics": validation, "training_metrics": end_metrics(metric_rows)}
+        fields = {**outcome, **parts, **money_json(result.money), **metrics}
+        click.echo(json.dumps(fields | comparison_json(result.start_comparison)))
         return _conclude(training, result, metric_rows)
     rows = [
         ("jobs", f"{len(jobs)}; the last one is {result.job}"),
-        ("status", status_text(result.view, plain(result.reason))),
+        ("status", result.view.with_reason(plain(result.reason))),
         ("result", weights),
         ("adapter", result.files.get("adapter", "")),
         ("validation", "  ".join(f"{plain(name)} {metric_text(value)}" for name, value in validation.items())),

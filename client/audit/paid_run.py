@@ -93,7 +93,7 @@ def read_paid_run(job_index: JobIndex, job_log: JobLog) -> PaidRun:
         raise LocalError("has not ended, or its result is not fetched yet", field="job_id", fix=fetch)
     result = read_result(job_log, job_index.results(job_log), exact=False)
     if result.weights is None or result.receipt is None:
-        message = f"is {result.status}, and this machine lacks its weights or its receipt"
+        message = f"is {result.view.label}, and this machine lacks its weights or its receipt"
         raise LocalError(message, field="job_id", fix=fetch)
     receipt = dict(result.receipt)
     verify_receipt(receipt)

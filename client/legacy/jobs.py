@@ -34,7 +34,7 @@ def explain(job_log: JobLog) -> Explanation:
     reason = job_log.cause or "a quorum of its committee accepted the result, and the worker was paid"
     notes = (f"release {FIRST_RELEASE} placed this job", *JobEvidence(job).notes)
     money = job_log.account.money
-    return Explanation(reason, advice=(advice,), state=job.state, since_ms=job.since_ms, notes=notes, money=money)
+    return Explanation(reason, advice=(advice,), since_ms=job.since_ms, notes=notes, money=money)
 
 
 def trace(job_log: JobLog) -> tuple[JobLog, list[PhaseSpan], list[JobPart]]:

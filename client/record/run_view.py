@@ -51,6 +51,10 @@ class RunView:
         detail = self.activity.detail if self.state == self.activity.state else str(self.activity)
         return f"{self.label}, {detail}" if detail and self.outcome is None else self.label
 
+    def with_reason(self, reason: str) -> str:
+        """Return the line `status` of a job's summary."""
+        return f"{self}: {reason}" if reason and reason != str(self) else str(self)
+
 
 def run_name(job_log: JobLog) -> str:
     """Return the name of a job's run. Without one, that is the start of its first id, which finds the job too."""

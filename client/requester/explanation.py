@@ -55,7 +55,6 @@ class Explanation:
     until_ms: int | None = None
     then: str = ""
     advice: tuple[str, ...] = ()
-    state: str = ""
     since_ms: int = 0
     causes: tuple[Cause, ...] = ()
     notes: tuple[str, ...] = ()
@@ -103,14 +102,13 @@ def explain(
     advice = explanation.advice
     if lacks_worker and not is_detached and not _timed_out_at_worker(job_log):
         advice += tuple(hint for hint in dict.fromkeys(cause.advice for cause in causes) if hint not in advice)
-    state = job_log.phase.value
     notes = _notes(job_log, now_ms, explanation.why)
     worker = "" if job_log.bound is None else base58(job_log.bound.worker)
     fix = job_log.interruption_fix if is_detached else job_log.cause_facts.fix
     explanation = replace(
         explanation, fix=fix, worker=worker, money=job_log.account.money, verification=job_log.verification, view=view
     )
-    return replace(explanation, state=state, since_ms=job_log.since_ms, causes=causes, advice=advice, notes=notes)
+    return replace(explanation, since_ms=job_log.since_ms, causes=causes, advice=advice, notes=notes)
 
 
 def _timed_out_at_worker(job_log: JobLog) -> bool:

@@ -15,7 +15,7 @@ from ...protocol.evidence.verification import Verification
 from ...protocol.limits.shared import MICRO
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog
-from ...scheduler.buyer.log.phases import PHASE_OUTCOMES, Outcome
+from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.contract.start_comparison import StartComparison
 from ..record.activity import JobActivity
 from ..record.comparison import comparison_of
@@ -30,10 +30,11 @@ from .worker_figures import worker_figures
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The status and outputs of a finished job. `reason` is empty if the job completed in full."""
+    """The outcome and outputs of a finished job. `reason` is empty if the job completed in full."""
 
     job: str
-    status: str
+    outcome: Outcome | None
+    """How the job has ended, or None while it is open."""
     reason: str
     cost_micro_cyx: int | None
     """The total that the buyer has paid, or None if the chain's history no longer shows it."""
@@ -73,9 +74,7 @@ class Result:
     activity: JobActivity | None = None
     """What a job was doing when it was detached. It is None once the job has ended."""
     job_state: JobState = JobState.ENDED
-    """The job's state, which is the same in every command and route. Prefer it and `outcome` to `status`."""
-    outcome: Outcome | None = None
-    """How the job has ended, or None while it is open."""
+    """The job's state, which is the same in every command and route."""
     steps_done: int | None = None
     """The steps that a training has done, of `steps_ordered`. Each is None if it is not recorded."""
     steps_ordered: int | None = None
@@ -85,15 +84,6 @@ class Result:
     """A script's exit code as a shell reports it, or None if no script has run. `outcome` says whether it succeeded."""
     remote_checkpoints: Mapping[str, int] = field(default_factory=dict)
     """The size in bytes of each `checkpoint-N` folder of a script that is not downloaded, by its path."""
-
-    def __post_init__(self) -> None:
-        if self.cost_micro_cyx and self.money == Money():  # callers from before `money` existed pass only the cost
-            object.__setattr__(self, "money", Money.of_sum(self.cost_micro_cyx))
-        if self.outcome is None and self.job_state == JobState.ENDED:  # Such callers pass only `status`, too.
-            outcomes = {phase.value: outcome for phase, outcome in PHASE_OUTCOMES.items()}
-            outcome = outcomes.get(self.status)
-            is_broken_off = outcome is Outcome.COMPLETED and self.reason
-            object.__setattr__(self, "outcome", Outcome.FAILED if is_broken_off else outcome)
 
     @property
     def view(self) -> RunView:
@@ -129,7 +119,7 @@ def logged_result(job_log: JobLog, files: Mapping[str, str], *, running: bool = 
     script_result = read_stored_result(files.get("manifest"))
     return Result(
         job_log.name,
-        job_log.phase.value,
+        view.outcome,
         "its run was deleted" if job_log.is_deleted else plain(job_log.shortcoming),  # A worker may have written it.
         job_log.cost,
         weights=None,
@@ -143,7 +133,6 @@ def logged_result(job_log: JobLog, files: Mapping[str, str], *, running: bool = 
         verification=job_log.verification,
         activity=None if job_log.ended else view.activity,
         job_state=view.state,
-        outcome=view.outcome,
         steps_done=steps_done,
         steps_ordered=steps_ordered,
         fix="" if job_log.is_deleted else plain(job_log.cause_facts.fix),

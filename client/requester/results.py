@@ -22,7 +22,6 @@ from ...protocol.job_kinds import traits
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.request import JobResult
 from ...scheduler.contract.start_comparison import comparison_json
-from ..json_keys import with_standard_keys
 from .attaching import with_preprocessing
 from .delivery import deliver
 from .integrity import json_object
@@ -158,11 +157,10 @@ def summary(result: Result) -> dict[str, Any]:
     """Return the JSON that commands print for a finished job."""
     receipt = result.receipt or {}
     files = result.files
-    fields = {
+    return {
         "job_id": result.job,
         "job_state": result.job_state,
         "outcome": result.outcome,
-        "status": result.status,
         "reason": result.reason,
         "fix": result.fix,
         "steps_done": result.steps_done,
@@ -178,7 +176,7 @@ def summary(result: Result) -> dict[str, Any]:
         "paid": receipt.get("paid", {}),
         "verified_by": receipt.get("verified_by", []),
         "verification": asdict(result.verification),
-        "held_out": dict(result.validation_metrics),
+        "validation_metrics": dict(result.validation_metrics),
         "training_metrics": dict(result.training_metrics),
         "training_loss": dict(result.training_loss),
         **comparison_json(result.start_comparison),
@@ -186,4 +184,3 @@ def summary(result: Result) -> dict[str, Any]:
         "timeline_ms": receipt.get("timeline_ms", {}),
         **{kind: files[kind] for kind in ("adapter", "pinned") if kind in files},
     }
-    return with_standard_keys(fields)

@@ -42,9 +42,8 @@ class JobSummary:
     kind: str
     what: str
     """A short description of the job."""
-    status: str
-    left: bool
-    """Whether the job is detached: it has not ended, and no process is following it."""
+    detached: bool
+    """Whether the job has not ended, and no process is following it."""
     reason: str
     submitted_at_ms: int
     since_ms: int
@@ -73,9 +72,9 @@ class JobSummary:
     waiting: str = ""
     """Why the job waits for jurors or for your decision, and what you can do. It is empty otherwise."""
     activity: JobActivity = field(default_factory=JobActivity)
-    """What the job is doing now. Unlike `status`, it is also current for a detached job."""
+    """What the job is doing now, also while it is detached."""
     job_state: JobState = JobState.UNKNOWN
-    """The job's state, which is the same in every command and route. Prefer it and `outcome` to `status`."""
+    """The job's state, which is the same in every command and route."""
     outcome: Outcome | None = None
     """How the job has ended, or None while it is open."""
     steps_done: int | None = None  # see `Result`
@@ -86,6 +85,10 @@ class JobSummary:
     """What to do about the `reason` of a job that has ended or paused, if that names a fix."""
     checkpoint_uri: str = ""
     """The `ipfs://` URI of the last paid checkpoint that this machine has followed. A settled job has `result`."""
+
+    @property
+    def left(self) -> bool:
+        return self.detached
 
     @property
     def view(self) -> RunView:
@@ -117,8 +120,7 @@ def summarise(
         number=job_log.number,
         kind=submission.kind if submission is not None else "",
         what=submission.what if submission is not None else "its order cannot be read",
-        status=job_log.phase.value,
-        left=is_detached,
+        detached=is_detached,
         reason=waiting or _reason(job_log, view.activity, is_detached=is_detached),
         submitted_at_ms=job_log.placed_at_ms,
         since_ms=job_log.since_ms,
@@ -267,8 +269,7 @@ def _add_archived_details(summary: JobSummary, job_log: JobLog) -> JobSummary:
     damage_notes = (f"{job.damaged} records of this job cannot be read",) if job.damaged else ()
     return replace(
         summary,
-        status=job.state,
-        left=not job.ended,
+        detached=not job.ended,
         completed_at_ms=job.since_ms if job.ended else None,
         completed_in_ms=job.since_ms - job.placed_at_ms if job.ended else None,
         price_micro_cyx=evidence.price,

@@ -52,7 +52,7 @@ class RunOutcome:
         """Raise ExecutionFailed if the run failed or produced no result."""
         result = self.result
         if not result.is_there:
-            text = f"job {result.job} produced no result: {result.reason or result.status}"
+            text = f"job {result.job} produced no result: {result.reason or result.view.label}"
             raise Problem(text, result.fix).as_error(ExecutionFailed)
         if result.outcome is Outcome.FAILED:
             partial_result = result.files.get("weights") or "Client.result"
@@ -249,7 +249,7 @@ class Driver:
             attached_requests = self._recording.attach(requests, index, round_events.steps_before)
             results = await self._run_round(attached_requests, round_events, rounds.jobs)
             if not (index or any(result.weights for result in results)):
-                text = f"round 1 produced no result: {results[0].reason or results[0].status}"
+                text = f"round 1 produced no result: {results[0].reason or results[0].view.label}"
                 raise Problem(text, results[0].fix).as_error(ExecutionFailed)
             for node, request in enumerate(attached_requests[: len(results)]):  # A cancelled round may have fewer.
                 *lost_jobs, results[node] = await self._buy_again_if_lost(request, results[node], round_events)
@@ -308,7 +308,7 @@ class Driver:
         incomplete = [result for result in results if result.outcome is not Outcome.COMPLETED or not result.weights]
         failed = [job for job in incomplete if job.outcome is not Outcome.CANCELLED or job.job in self._abandoned_jobs]
         if failed:
-            cause = failed[0].reason or failed[0].status
+            cause = failed[0].reason or failed[0].view.label
             return Outcome.FAILED, f"round {index + 1} lacks examples of job {failed[0].job}: {cause}"
         return (Outcome.CANCELLED, "cancelled") if incomplete or self._is_cancelled else (Outcome.COMPLETED, "")
 

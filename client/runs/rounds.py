@@ -59,17 +59,15 @@ class RoundEvents:
 def combined_result(jobs: Sequence[Result], weights: bytes, outcome: Outcome, reason: str) -> Result:
     """Return the result of a whole run under its last job's id. `reason` says why it ended early, if it did."""
     money = sum((job.money for job in jobs), Money())
-    status = "failed" if outcome is Outcome.FAILED else "cancelled" if reason else "settled"
     return Result(
         jobs[-1].job,
-        status,
+        outcome,
         reason,
         money.cost_micro_cyx,
         weights,
         (),
         jobs[-1].receipt,
         money=money,
-        outcome=outcome,
         verification=combined_verification([job.verification for job in jobs], ended=True),
     )
 

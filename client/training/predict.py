@@ -46,7 +46,7 @@ class PredictOptions(TermKeywords, total=False):
 
 
 class Predictions:
-    """The result of a prediction job: `outputs` with one row per example, and the job's status, cost and receipt."""
+    """The result of a prediction job: `outputs` with one row per example, and the job's outcome, cost and receipt."""
 
     def __init__(self, result: Result, shows_prices: bool = True) -> None:
         assert result.outputs is not None
@@ -54,8 +54,8 @@ class Predictions:
         """One row per example, in input order. A cancelled job has rows for the first examples only."""
         self._shows_prices = shows_prices
         self.job = result.job
-        self.status = result.status
-        """Either 'settled' or 'cancelled'."""
+        self.outcome = result.outcome
+        """How the job has ended."""
         self.reason = result.reason
         """Why there are fewer outputs than examples. It is empty if the job completed."""
         self.verification = result.verification
@@ -67,8 +67,8 @@ class Predictions:
 
     def __repr__(self) -> str:
         shape = " x ".join(map(str, self.outputs.shape))
-        outcome = f" for {self.money}" if self._shows_prices else f", {self.verification.verdict}"
-        return f"<Predictions {self.job} {self.status}{outcome}: {shape}>"
+        suffix = f" for {self.money}" if self._shows_prices else f", {self.verification.verdict}"
+        return f"<Predictions {self.job} {self.outcome}{suffix}: {shape}>"
 
 
 @overload

@@ -81,8 +81,6 @@ class Run:
         """Whether training has raised the loss, or None if that is unknown."""
         self.outcome = result.outcome
         """How the run has ended. `outcome.is_success` is false if the weights are those of an unfinished run."""
-        self.status = result.status
-        """Either 'settled', or 'cancelled' if the weights are those of a partial run."""
         self.reason = result.reason
         """Why the job ended early. It is empty if the job completed."""
         self.verification = result.verification
@@ -250,8 +248,8 @@ class Run:
     def __repr__(self) -> str:
         last = self.metrics[-1] if self.metrics else {}
         metrics_text = ", ".join(f"{name} {metric_text(value)}" for name, value in last.items() if name not in DERIVED)
-        outcome = f" for {self.money}" if self._shows_prices else f", {self.verification.verdict}"
-        return f"<Run {self.job} {self.status}{outcome}: {metrics_text}>"
+        suffix = f" for {self.money}" if self._shows_prices else f", {self.verification.verdict}"
+        return f"<Run {self.job} {self.outcome}{suffix}: {metrics_text}>"
 
 
 def _save_tensors(tensors: dict[str, Any], path: Path) -> None:

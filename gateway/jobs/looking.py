@@ -15,11 +15,11 @@ from starlette.types import ASGIApp
 
 from ...client.limits import JOBS_LISTED_MAX
 from ...client.record.reader import with_dead_step_rule
+from ...client.record.states import JobState
 from ...client.record.store import RunRecord
 from ...client.requester.job_index import RESULTS
 from ...client.requester.queue import NetworkQueue, QueuedJob
 from ...client.requester.session import JobSession
-from ...client.requester.status_words import jobs_api_status
 from ...client.requester.summary import JobSummary
 from ...client.requester.worker_figures import saved_worker_figures
 from ...protocol.errors import LocalError
@@ -36,7 +36,7 @@ from ..routes.responses import Items
 from ..runs.objects import CurvePoints
 from ..runs.serving import NodeQuery, read_curves
 from ..runs.stored import KeyRuns
-from .objects import Job, JobDetail
+from .objects import Job, JobDetail, JobStatus
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +128,7 @@ async def show_job(visible_jobs: VisibleJobs, request: Request) -> JobDetail:
     )
     if summary.kind == "train":
         job = visible_jobs.with_settings(job)
-    if summary.status == JobPhase.SETTLED.value:
+    if session.job_index.find(summary.job_id).phase is JobPhase.SETTLED:
         files = session.job_index.results(await session.ended(summary.job_id))
         job = replace(job, receipt_id=summary.job_id if "receipt" in files else None, **saved_worker_figures(files))
         if "answers" in files:
@@ -173,7 +173,7 @@ async def show_receipt(visible_jobs: VisibleJobs, request: Request) -> Receipt:
         )
     result = await visible_jobs.session.result(summary.job_id)
     if result.receipt is None:
-        raise _missing_file(f"{result.job} has no receipt: {result.reason or result.status}", result.fix)
+        raise _missing_file(f"{result.job} has no receipt: {result.reason or result.view.label}", result.fix)
     return dict(result.receipt)
 
 
@@ -235,12 +235,14 @@ def _encode_job_event(job_event: JobUpdate) -> bytes:
 
 
 def _job_object(summary: JobSummary) -> Job:
-    return Job(
-        **_fields_of(replace(summary, status=jobs_api_status(summary))),
-        detached=summary.left,
-        phase=summary.status,
-        completed_at=_iso_time(summary.completed_at_ms),
-    )
+    return Job(**_fields_of(summary), status=_status(summary), completed_at=_iso_time(summary.completed_at_ms))
+
+
+def _status(summary: JobSummary) -> JobStatus:
+    if summary.outcome is not None:
+        return "completed" if summary.outcome.is_success else "failed"
+    is_pending = not summary.worker or summary.activity.state in (JobState.QUEUED, JobState.DOWNLOADING)
+    return "pending" if is_pending else "running"
 
 
 def _fields_of(summary: JobSummary) -> dict[str, Any]:

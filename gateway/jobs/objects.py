@@ -8,9 +8,12 @@ from typing import Any, Literal
 
 from msgspec import UNSET, Struct, UnsetType
 
+from ...client.record.states import JobState
 from ...client.requester.summary import JobSummary
 from ...protocol.evidence.verification import Verification
 from ...scheduler.buyer.request import Measured
+
+JobStatus = Literal["pending", "running", "completed", "failed"]
 
 
 class SubmittedJob(Struct, kw_only=True):
@@ -18,6 +21,7 @@ class SubmittedJob(Struct, kw_only=True):
 
     job_id: str
     status: Literal["pending"] = "pending"
+    job_state: JobState
     verification: Verification
     submitted_at: str
     estimated_start: str  # equal to `submitted_at` if it is unknown, as it is behind a script
@@ -27,10 +31,9 @@ class SubmittedJob(Struct, kw_only=True):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Job(JobSummary):
-    """A job as the command line prints it, with a simplified `status` and the detailed one in `phase`."""
+    """A job as the command line prints it, with a `status` that simplifies its state and outcome."""
 
-    detached: bool
-    phase: str
+    status: JobStatus
     completed_at: str | None
 
 

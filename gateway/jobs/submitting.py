@@ -10,6 +10,7 @@ import msgspec
 import trio
 from starlette.requests import Request
 
+from ...client.record.run_view import RunView
 from ...client.requester.packed import read_packed
 from ...client.requester.stored_limits import TRAIN, stored_limits, under_stored_limits, with_stored_limits
 from ...extensions.serving.buyer.asking import ModelProviders, absence_after_wait, inference_request, restrict_to
@@ -87,9 +88,11 @@ async def submit(runner: Runner, market: Market, request: Request, key: Key) -> 
 
 def _accepted(runner: Runner, job_id: str, starts_in_s: float) -> SubmittedJob:
     now = datetime.now(UTC)
+    job_log = runner.orders.session.job_index.find(job_id)
     return SubmittedJob(
         job_id=job_id,
-        verification=runner.orders.session.job_index.find(job_id).verification,
+        job_state=RunView.of(job_log, round(1_000 * now.timestamp()), running=True).state,
+        verification=job_log.verification,
         submitted_at=now.isoformat(),
         estimated_start=(now + timedelta(seconds=starts_in_s)).isoformat(),
     )

@@ -232,7 +232,7 @@ class ActiveRun:
         result = outcome.result
         if not result.weights:
             self._update(fix=result.fix)
-            error = ExecutionFailed(f"the job produced no result: {result.reason or result.status}")
+            error = ExecutionFailed(f"the job produced no result: {result.reason or result.view.label}")
             return self.fail(error, None if result.outcome is None or result.outcome.is_success else result.outcome)
         self._update(
             best_step=result.best_step,

@@ -165,7 +165,7 @@ class GpuTest:
                 job = await self._json_of("buyer", _CLI, "finetune", *job_arguments, *terms, "--json")
                 nursery.cancel_scope.cancel()
         figures = {"worker": worker.facts, "job": job, "peak_vram_bytes": self._peak_vram_bytes}
-        if job.get("status") != "settled":
+        if job.get("outcome") != "completed":
             cause = job.get("reason") or last_error(self._home / "buyer.log").text
             return figures | {"passed": False, "error": cause}
         return figures | self._read_receipt(Path(job["receipt"]))

@@ -13,7 +13,6 @@ from ...client.programs import ProgramFiles
 from ...client.record.states import JobState
 from ...client.requester.explanation import explain
 from ...client.requester.job_index import JobIndex
-from ...client.requester.status_words import dashboard_status, phase_word
 from ...client.requester.summary import JobSummary, summarise
 from ...ledger.identity_journal import read_journal
 from ...protocol.job_kinds import traits
@@ -28,6 +27,7 @@ from .curves import recorded_curve
 from .status import JobRow, Spending
 
 REREAD_PAUSE_FACTOR = 5  # the minimum pause between two reads of a journal, as a multiple of the last read's duration
+_PHASE_WORDS = {"draft": "queued", "claimed": "verifying", "carried": "verified", "settled": "completed"}
 
 
 def bought_row(summary: JobSummary, identity: str) -> JobRow:
@@ -41,8 +41,8 @@ def bought_row(summary: JobSummary, identity: str) -> JobRow:
         kind=summary.kind,
         job_state=summary.job_state,
         outcome=summary.outcome,
-        status=dashboard_status(summary),
-        active=summary.completed_at_ms is None and not summary.left,
+        status="detached" if summary.detached else summary.view.label,
+        active=summary.completed_at_ms is None and not summary.detached,
         activity=None if summary.activity.state in (JobState.ENDED, JobState.UNKNOWN) else summary.activity,
         verification=summary.verification,
         reason=summary.waiting
@@ -183,9 +183,13 @@ def _is_final(job_log: JobLog) -> bool:
     return job_log.ended and job_log.account.is_final
 
 
+def _phase_word(phase: str, *, is_verified: bool) -> str:
+    return "paid" if phase == "carried" and not is_verified else _PHASE_WORDS.get(phase, phase)
+
+
 def _events(job_log: JobLog) -> tuple[tuple[int, str], ...]:
     moves = (
-        (at_ms, phase_word(phase.value, is_verified=place not in job_log.unverified_places), cause)
+        (at_ms, _phase_word(phase.value, is_verified=place not in job_log.unverified_places), cause)
         for place, at_ms, phase, cause in job_log.moves[-12:]
     )
     return tuple((at_ms, f"{status}: {cause}" if cause else status) for at_ms, status, cause in moves)

@@ -79,5 +79,5 @@ with cyxnode.local_network(nodes=2) as network:
     run = python(core, tmp_path, "-c", program)
     assert run.returncode == 0, run.stderr
     job = json.loads(run.stdout)
-    assert (job["status"], len(job["verified_by"])) == ("settled", 1) and job["paid"]["worker"] > 0
+    assert (job["outcome"], len(job["verified_by"])) == ("completed", 1) and job["paid"]["worker"] > 0
     assert (tmp_path / "adapter" / "adapter_model.safetensors").is_file()

@@ -42,7 +42,7 @@ def test_an_uninvited_node_wins_by_its_rules_counterbid_and_status_shows_a_slow_
         def buy():
             order = str(job_file(tmp_path, epochs="1"))
             result = json.loads(run("submit", "train", order, "--name", "alice", *common[:2], "--json"))
-            assert result["status"] == "settled"
+            assert result["outcome"] == "completed"
             return result
 
         def won_by_counterbid():

@@ -26,13 +26,13 @@ from support.processes.commands import (
 pytestmark = pytest.mark.long
 KEYS = {
     "job_id",
-    "status",
+    "outcome",
     "result_cid",
     "receipt",
     "completed_in_ms",
     "cost_micro_cyx",
     "verified_by",
-    "held_out",
+    "validation_metrics",
     "timeline_ms",
     "balances_before",
     "balances_after",
@@ -52,9 +52,9 @@ def demo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, dict[
 def test_the_demo_prints_one_object_with_everything(demo: tuple[Path, dict[str, Any]]) -> None:
     _, end = demo
     assert end.keys() >= KEYS
-    assert end["status"] == "settled"
-    assert end["held_out"]["accuracy"] >= 0.95
-    assert end["training_metrics"]["final_accuracy"] == end["held_out"]["accuracy"]
+    assert end["outcome"] == "completed"
+    assert end["validation_metrics"]["accuracy"] >= 0.95
+    assert end["training_metrics"]["final_accuracy"] == end["validation_metrics"]["accuracy"]
     assert len(end["verified_by"]) == 3
     assert end["result_cid"].startswith("baf")
     assert Path(end["weights"]).stat().st_size > 0

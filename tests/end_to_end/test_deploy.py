@@ -88,7 +88,7 @@ def test_a_killed_deployment_is_resumed_initialised_and_made_final(bare: Bare) -
 
     info = ("chain", "info", "--url", bare.url, "--program", facts["program"], "--json")
     chain_info = json.loads(in_process(bare.home, *info).stdout)
-    assert (chain_info["place_stake_cyx"], chain_info["mint"], chain_info["treasury"]) == (
+    assert (chain_info["registration_stake_cyx"], chain_info["mint"], chain_info["treasury"]) == (
         "7.000000",
         bare.mint,
         bare.treasury,

@@ -227,7 +227,7 @@ def run_scenario(homes, training, *, full_disk_s, answer, is_paid_first):
 
     worker.wait_for_end()
     result = homes.ask("job", "result", job_id)
-    assert (result["status"], result["verification"]["verdict"]) == ("settled", VERIFIED)
+    assert (result["outcome"], result["verification"]["verdict"]) == ("completed", VERIFIED)
     assert len(worker.events("started")) == 1
 
     assert len({(folder / "adapter_model.safetensors").read_bytes() for folder in (disturbed, undisturbed)}) == 1

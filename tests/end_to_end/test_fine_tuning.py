@@ -40,7 +40,7 @@ def run_example(name: str, repository: str, home: Path) -> str:
             command, cwd=home, env=environment(home), capture_output=True, text=True, timeout=WITHIN_S
         )
     assert result.returncode == 0, result.stderr[-3_000:]
-    assert " settled for " in result.stdout
+    assert " completed for " in result.stdout
     return result.stdout + result.stderr
 
 

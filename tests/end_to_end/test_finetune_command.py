@@ -47,7 +47,7 @@ def test_smollm2_learns_in_nf4_and_has_the_reported_loss_in_peft(network, tmp_pa
     result = in_process(network.home, "finetune", SMOLLM2, str(data), *options.split())
     assert result.returncode == 0, result.stderr
     job = json.loads(result.stdout)
-    assert (job["status"], job["adapter"], len(job["verified_by"])) == ("settled", str(adapter), 1)
+    assert (job["outcome"], job["adapter"], len(job["verified_by"])) == ("completed", str(adapter), 1)
     assert job["paid"]["worker"] > 0 and verify_receipt(json.loads(Path(job["receipt"]).read_text()))
 
     columns = load_named(data, tokenizer=AutoTokenizer.from_pretrained(SMOLLM2))
@@ -72,7 +72,7 @@ def test_a_folder_is_fine_tuned_from_python(network, tmp_path):
     assert 0 < estimate.price_low_micro_cyx <= run.cost_micro_cyx and estimate.duration_low_s
     curve = EventAccumulator(str(tmp_path / "curves")).Reload().Scalars("eval/loss")
     assert (curve[-1].step, curve[-1].value) == (4, pytest.approx(run.metrics[-1]["validation_loss"]))
-    assert run.status == "settled" and run.metrics[-1]["step"] == 4 and "validation_loss" in run.metrics[-1]
+    assert run.outcome == "completed" and run.metrics[-1]["step"] == 4 and "validation_loss" in run.metrics[-1]
     tokens = torch.arange(8)[None]
     base = AutoModelForCausalLM.from_pretrained(folder)
     before = base(tokens).logits
@@ -201,7 +201,7 @@ def test_a_sampled_padded_and_augmented_loader_is_verified_and_gives_the_loops_w
     model = MeanOverTime(features, 2)
     torch.manual_seed(1)
     run = cyxnode.train(model, loader, epochs=epochs, optimizer="sgd", learning_rate=RATE, validation=0)
-    assert run.status == "settled" and verify_receipt(run.receipt)
+    assert run.outcome == "completed" and verify_receipt(run.receipt)
     signed = run.receipt["metrics"]
     assert signed["compute_time_ms"] > 0
     assert signed["final_metrics_micro"]["loss"] / 1e6 == run.final_metrics["final_loss"]

@@ -108,7 +108,7 @@ def test_a_model_learns_and_answers_in_chat_and_ollama(tmp_path, monkeypatch, al
     with processes(home) as start:
         ready_line(node := start("up", *up[1:]))
         summary = cyxnode([*teach, *options, "--save-steps", str(saved_step)])
-        assert re.search(r"^status +settled$", summary, re.MULTILINE)
+        assert re.search(r"^status +completed$", summary, re.MULTILINE)
         assert summary.endswith(f"cyxnode chat --model {work / 'adapter'}\n")
         readme = README.read_text().splitlines()
         with Client(home=home):  # Like a gateway, it runs the identity's host, and must pass the download on.

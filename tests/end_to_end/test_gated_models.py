@@ -46,7 +46,7 @@ def train():
 def test_nodes_with_access_download_it(hub, monkeypatch, capsys):
     monkeypatch.setenv("CYXNODE_GATED_MODELS", "1")
     with cyxnode.local_network(nodes=2):
-        assert train().status == "settled"
+        assert train().outcome == "completed"
     assert downloads(hub) == 2, "by the worker and its juror"
     assert not list((hub.folder / "cache").rglob("*.safetensors"))
     assert "to upload them" not in capsys.readouterr().err
@@ -55,8 +55,8 @@ def test_nodes_with_access_download_it(hub, monkeypatch, capsys):
 def test_without_such_nodes_the_buyer_uploads_it(hub, tmp_path, capsys):
     (tmp_path / "job.py").write_text(JOB)
     with cyxnode.local_network(nodes=1) as network:
-        assert train().status == "settled" and "to upload them" in capsys.readouterr().err
+        assert train().outcome == "completed" and "to upload them" in capsys.readouterr().err
         options = "--rpc", network.rpc, "--faucet", "--json"
         result = in_process(network.home, "submit", "train", str(tmp_path / "job.py"), *options)
-    assert json.loads(result.stdout)["status"] == "settled" and "to upload them" in result.stderr
+    assert json.loads(result.stdout)["outcome"] == "completed" and "to upload them" in result.stderr
     assert downloads(hub) == 1

@@ -82,7 +82,7 @@ def network_with_spare_node(tmp_path_factory: pytest.TempPathFactory) -> Iterato
 
 def test_the_demo_answers_from_the_text_that_it_was_trained_on(network: Network) -> None:
     end = network.end
-    assert end["status"] == "settled"
+    assert end["outcome"] == "completed"
     (answer,) = end["results"]
     assert answer["text"].startswith("night is a market without a hall.") and answer["tokens_generated"] > 0
     assert len(end["verified_by"]) == 1
@@ -99,7 +99,7 @@ def test_an_answer_is_shown_and_kept_with_its_receipt(network: Network, tmp_path
     command_result = network.ask("--num-predict", "20", "--output", str(tmp_path), stdin=PROMPT + "\n")
     assert command_result.returncode == 0, command_result.stderr
     assert command_result.stdout.startswith("night is a market wi\n\njob id"), command_result.stdout
-    assert "status        settled" in command_result.stdout
+    assert "status        completed" in command_result.stdout
     (receipt,) = tmp_path.glob("*.receipt.json")
     (answers,) = tmp_path.glob("*.answers.json")
     assert json.loads(answers.read_text())["answers"][0]["text"] == "night is a market wi"
@@ -192,7 +192,7 @@ def test_another_node_answers_when_the_worker_is_killed(network_with_spare_node:
         out, _ = submit.communicate(timeout=HANG_S)
     assert submit.returncode == 0 and "  resuming " in log.read_text(), log.read_text()
     end = json.loads(out)
-    assert end["status"] == "settled" and len(end["results"]) == 64
+    assert end["outcome"] == "completed" and len(end["results"]) == 64
     assert not load_receipt(Path(end["receipt"]).read_bytes())["worker"].startswith(worker)
 
 

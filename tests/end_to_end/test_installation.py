@@ -99,7 +99,7 @@ def test_make_demo_works_in_a_new_clone_and_installs_no_developer_tools(machine,
     assert not (clone / PAGE).exists()
     variables = [f"PYTHON={machine.base_python}", f"VENV={machine.venv}", f"TORCH={PYPI_TORCH_BUILD}"]
     demo = machine.run("make", "--no-print-directory", "-C", clone, "demo", *variables, "ARGS=--nodes 2 --json")
-    assert json.loads(demo.stdout.splitlines()[-1])["status"] == "settled"
+    assert json.loads(demo.stdout.splitlines()[-1])["outcome"] == "completed"
     assert (clone / PAGE / "index.html").is_file(), demo.stderr  # The installer only warns if it cannot build the page.
     assert not (machine.venv / "bin" / "pytest").exists()
 

@@ -55,7 +55,7 @@ def test_the_network_outlives_its_bootstrap_node(tmp_path: Path) -> None:
         order = str(job_file(tmp_path, epochs="2"))
         result = in_process(home, "submit", "train", order, "--rpc", rpc, *bootstrap_options, "--wait", "10m", "--json")
         assert result.returncode == 0, result.stderr
-        assert json.loads(result.stdout)["status"] == "settled"
+        assert json.loads(result.stdout)["outcome"] == "completed"
 
 
 def stored_peer_count(url: str) -> float:

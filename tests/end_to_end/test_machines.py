@@ -49,7 +49,7 @@ def test_machines_of_different_arithmetic_judge_one_another(tmp_path: Path) -> N
             arguments = ("submit", "train", str(order), "--name", "buyer", "--rpc", rpc, "--faucet", "--json")
             with started(home, *arguments, log=tmp_path / f"{name}.txt") as submit:
                 end = json.loads(submit.communicate(timeout=5 * HANG_S)[0])
-            assert (submit.returncode, end["status"]) == (0, "settled"), (name, end)
+            assert (submit.returncode, end["outcome"]) == (0, "completed"), (name, end)
             (worked,) = events(home / f"{name}.log", "started")
             assert worked["job"] == end["job_id"]
         found = [one for name in machines for one in events(home / f"{name}.log", "claim judged")]

@@ -60,10 +60,10 @@ def test_a_host_behind_a_nat_works_and_is_judged_and_paid(world, tmp_path):
 
         order = str(job_file(tmp_path, epochs="3"))
         end = json.loads(run("buyer", "submit", "train", order, "--invite", invite, "--json"))
-        assert end["status"] == "settled", end
+        assert end["outcome"] == "completed", end
         verified = run("buyer", "receipt", "verify", end["receipt"], "--on-chain")
         assert "these 2 jurors were selected and paid" in verified
-        purse = json.loads(run("buyer", "wallet", "balance", nodes["worker"]["node"], "--json"))["purse"]
+        purse = json.loads(run("buyer", "wallet", "balance", nodes["worker"]["node"], "--json"))["escrow"]
         assert purse["done_micro_cyx"] > 0
 
         run("buyer", "chain", "airdrop", "--name", "second", "--cyx", "900000")

@@ -20,7 +20,7 @@ def test_the_notebook_runs_and_shows_its_results(tmp_path: Path) -> None:
     NotebookClient(notebook, timeout=600, kernel_name="python3").execute(cwd=str(tmp_path), env=environment(tmp_path))
     outputs = ["".join(map(str, cell.outputs)) for cell in notebook.cells if cell.cell_type == "code"]
     assert "<progress" in outputs[1], "a bar"
-    assert "settled for" in outputs[1] and "validation_f1" in outputs[1]
+    assert "completed for" in outputs[1] and "validation_f1" in outputs[1]
     assert "<svg" in outputs[2] or "image/png" in outputs[2]
     assert " % of 1797 digits are read right" in outputs[3]
     until(lambda: not left_over(tmp_path), "all ended")

@@ -143,7 +143,7 @@ def test_newcomers_join_and_jobs_are_paid_after_the_founder_has_left(hosts, tmp_
     model = str(save_tiny_model(tmp_path / "tiny"))
     finetune = [model if word == REPOSITORY else word for word in hosts.command("finetune")]
     result = json.loads(hosts.run("client", *finetune, "--max-steps", "4", "--wait", "10m", "--json"))
-    assert (result["status"], result["verification"]["verdict"]) == ("settled", VERIFIED)
+    assert (result["outcome"], result["verification"]["verdict"]) == ("completed", VERIFIED)
     assert "jurors were selected and paid" in hosts.run("client", "receipt", "verify", result["receipt"], "--on-chain")
 
     # Both are behind a NAT, so they meet at the second bootstrap node, whose address nobody was given.

@@ -49,6 +49,6 @@ def test_a_rule_is_studied_and_then_sets_the_prices_of_a_real_node(tmp_path, mon
         rule.write_text(rule_text.replace("    return", "    print('fixed price', job.fixed_price)\n    return"))
         result = json.loads(in_process(home, *submit).stdout)
         fixed_price = float(re.findall(r"fixed price (\S+)", (home / "node.log").read_text())[-1])
-        assert (result["status"], result["money"]["bids_micro_cyx"]) == ("settled", round(0.8e6 * fixed_price))
+        assert (result["outcome"], result["money"]["bids_micro_cyx"]) == ("completed", round(0.8e6 * fixed_price))
         assert in_process(home, *down).returncode == 0
         assert node.wait(HANG_S) == 0

@@ -41,7 +41,7 @@ def test_a_module_comes_back_trained(program: dict[str, Any]) -> None:
 
     run = program["run"]
     model = program["model"]
-    assert run.status == "settled"
+    assert run.outcome == "completed"
     assert run.metrics[-1]["validation_accuracy"] > 0.9
     assert all(torch.equal(value, run.state_dict()[name]) for name, value in model.state_dict().items())
     assert verify_receipt(run.receipt)
@@ -55,14 +55,14 @@ def test_a_module_comes_back_trained(program: dict[str, Any]) -> None:
 def test_remote_predictions_equal_local_ones(program: dict[str, Any]) -> None:
     bought = program["bought"]
     here = program["fitted"].predict(program["many"])
-    assert bought.status == "settled" and bought.outputs.shape == (10_000, 1)
+    assert bought.outcome == "completed" and bought.outputs.shape == (10_000, 1)
     assert torch.allclose(bought.outputs, here, rtol=1e-5, atol=1e-6)
     assert verify_receipt(bought.receipt)
 
 
 def test_concurrent_jobs_settle_with_separate_results(program: dict[str, Any]) -> None:
     first, second = program["results"]
-    assert first.status == second.status == "settled"
+    assert first.outcome == second.outcome == "completed"
     assert first.job != second.job and first.weights != second.weights
 
 
@@ -82,7 +82,7 @@ from torch import nn
 network = cyxnode.local_network(1).start()
 model = nn.Sequential(nn.Flatten(), nn.Linear(64, 10))
 run = cyxnode.train(model, "digits", epochs=2000, watch=lambda news: print(type(news).__name__, flush=True))
-print(run.status, flush=True)
+print(run.outcome, flush=True)
 input()
 """
 

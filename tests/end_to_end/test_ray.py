@@ -83,7 +83,7 @@ def cluster(tmp_path: Path):
 
 def test_a_job_runs_on_a_machine_of_the_cluster_and_is_paid(cluster) -> None:
     end = json.loads(cluster.submit("buyer", 2).communicate(timeout=3 * HANG_S)[0])
-    assert end["status"] == "settled" and end["paid"]["worker"] > 0 and end["verified_by"]
+    assert end["outcome"] == "completed" and end["paid"]["worker"] > 0 and end["verified_by"]
     assert [one["host"] for one in events(cluster.home / "node.log", "session opened")] == [cluster.slot["host"]]
 
 
@@ -115,7 +115,7 @@ def test_jobs_are_placed_cancelled_and_survive_the_loss_of_a_machine(cluster) ->
     assert not list((world.folder / str(lost)).glob("cyxnode-ray-*/run-*"))
 
     ends = [json.loads(buyer.communicate(timeout=3 * HANG_S)[0]) for buyer in (endless, finite)]
-    assert [(end["job_id"], end["status"]) for end in ends] == [(cancelled, "cancelled"), (moved, "settled")]
+    assert [(end["job_id"], end["outcome"]) for end in ends] == [(cancelled, "cancelled"), (moved, "completed")]
     part, whole = (json.loads(Path(end["receipt"]).read_text())["units"] for end in ends)
     assert 0 < part["paid"] < part["all"] and whole["paid"] == whole["all"]
     assert all(end["paid"]["worker"] > 0 and end["verified_by"] for end in ends)

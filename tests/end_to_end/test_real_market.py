@@ -101,7 +101,7 @@ def run(network, *arguments):
 
 def assert_bought_once(network, end, epochs):
     """Returns the receipt."""
-    assert (end["status"], end["reason"]) == ("settled", ""), end
+    assert (end["outcome"], end["reason"]) == ("completed", ""), end
     receipt = json.loads(Path(end["receipt"]).read_text())
     assert receipt["units"] == {"paid": epochs * STEPS_PER_EPOCH, "all": epochs * STEPS_PER_EPOCH}
     assert len(receipt["verified_by"]) >= 2 and os.path.getsize(end["weights"]) == receipt["result"]["bytes"]
@@ -114,7 +114,7 @@ def assert_bought_once(network, end, epochs):
 def test_honest_jurors_find_the_decoy_invalid_which_costs_its_own_node_the_deposit(network, tmp_path):
     def stake_and_balance(name):
         balance = in_process(network.home, "wallet", "balance", "--name", name, "--rpc", network.rpc, "--json")
-        purse = json.loads(balance.stdout)["purse"]
+        purse = json.loads(balance.stdout)["escrow"]
         return purse["stake_micro_cyx"], purse["balance_micro_cyx"]
 
     before = {name: stake_and_balance(name) for name in network.nodes}
@@ -135,12 +135,12 @@ def test_a_program_may_end_after_submit_and_a_later_one_cancels(network, tmp_pat
         monkeypatch.setenv(name, value)
     with Client(home=network.home, rpc=network.rpc) as client:
         job = client.submit(job_file(tmp_path, epochs="1000"), budget=100)
-        assert client.list()[0].status == "running"
+        assert client.list()[0].job_state == "running"
     until(lambda: [one for _, one in logged(network, "first progress") if one["job"] == job], "the worker trains")
     with Client(home=network.home, rpc=network.rpc) as client:
         client.cancel(job)
         result = client.result(job)
-    assert result.status == "cancelled" and result.weights
+    assert result.outcome == "cancelled" and result.weights
     assert 0 < result.receipt["units"]["paid"] < 1000 * STEPS_PER_EPOCH
 
 

@@ -137,6 +137,6 @@ def test_a_running_node_and_its_job_outlast_a_portal_and_another_network(tmp_pat
             for command in (("job", "status", job), ("job", "list"), ("job", "result", job), ("queue",)):
                 assert asks_for_an_invite(output := output_of(*command)), output
         with group.hosted_by("first"):
-            assert json.loads(in_process(member, "job", "result", job, "--json").stdout)["status"] == "settled"
+            assert json.loads(in_process(member, "job", "result", job, "--json").stdout)["outcome"] == "completed"
             assert node.poll() is None
             until(lambda: "other_network" not in node_findings(), "the finding is gone")

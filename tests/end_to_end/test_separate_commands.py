@@ -79,7 +79,7 @@ class Network:
     def balance(self, name: str) -> int:
         """Return the sum of a buyer's wallet and escrow balance, in micro-CYX."""
         balances = json.loads(self.run("wallet", "balance", "--name", name, "--json").stdout)
-        return int(balances["micro_cyx"] + (balances["purse"] or {"balance_micro_cyx": 0})["balance_micro_cyx"])
+        return int(balances["micro_cyx"] + (balances["escrow"] or {"balance_micro_cyx": 0})["balance_micro_cyx"])
 
     def working(self) -> list[tuple[str, str]]:
         """(node, job) of every contract that a live node has started, newest last."""
@@ -151,7 +151,7 @@ def test_a_job_is_submitted_watched_paid_and_proven(network: Network, tmp_path: 
             lines += map(json.loads, watcher.communicate(timeout=HANG_S)[0].splitlines())
         out, _ = submit.communicate(timeout=HANG_S)
     end = json.loads(out)
-    assert (submit.returncode, end["status"], end["job_id"]) == (0, "settled", job), end
+    assert (submit.returncode, end["outcome"], end["job_id"]) == (0, "completed", job), end
     assert network.balance("alice") == 50_000_000 - end["cost_micro_cyx"]
     compared = in_process(network.home, "receipt", "verify", end["receipt"], "--rpc", network.rpc)
     assert compared.returncode == 0, compared.stderr
@@ -162,14 +162,14 @@ def test_a_job_is_submitted_watched_paid_and_proven(network: Network, tmp_path: 
     assert states[0] == "working" and states[-1] == "ended"
     assert any(line.get("progress_ppm", 0) > 0 for line in lines)
 
-    assert why["job_id"] == job and why["status"] in ("awarded", "running"), "beside a submit that owns the journal"
+    assert why["job_id"] == job and why["outcome"] is None, "beside a submit that owns the journal"
     assert why["waits_for"] and why["then"]
     status = json.loads(network.look("status", job, "--name", "alice").stdout)
     for name in ("status", "receipt", "cost_micro_cyx", "weights"):
         assert status[name] == end[name]
     assert set(end["verified_by"]) <= set(status["verified_by"])
     (row,) = [json.loads(line) for line in network.look("list", "--name", "alice").stdout.splitlines()]
-    assert (row["job_id"], row["status"], row["left"]) == (job, "settled", False)
+    assert (row["job_id"], row["outcome"], row["detached"]) == (job, "completed", False)
     way = json.loads(network.look("trace", job, "--name", "alice").stdout)
     assert [one["state"] for one in way["transitions"]][-1] == "settled" and way["parts_ms"]["judging"]
     by_journal, by_receipt = (network.look("audit", what, "--name", "alice").stdout for what in (job, end["receipt"]))
@@ -191,7 +191,7 @@ def test_a_cancelled_job_costs_what_was_done(network: Network, tmp_path: Path) -
     with network.gates.closed(Gate.CANCEL), meanwhile(cancel):
         end = json.loads(network.run("submit", "train", order, "--name", "dora", "--json").stdout)
     receipt = json.loads(Path(end["receipt"]).read_text())
-    assert (end["status"], end["job_id"]) == ("cancelled", network.working()[-1][1])
+    assert (end["outcome"], end["job_id"]) == ("cancelled", network.working()[-1][1])
     assert 0 < receipt["units"]["paid"] < receipt["units"]["all"]
     assert 0 < end["paid"]["worker"] < receipt["price_micro_cyx"]
     assert network.balance("dora") == 50_000_000 - end["cost_micro_cyx"]
@@ -209,7 +209,10 @@ def test_a_job_is_cancelled_while_its_submit_is_suspended(network: Network, tmp_
     with ExitStack() as stack:
         with network.gates.closed(Gate.CANCEL):
             submit = stack.enter_context(started(network.home, *arguments))
-            until(lambda: network.gates.held_pids(Gate.CANCEL) and status()["status"] == "running", "it is running")
+            until(
+                lambda: network.gates.held_pids(Gate.CANCEL) and status()["worker"],
+                "it is running",
+            )
             suspend_between_writes(submit, network.home / "erin")
             cancel = cyxnode(network.home, "job", "cancel", "typo", "--name", "erin")
             assert (cancel.returncode, cancel.stderr) == (0, "")
@@ -220,7 +223,7 @@ def test_a_job_is_cancelled_while_its_submit_is_suspended(network: Network, tmp_
         submit.send_signal(signal.SIGCONT)
         end = json.loads(submit.communicate(timeout=HANG_S)[0])
     units = json.loads(Path(end["receipt"]).read_text())["units"]
-    assert (end["status"], end["job_id"]) == ("cancelled", job) and 0 < units["paid"] < units["all"]
+    assert (end["outcome"], end["job_id"]) == ("cancelled", job) and 0 < units["paid"] < units["all"]
 
 
 def test_the_result_of_a_killed_submit_can_be_fetched_later(network: Network, tmp_path: Path) -> None:
@@ -232,13 +235,13 @@ def test_the_result_of_a_killed_submit_can_be_fetched_later(network: Network, tm
         _, job = network.await_contract(earlier_contracts)
         submit.kill()
     left = json.loads(network.look("explain", job, "--name", "carol", "--rpc", network.rpc).stdout)
-    assert left["status"] != "settled" and f"cyxnode job result {job}" in " ".join(left["advice"])
+    assert left["outcome"] != "completed" and f"cyxnode job result {job}" in " ".join(left["advice"])
     fetched = network.run("job", "result", job, "--name", "carol", "--json")
     assert fetched.returncode == 0, fetched.stderr
     end = json.loads(fetched.stdout)
     assert Path(end["weights"]).stat().st_size > 0
     assert in_process(network.home, "receipt", "verify", end["receipt"], "--rpc", network.rpc).returncode == 0
-    assert json.loads(network.look("status", job, "--name", "carol").stdout)["status"] == "settled"
+    assert json.loads(network.look("status", job, "--name", "carol").stdout)["outcome"] == "completed"
 
 
 def assert_all_views_agree(network: Network, end: dict[str, Any]) -> None:
@@ -249,7 +252,7 @@ def assert_all_views_agree(network: Network, end: dict[str, Any]) -> None:
     for one in (one for one in status["identities"] if one["is_node"]):
         sums = one["earnings"]["lifetime"]
         wallet = wallets[one["name"]]
-        assert sums["earned_micro_cyx"] == wallet["purse"]["balance_micro_cyx"]
+        assert sums["earned_micro_cyx"] == wallet["escrow"]["balance_micro_cyx"]
         assert sums == wallet["earnings"]["lifetime"] and one["running"] and one["running"]["slots"]
         folder = network.home / one["name"]
         headers = {"x-api-key": read_key(folder)}
@@ -348,7 +351,7 @@ def test_two_programs_of_a_buyer_need_nothing_that_windows_lacks(network: Networ
         listed = cyxnode(network.home, "job", "list", "--name", "windows", "--json")
         balance = cyxnode(network.home, "wallet", "balance", *chain)
     end = json.loads(result.stdout)
-    assert end["status"] == json.loads(listed.stdout)["status"] == "settled" and Path(end["weights"]).is_file()
+    assert end["outcome"] == json.loads(listed.stdout)["outcome"] == "completed" and Path(end["weights"]).is_file()
     assert balance.returncode == 0 and "could not" not in balance.stderr, balance.stderr
 
 
@@ -360,7 +363,7 @@ def test_a_buyer_installs_and_runs_on_python_3_13(network: Network, packed: byte
         with gateway_of(network, "newest") as gateway:
             buy(gateway, packed)
         listed = cyxnode(network.home, "job", "list", "--name", "newest", "--json")
-    assert json.loads(listed.stdout)["status"] == "settled"
+    assert json.loads(listed.stdout)["outcome"] == "completed"
 
 
 def test_three_programs_buy_with_one_key_and_outlive_each_other(
@@ -390,12 +393,12 @@ def test_three_programs_buy_with_one_key_and_outlive_each_other(
         with network.gates.closed(Gate.CANCEL):
             endless = start("submit", "train", str(order(CANCELLED_EPOCHS)))
             until(lambda: network.gates.held_pids(Gate.CANCEL), "the long job is held")
-        (long_job,) = until(lambda: [job for job in jobs() if job["status"] == "running"], "the long job runs")
-        assert not long_job["left"]
+        (long_job,) = until(lambda: [job for job in jobs() if job["job_state"] == "running"], "the long job runs")
+        assert not long_job["detached"]
         with Client(home=network.home, name="shared", rpc=network.rpc) as client:
             own = client.submit(order(2))
             short = json.loads(in_process(network.home, "submit", "train", str(order(2)), *buyer, "--json").stdout)
-            assert short["status"] == client.result(own).status == "settled"
+            assert short["outcome"] == client.result(own).outcome == "completed"
             whole = (weights := Path(short["weights"])).read_bytes()
             weights.write_bytes(whole[:-3])
             assert client.result(short["job_id"]).weights == whole == weights.read_bytes()
@@ -405,12 +408,12 @@ def test_three_programs_buy_with_one_key_and_outlive_each_other(
             assert httpx2.get(f"{url}/v1/jobs/{own}", timeout=HANG_S, trust_env=False).json()["job_id"] == own
 
             gateway.kill()  # it ran the libp2p host for all
-            assert client.result(client.submit(order(3))).status == "settled"
+            assert client.result(client.submit(order(3))).outcome == "completed"
             client.cancel(long_job["job_id"])
-            assert client.result(long_job["job_id"]).status == "cancelled"
-        assert json.loads(endless.communicate(timeout=HANG_S)[0])["status"] == "cancelled"
+            assert client.result(long_job["job_id"]).outcome == "cancelled"
+        assert json.loads(endless.communicate(timeout=HANG_S)[0])["outcome"] == "cancelled"
 
-    assert sorted(job["status"] for job in jobs()) == ["cancelled", "settled", "settled", "settled"]
+    assert sorted(job["outcome"] for job in jobs()) == ["cancelled", "completed", "completed", "completed"]
     assert network.balance("shared") == 500_000_000 - sum(job["cost_micro_cyx"] for job in jobs())
 
 
@@ -449,7 +452,7 @@ def test_an_unreachable_network_ends_as_unsold_with_the_reason(network: Network,
     assert network.balance("alone") == 9_000_000
     (row,) = [json.loads(line) for line in network.look("list", "--name", "alone").stdout.splitlines()]
     why = json.loads(network.look("explain", row["job_id"], "--name", "alone").stdout)
-    assert why["status"] == "unsold" and "nothing was paid" in why["why"]
+    assert why["outcome"] == "unsold" and "nothing was paid" in why["why"]
 
 
 def test_ports_that_are_taken_are_named(network: Network) -> None:
@@ -493,7 +496,7 @@ def test_another_worker_takes_the_place_of_a_killed_one(quick_network: Network, 
     with network.gates.closed(Gate.CLAIM), meanwhile(kill_the_worker):
         submit = network.run("submit", "train", order, "--name", "bob", "--json", "--replace-after", "30")
     end: dict[str, Any] = json.loads(submit.stdout)
-    assert (submit.returncode, end["status"]) == (0, "settled"), end
+    assert (submit.returncode, end["outcome"]) == (0, "completed"), end
     assert "  resuming  " in submit.stderr
     assert network.working()[-1][1] == end["job_id"], "a node that is alive has worked on it"
     receipt = json.loads(Path(end["receipt"]).read_text())

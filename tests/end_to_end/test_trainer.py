@@ -62,11 +62,10 @@ def test_verified_jobs_give_the_weights_of_local_runs(tmp_path: Path, monkeypatc
     best = {"eval_strategy": "epoch", "save_strategy": "epoch", "load_best_model_at_end": True}
     with cyxnode.local_network(2) as network:
         monkeypatch.setenv("CYXNODE_HOME", str(network.home))
-        assert (
-            submit(tmp_path / "sft", "sft_trainer", arguments, "--rpc", network.rpc, "--faucet")["status"] == "settled"
-        )
+        job = submit(tmp_path / "sft", "sft_trainer", arguments, "--rpc", network.rpc, "--faucet")
+        assert job["outcome"] == "completed"
         trainer = t5_trainer(tmp_path / "t5", **arguments, **best)
-        assert cyxnode.train(trainer).status == "settled"
+        assert cyxnode.train(trainer).outcome == "completed"
     model = AutoModelForCausalLM.from_pretrained(tmp_path / "sft" / "final")
     assert_equals_local_run(model, sft_trainer(tmp_path, **arguments))
     assert_equals_local_run(trainer.model, t5_trainer(tmp_path / "t5", **arguments, **best))

@@ -23,7 +23,7 @@ data, epochs, learning_rate = "digits", 2, 0.01
 def check_job_on_two_slots(answer, job):
     job.write_text(JOB)
     result = answer("submit", "train", str(job), "--gpus", "2", "--save-steps", "30", "--best")
-    assert result["status"] == "settled" and result["cost_micro_cyx"] > 0
+    assert result["outcome"] == "completed" and result["cost_micro_cyx"] > 0
     best = Path(result["checkpoints"], f"checkpoint-{result['best_step']}.safetensors")
     assert best.read_bytes() == Path(result["weights"]).read_bytes() and len(list(best.parent.iterdir())) == 4
 
@@ -50,9 +50,9 @@ def test_a_provider_from_up_to_down_and_back(tmp_path):
         assert len(first["slots"]) == 2 and first["dashboard"].startswith("http://127.0.0.1:")
         assert "GFLOP/s on slot" in (home / "first.log").read_text()
         assert answer("up", "--local") == {**first, "already_running": True}
-        assert answer("submit", "train", str(job_file(tmp_path, epochs="1")))["status"] == "settled"
+        assert answer("submit", "train", str(job_file(tmp_path, epochs="1")))["outcome"] == "completed"
         check_job_on_two_slots(answer, tmp_path / "two_slots.py")
-        earned = answer("wallet", "balance", "--name", "node")["purse"]
+        earned = answer("wallet", "balance", "--name", "node")["escrow"]
         stop(process)
         assert not (home / "network.toml").exists() and not answer("down")["stopped"]
 
@@ -66,7 +66,7 @@ def test_a_provider_from_up_to_down_and_back(tmp_path):
         assert (second["node"], second["rate_micro_per_s"]) == (first["node"], first["rate_micro_per_s"])
         settings = answer("config", "show")
         assert (settings["region"]["value"], settings["instructions"]["value"]) == ("attic", "auto")
-        saved_balance = answer("wallet", "balance", "--name", "node")["purse"]
+        saved_balance = answer("wallet", "balance", "--name", "node")["escrow"]
         assert saved_balance["balance_micro_cyx"] == earned["balance_micro_cyx"] > 0
         assert saved_balance["stake_micro_cyx"] == earned["stake_micro_cyx"] == 500_000_000
         stake = stop(process, "--unstake")["stake"]

@@ -83,13 +83,11 @@ def test_money_is_received_sent_and_listed_in_the_history(chain: Chain) -> None:
     assert again["rent_lamports"] == 0 and again["signature"] != sent["signature"]
     chain.wallet("send", bob, "0.25", "--sol")
     assert chain.wallet("balance", bob) == {
-        "node": None,
         "earnings": None,
         "address": bob,
         "micro_cyx": 5 * MICRO,
         "lamports": 250_000_000,
         "escrow": None,
-        "purse": None,
         "locked_micro_cyx": 0,
         "open_contracts": [],
         "jobs": None,
@@ -139,9 +137,9 @@ def test_funds_are_deposited_staked_unstaked_and_withdrawn(chain: Chain) -> None
     assert chain.run("chain", "airdrop", *name_options, "--cyx", "350").returncode == 0
     chain.refused("amount", "wallet", "deposit", "350.000001", *name_options)
     filled = chain.wallet("deposit", "30", "--sol", "0.1", *name_options)
-    assert (filled["balance_micro_cyx"], filled["purse"]["balance_micro_cyx"]) == (320 * MICRO, 30 * MICRO)
-    assert filled["purse"]["lamports"] == 100_000_000
-    purse = chain.wallet("stake", "300", *name_options)["purse"]
+    assert (filled["balance_micro_cyx"], filled["escrow"]["balance_micro_cyx"]) == (320 * MICRO, 30 * MICRO)
+    assert filled["escrow"]["lamports"] == 100_000_000
+    purse = chain.wallet("stake", "300", *name_options)["escrow"]
     assert (purse["stake_micro_cyx"], purse["balance_micro_cyx"]) == (300 * MICRO, 0), (
         "the wallet gave what was missing"
     )
@@ -150,8 +148,8 @@ def test_funds_are_deposited_staked_unstaked_and_withdrawn(chain: Chain) -> None
         chain.refused("amount", "wallet", *arguments, *name_options)
     chain.wallet("stake", "200", "--unstake", *name_options)
     emptied = chain.wallet("withdraw", "200", "--sol", "0.05", *name_options)
-    assert (emptied["balance_micro_cyx"], emptied["purse"]["stake_micro_cyx"]) == (250 * MICRO, 100 * MICRO)
-    assert chain.wallet("balance", *name_options)["purse"] == emptied["purse"]
+    assert (emptied["balance_micro_cyx"], emptied["escrow"]["stake_micro_cyx"]) == (250 * MICRO, 100 * MICRO)
+    assert chain.wallet("balance", *name_options)["escrow"] == emptied["escrow"]
     lines = [line for entry in reversed(chain.wallet("history", *name_options)) for line in entry["what"]]
     assert [line for line in lines if not line.startswith(("received", "created the token"))] == [
         "deposited 30.000000 CYX into the escrow balance",

@@ -78,4 +78,4 @@ def test_the_documented_uv_command_installs_a_working_program(pip_settings, uv_s
     run = partial(subprocess.run, env=variables, stdout=subprocess.PIPE, timeout=8 * HANG_S, check=True)
     run([sys.executable, "-m", *shlex.split(line), *wheel_folders], cwd=ROOT)
     demo = run([tmp_path / "bin" / "cyxnode", "demo", "--nodes", "2", "--json"], cwd=tmp_path)
-    assert json.loads(demo.stdout)["status"] == "settled"
+    assert json.loads(demo.stdout)["outcome"] == "completed"

@@ -102,7 +102,7 @@ def test_a_gpu_with_a_defect_delivers_an_adapter(gpu_processes, tmp_path, gpu, o
     log = (tmp_path / "worker.log").read_text()
     assert result.returncode == 0, result.stderr + log
     job = json.loads(result.stdout)
-    assert (job["status"], bool(job["verified_by"])) == ("settled", has_jury)
+    assert (job["outcome"], bool(job["verified_by"])) == ("completed", has_jury)
     assert_trained(tmp_path)
     assert {text for text in (*logged, NO_GRAPHS, PLAIN, "evaluation was skipped") if text in log} == set(logged), log
 

@@ -72,7 +72,7 @@ def test_an_honest_worker_is_paid_for_steps_on_a_fitted_batch(gpu_processes, lab
 
         assert {verdict["status"] for verdict in verdicts(network)} == {"valid"}
         assert len(job["verified_by"]) >= majority(JURORS_MIN)
-        assert job["status"] == "settled" and verify_receipt(json.loads(Path(job["receipt"]).read_text()))
+        assert job["outcome"] == "completed" and verify_receipt(json.loads(Path(job["receipt"]).read_text()))
         assert earned_micro_cyx(network) >= job["paid"]["worker"] > 0
 
 

@@ -20,7 +20,7 @@ def assert_paid(network, output, *command):
     result = in_process(network.home, *map(str, command), *options.split())
     assert result.returncode == 0, result.stderr + (network.home / f"{WORKER}.log").read_text()
     job = json.loads(result.stdout)
-    assert job["status"] == "settled" and job["paid"]["worker"] > 0
+    assert job["outcome"] == "completed" and job["paid"]["worker"] > 0
     assert verify_receipt(json.loads(Path(job["receipt"]).read_text()))
     jurors = {node for name, node in network.nodes.items() if name != WORKER}
     assert set(job["verified_by"]) <= jurors and 2 * len(job["verified_by"]) > len(jurors)

@@ -39,7 +39,7 @@ def test_a_cuda_script_runs_through_a_whole_job(gpu_processes, tmp_path):
     assert result.returncode == 0, result.stderr
     job = json.loads(result.stdout)
     assert "trained on cuda:0" in result.stderr
-    assert job["status"] == "settled" and job["paid"]["worker"] > 0 and Path(job["receipt"]).exists()
+    assert job["outcome"] == "completed" and job["paid"]["worker"] > 0 and Path(job["receipt"]).exists()
     (path,) = (tmp_path / "result").rglob("facts.json")
     facts = json.loads(path.read_text())
     assert facts["weight"] == 3.5 and "T4" in facts["gpu"] and facts["visible"] == "0"

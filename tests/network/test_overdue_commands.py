@@ -73,6 +73,6 @@ async def test_a_later_command_shows_what_is_locked_and_takes_the_refund(nursery
     assert (await buyer.purse(BUYER.node_id)).balance == 1_000 * CYX
     assert await buyer.contract(job) is None
     closing_entry = await output_of("wallet history", "job")
-    assert (closing_entry["purse_micro_cyx"], closing_entry["cost_micro_cyx"]) == (LOCKED, 0)
+    assert (closing_entry["escrow_micro_cyx"], closing_entry["cost_micro_cyx"]) == (LOCKED, 0)
     assert closing_entry["job"]["returned_micro_cyx"] == LOCKED
     nursery.cancel_scope.cancel()

@@ -69,6 +69,9 @@ def listed_in_a_copy(home):
     return json.loads(json.dumps(listed(copy)).replace(str(copy), str(home)))
 
 
+OUTCOMES = {"settled": "completed", "fraud": "failed", "unsold": "unsold"}  # of the states of that release
+
+
 def listed(home, name="requester"):
     with open_job_index(home, name) as book:
         return [json.loads(json.dumps(asdict(summarise(job_log, running=False)))) for job_log in book.latest(99)]
@@ -80,6 +83,8 @@ def test_every_job_is_listed_as_that_release_listed_it(home, expected):
         for job in filter(lambda job: job["left"], jobs):  # its cost is unknown until the chain is asked, and not 0
             job["cost_micro_cyx"] = None
             del job["reason"]
+        for job in jobs:
+            job |= {"outcome": OUTCOMES.get(job.pop("status")), "detached": job.pop("left")}
         assert [{key: now[key] for key in job} for now, job in zip(listed(home, name), jobs, strict=True)] == jobs
 
 
@@ -97,7 +102,7 @@ def test_a_journal_that_a_later_release_has_added_to_keeps_the_jobs_of_both(home
             (path / "FORMAT").write_bytes(stamp)
     LevelJournal(path).close()
     newest, *older = listed(home)
-    assert (newest["job_id"], newest["status"], newest["budget_micro_cyx"], older) == ("draft-9", "draft", 7, before)
+    assert (newest["job_id"], newest["outcome"], newest["budget_micro_cyx"], older) == ("draft-9", None, 7, before)
 
 
 @needs_plyvel
@@ -247,13 +252,13 @@ def test_jobs_that_were_open_are_paid_or_refunded_and_say_so(home, expected):
         ready = commands.ready_line(chain)
         for name in ("requester", "running"):
             job = run("job", "list", name=name)
-            assert (job["status"], job["cost_micro_cyx"], job["left"]) == ("cancelled", 0, False)
+            assert (job["outcome"], job["cost_micro_cyx"], job["detached"]) == ("cancelled", 0, False)
             assert "10.000000 CYX were refunded" in run("job", "result", job["job_id"], name=name, code=7)["reason"]
         assert run("wallet", "balance", "--program", base58(LOCAL_PROGRAM), name="running")["micro_cyx"] == 10**8
         for name, brings in (("paid", "answers"), ("unclosed", "weights")):
             result = run("job", "result", expected["jobs"][name][0]["job_id"], name=name)
             spent = 10**8 - run("wallet", "balance", name=name)["micro_cyx"]
-            assert result["status"] == "settled" and Path(result[brings]).stat().st_size
+            assert result["outcome"] == "completed" and Path(result[brings]).stat().st_size
             assert 0 <= result["cost_micro_cyx"] - spent < 3 < spent  # what does not divide among three verifiers
             assert run("receipt", "verify", result["receipt"], name=None)["valid"]
         for path in home.parent.glob("*.receipt.json"):

@@ -80,7 +80,7 @@ def run_script(
             network.cancel(job)
             result = in_session(network, _follow, reader)
     if result.exit_code is None:
-        text = f"job {result.job} has not run: {result.reason or result.status}"
+        text = f"job {result.job} has not run: {result.reason or result.view.label}"
         raise Problem(text, result.fix).as_error(ExecutionFailed)
     return result
 

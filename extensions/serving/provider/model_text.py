@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from ....client.json_keys import with_standard_keys
 from ....common.text import plain
 from ....protocol.errors import LocalError
 from ....protocol.limits.shared import MICRO
@@ -71,13 +70,13 @@ def model_json(registered: RegisteredModel) -> dict[str, Any]:
         "price_micro_cyx": price,
         "prompt_rate_micro_cyx": price // 4 if record.former_prompt_price is None else record.former_prompt_price,
         "generated_rate_micro_cyx": price,
-        "at_once": record.at_once,
+        "max_concurrency": record.at_once,
         "tokens_per_s_micro": record.tokens_per_s_micro,
         "where": model_location(registered),
         "files": list(map(str, registered.files)),
         "folder": str(registered.folder),
     }
-    return with_standard_keys(fields | ({"private": True} if record.is_private else {}))
+    return fields | ({"private": True} if record.is_private else {})
 
 
 def model_location(registered: RegisteredModel) -> str:

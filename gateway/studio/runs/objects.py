@@ -110,7 +110,6 @@ class RunRow(Struct, kw_only=True):
     data: str
     job_state: JobState
     outcome: Outcome | None
-    state: str
     is_active: bool
     activity: JobActivity | None
     created_at_ms: int

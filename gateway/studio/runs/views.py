@@ -14,7 +14,6 @@ from msgspec.structs import asdict, replace
 from ....client.network.display import Display
 from ....client.record.entries import RunEvent
 from ....client.requester.progress import MONEY_STAGES, stage_text
-from ....client.requester.status_words import studio_state
 from ....client.requester.summary import JobSummary
 from ....extensions.serving.models.home_registry import name_of
 from ....node.status.bought import bought_row, with_history
@@ -79,7 +78,6 @@ def run_row(training: Training, summaries: list[JobSummary], names: NodeNames) -
         data=_source_name(training, settings.get("data") or settings.get("dataset_uri")),
         job_state=view.state,
         outcome=view.outcome,
-        state=studio_state(view, current, None if run is None else run.status),
         is_active=training.is_active,
         activity=current.activity if current is not None and current.completed_at_ms is None else None,
         created_at_ms=training.created_at_ms,
@@ -216,7 +214,7 @@ def _warnings(training: Training, current: JobSummary | None) -> dict[str, str]:
     if (comparison := _start_comparison(training, current)) is not None:
         fixes[comparison.warning] = comparison.fix
     if current is not None:
-        is_shown_elsewhere = current.left or current.waiting or (run is not None and run.error)
+        is_shown_elsewhere = current.detached or current.waiting or (run is not None and run.error)
         is_as_requested = training.view.outcome is Outcome.CANCELLED and not current.locked_micro_cyx
         if current.reason and not (is_shown_elsewhere or is_as_requested):
             fixes[f"the run ended early: {current.reason}" if current.completed_at_ms else current.reason] = current.fix
@@ -235,7 +233,7 @@ def _actions(training: Training, summaries: list[JobSummary], outputs: dict[int 
     elif training.job_logs[-1].job is not None and not training.has_rounds:
         if training.is_active:
             yield "cancel"
-        if any(summary.left or (summary.result and None not in outputs) for summary in summaries[-1:]):
+        if any(summary.detached or (summary.result and None not in outputs) for summary in summaries[-1:]):
             yield "follow"
     if not training.is_active:
         yield "delete"
@@ -252,9 +250,11 @@ def _decisions(summaries: list[JobSummary]) -> Iterator[Decision]:
     """Yield each job that waits for its buyer. The terms of a retry can change only while no process follows it."""
     for summary in summaries:
         if (blocker := summary.activity.blocker) is not None and blocker.cause in _DECISIONS:
-            can_retry = blocker.cause is BlockerCause.AWAITING_JURY and summary.left
+            can_retry = blocker.cause is BlockerCause.AWAITING_JURY and summary.detached
             choices = _DECISIONS[BlockerCause.STOPPED if can_retry else blocker.cause]
-            yield Decision(job_id=summary.job_id, cause=str(blocker), choices=choices, can_change_terms=summary.left)
+            yield Decision(
+                job_id=summary.job_id, cause=str(blocker), choices=choices, can_change_terms=summary.detached
+            )
 
 
 def _run_output(training: Training, step: int | None, output: Output) -> RunOutput:
@@ -264,7 +264,7 @@ def _run_output(training: Training, step: int | None, output: Output) -> RunOutp
 
 def _run_job(training: Training, summary: JobSummary) -> RunJob:
     job_log = next(job_log for job_log in training.job_logs if job_log.number == summary.number)
-    row = with_history(bought_row(summary, training.session.folder.name), job_log, running=not summary.left)
+    row = with_history(bought_row(summary, training.session.folder.name), job_log, running=not summary.detached)
     has_receipt = "receipt" in training.session.job_index.results(job_log)
     return RunJob(**asdict(replace(row, curve=(), charts={})), money=summary.money, has_receipt=has_receipt)
 

@@ -227,7 +227,7 @@ class Witness:
         self._note_facts()
         self.shown_states.add(summary.job_state)
         asked_stale_s = HEARD_STALE_S + self._now_s - began_s
-        is_waiting_out = not summary.left and self._was_true_within(Fact.WORKER_UNREACHABLE, SILENT_STALE_S)
+        is_waiting_out = not summary.detached and self._was_true_within(Fact.WORKER_UNREACHABLE, SILENT_STALE_S)
         for answer in answers:
             self._check(answer, SILENT_STALE_S if is_waiting_out else asked_stale_s)
         for answer in queue_answers:
@@ -252,7 +252,7 @@ class Witness:
             Answer("view", view.state, summary_words if view == summary.view else str(view), None, is_blocked),
             Answer("explain", explanation.view.state, explained_words, None, is_blocked),
         ]
-        if not summary.left and process.progress.stage:
+        if not summary.detached and process.progress.stage:
             line = process.progress.status(trio.current_time())
             state = JobState.ENDED if process.progress.has_ended else _state_of_line(line)
             answers.append(Answer("progress line", state, line))
@@ -264,9 +264,9 @@ class Witness:
         return explain(
             job_log,
             scene.buyer.clock.unix_ms(),
-            running=not summary.left,
+            running=not summary.detached,
             chain_problem="it does not answer" if scene.is_chain_off else "",
-            report=summary.activity if summary.left else None,
+            report=summary.activity if summary.detached else None,
             shows_prices=not scene.world.plan.private,
         )
 

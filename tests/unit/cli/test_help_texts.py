@@ -6,7 +6,6 @@ import click
 import pytest
 
 from cyxnode.cli.main import COMMANDS, cli
-from cyxnode.client.json_keys import with_standard_keys
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.terms import terms_of
 from support.harness.command_line import refused
@@ -52,15 +51,6 @@ def test_help_texts_use_standard_terms():
 
 def test_an_error_names_the_flag_and_not_its_variable_in_the_code(command):
     refused(command("sim", "run", "--fault-rate", "often"), "fault_rate")
-
-
-def test_json_has_both_names_and_leaves_nested_keys_alone():
-    metrics = {"left": 0.5}
-    assert with_standard_keys({"held_out": metrics, "job_id": "a"}) == {
-        "held_out": {"left": 0.5},
-        "validation_metrics": {"left": 0.5},
-        "job_id": "a",
-    }
 
 
 def test_the_value_of_time_keeps_its_former_name():

@@ -188,7 +188,7 @@ async def _result(session: JobSession, job: str) -> Path:
     if not job_log.ended or "weights" not in files or damage:
         result = await session.result(job)
         if "weights" not in result.files:
-            problem = f"job {job[:ID_SHOWN]} has no adapter: {result.reason or result.status}"
+            problem = f"job {job[:ID_SHOWN]} has no adapter: {result.reason or result.view.label}"
             raise LocalError(problem, field="model", fix=f"see cyxnode job explain {job[:ID_SHOWN]}")
         return Path(result.files["weights"])
     return Path(files["weights"])

@@ -35,7 +35,7 @@ def test_a_dataset_is_added_listed_shown_and_removed(command: Command, home: Pat
     assert output[4].split() == ["town", "int64", "Bonn,", "Ulm"]
     assert [line.split() for line in output[6:]] == [["area", "rooms", "town"], ["50.5", "2", "Ulm"], ["70", "Bonn"]]
     facts = json.loads(command("data", "show", "My-homes", "--json").out)
-    assert facts["columns"][0]["statistics"]["most"] == 81.25
+    assert facts["columns"][0]["statistics"]["max"] == 81.25
     assert command("data", "rm", "My-homes").out == "removed My-homes\n"
     assert list((home / "datasets").iterdir()) == []
 

@@ -17,6 +17,7 @@ from cyxnode.prepare.readers import ipfs
 from cyxnode.prepare.readers.load import load
 from cyxnode.protocol.envelope.cid import CHUNK_BYTES, cid_of
 from cyxnode.protocol.errors import LocalError
+from cyxnode.scheduler.buyer.log.phases import Outcome
 from support.harness.command_line import refused
 from support.models.chat_tokenizers import assistant, tokenizer_of, user
 from support.programs.kubo_daemon import running_kubo
@@ -103,14 +104,14 @@ def test_what_cannot_be_read_is_refused_by_its_uri(kubo, tmp_path, command):
 @pytest.mark.parametrize("size", [10, 175 * CHUNK_BYTES])
 def test_a_result_is_pinned_under_the_cid_of_its_receipt(kubo, tmp_path, size):
     content = b"\r\n--" + bytes(size)
-    result = Result("job", "settled", "", 0, content, (), None)
+    result = Result("job", Outcome.COMPLETED, "", 0, content, (), None)
     assert finish(result, pin=True).files["pinned"] == f"ipfs://{cid_of(content)}"
     assert cid_of(content).encode() in kubo.run("pin", "ls", "--type=recursive")
     assert kubo.run("cat", cid_of(content)) == content
 
 
 def test_submit_pins_its_result_and_keeps_it_when_kubo_is_gone(kubo, tmp_path, monkeypatch, capsys):
-    result = Result("job", "settled", "", 0, b"weights", (), None, files={"weights": "saved"})
+    result = Result("job", Outcome.COMPLETED, "", 0, b"weights", (), None, files={"weights": "saved"})
     view = JobView()
     assert conclude(finish(result, pin=True), view, as_json=True) == 0
     assert json.loads(capsys.readouterr().out)["pinned"] == f"ipfs://{cid_of(b'weights')}"

@@ -93,9 +93,9 @@ def test_all_jobs_are_listed_newest_first(job: Command, journal: SqliteJournal) 
     for state in ("cancelled", "settled", "draft"):
         write(journal, STATES[state])
     rows = [json.loads(line) for line in job("list", "--json").out.splitlines()]
-    assert [(row["job_id"], row["status"], row["left"]) for row in rows] == [
-        ("draft-3", "draft", True),
-        (NAME, "settled", False),
+    assert [(row["job_id"], row["outcome"], row["detached"]) for row in rows] == [
+        ("draft-3", None, True),
+        (NAME, "completed", False),
         ("draft-1", "cancelled", False),
     ]
     assert [json.loads(line)["job_id"] for line in job("list", "--json", "--limit", "1").out.splitlines()] == [
@@ -149,7 +149,7 @@ def test_status_shows_the_result_and_receipt_of_a_settled_job(
     assert [line[:14].strip() for line in lines[:7]] == [
         "job id", "status", "result", "receipt", "completed in", "cost", "verified by",
     ]  # fmt: skip
-    assert lines[0].endswith(NAME) and lines[1].endswith("settled") and lines[2][14:].startswith("ipfs://")
+    assert lines[0].endswith(NAME) and lines[1].endswith("completed") and lines[2][14:].startswith("ipfs://")
     assert lines[3].endswith(f"{NAME}.receipt.json")
     assert job("status", NAME, "--json").json["receipt"].endswith(".receipt.json")
 
@@ -262,7 +262,6 @@ def test_job_result_prints_the_paths_of_a_saved_result(job: Command, journal: Sq
         "worse_than_start": None,
         "start_comparison": None,
         "job_id": NAME,
-        "status": "settled",
         "reason": "",
         "locked_micro_cyx": 0,
         "weights": str(folder / f"{NAME}.safetensors"),

@@ -90,4 +90,4 @@ async def test_retry_admits_the_failed_workers_only_when_it_is_told_to(autojump_
         assert (await session.summary(job_id)).activity.next_command == f"cyxnode job retry {laptop.job_log.name[:10]}"
         retried = await job("retry", job_id[:6], "--same-workers", "--no-jury")
         assert retried.code == 0, retried.err
-        assert "status        settled" in retried.out and "not verified" in retried.out
+        assert "status        completed" in retried.out and "not verified" in retried.out

@@ -12,7 +12,7 @@ from cyxnode.client.runs.driver import RunOutcome
 from cyxnode.protocol.errors import ExecutionFailed
 from cyxnode.scheduler.buyer.log.phases import Outcome
 
-DELIVERED = Result("job", "settled", "", 0, b"weights", (), None, files={"weights": "job.safetensors"})
+DELIVERED = Result("job", Outcome.COMPLETED, "", 0, b"weights", (), None, files={"weights": "job.safetensors"})
 DIVERGED = replace(DELIVERED, reason="the loss is not finite", outcome=Outcome.FAILED)
 
 
@@ -20,12 +20,10 @@ DIVERGED = replace(DELIVERED, reason="the loss is not finite", outcome=Outcome.F
     ("result", "code"),
     [
         (DELIVERED, 0),
-        (replace(DELIVERED, status="cancelled", outcome=Outcome.STOPPED_EARLY), 0),
-        (replace(DELIVERED, status="cancelled", outcome=Outcome.CANCELLED), 0),
+        (replace(DELIVERED, outcome=Outcome.STOPPED_EARLY), 0),
+        (replace(DELIVERED, outcome=Outcome.CANCELLED), 0),
         (DIVERGED, 7),
-        (replace(DIVERGED, status="cancelled"), 7),
-        (replace(DIVERGED, status="failed"), 7),
-        (replace(DELIVERED, weights=None, files={}, status="unsold", outcome=Outcome.UNSOLD), 7),
+        (replace(DELIVERED, weights=None, files={}, outcome=Outcome.UNSOLD), 7),
     ],
 )
 def test_the_exit_code_follows_the_outcome(result, code, capsys):

@@ -9,23 +9,23 @@ from cyxnode.cli.submit.render import last_lines
 from cyxnode.client.requester.result import Result
 from cyxnode.protocol.evidence.verification import Verification
 from cyxnode.scheduler.buyer.log.account import Money
-from cyxnode.scheduler.buyer.log.phases import JobPhase
+from cyxnode.scheduler.buyer.log.phases import Outcome
 from cyxnode.scheduler.contract.training_metrics import TrainingMetrics
 
 
-def ended(phase: JobPhase, reason: str, receipt: dict[str, object] | None) -> Result:
-    return Result("4gwY", phase.value, reason, 0, None, (), receipt)
+def ended(outcome: Outcome, reason: str, receipt: dict[str, object] | None) -> Result:
+    return Result("4gwY", outcome, reason, 0, None, (), receipt)
 
 
 def test_the_summary_lists_files_timing_and_cost() -> None:
-    result = ended(JobPhase.SETTLED, "", {"completed_in_ms": 1_500, "paid": {"worker": 2_000_000, "returned": 9}})
+    result = ended(Outcome.COMPLETED, "", {"completed_in_ms": 1_500, "paid": {"worker": 2_000_000, "returned": 9}})
     result = replace(result, money=Money(5_000_000, work_micro_cyx=4_900_000, verification_micro_cyx=100_000))
     result = replace(result, money=replace(result.money, locked_micro_cyx=3_000_000, lamports=65_000))
     result = replace(result, verification=Verification("not verified", "a cause"))
     files = {"weights": "w.safetensors", "receipt": "r.json"}
     lines = last_lines(replace(result, files=files, validation_metrics={"loss": 0.25, "accuracy": 0.5}))
     assert [line[14:] for line in lines[1:]] == [
-        "settled", "w.safetensors", "loss 0.25  accuracy 0.5", "r.json", "1.50 s", "5.000000 CYX",
+        "completed", "w.safetensors", "loss 0.25  accuracy 0.5", "r.json", "1.50 s", "5.000000 CYX",
         "work 4.900000, verification 0.100000", "3.000000 CYX; the unspent part is refunded", "0.000065000 SOL",
         "completed",
         "not verified: a cause",
@@ -37,7 +37,7 @@ def test_a_fine_tuning_ends_with_the_losses_of_its_first_and_last_claim() -> Non
     metrics = metrics.with_claimed_losses(2, 20, struct.pack("<20f", *[2] * 18, 0.75, 0.25))
     for unusable in (b"", b"abc", struct.pack("<f", float("nan"))):
         assert metrics.with_claimed_losses(22, 1, unusable) == metrics
-    result = replace(ended(JobPhase.SETTLED, "", {}), files={"adapter": "out"}, training_loss=metrics.training_loss())
+    result = replace(ended(Outcome.COMPLETED, "", {}), files={"adapter": "out"}, training_loss=metrics.training_loss())
     assert last_lines(result)[-4:] == [
         "loss before   3.5 (training loss of the first step, as reported by the worker)",
         "loss after    0.5 (mean training loss of the last 2 steps)",
@@ -47,13 +47,13 @@ def test_a_fine_tuning_ends_with_the_losses_of_its_first_and_last_claim() -> Non
 
 
 def test_an_unsold_job_shows_only_its_reason_and_the_explain_command() -> None:
-    lines = last_lines(ended(JobPhase.UNSOLD, "nobody bid", None))
+    lines = last_lines(ended(Outcome.UNSOLD, "nobody bid", None))
     assert lines[1].endswith("unsold: nobody bid") and lines[2].endswith(f"cyxnode job explain {lines[0][14:]}")
     assert len(lines) == 3
 
 
 def test_the_final_loss_names_its_data():
-    result = replace(ended(JobPhase.SETTLED, "", {}), files={"weights": "w"})
+    result = replace(ended(Outcome.COMPLETED, "", {}), files={"weights": "w"})
     for source, suffix in ("validation_loss", ", on the validation set"), ("epoch_loss", ", as means over an epoch"):
         lines = last_lines(replace(result, training_metrics={source: 4.5, "final_loss": 4.5}))
         assert f"end metrics   final_loss 4.5{suffix}" in lines

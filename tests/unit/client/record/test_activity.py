@@ -66,7 +66,7 @@ def test_the_contract_of_a_detached_job_counts_before_its_workers_report(changes
     contract = replace(CONTRACT, **changes)
     job_log.costs.contracts[JOB] = ContractRecord(job=JOB, status="open", contract=contract)
     explanation = explain(job_log, AT_MS, running=False, report=JobActivity(reported_state))
-    assert (explanation.state, explanation.view.activity.state) == ("running", state)
+    assert explanation.view.activity.state == state
     assert explanation.view.activity.next_command.startswith(command)
     assert "is computing" not in explanation.why
 

@@ -145,7 +145,7 @@ async def test_without_a_usable_log_the_claims_still_have_step_0(autojump_clock,
     async with open_buyer(tmp_path) as (laptop, session):
         result = await session.result(await session.submit(REQUEST))
         steps = session.job_index.record(laptop.job_log).curves()["loss"].steps
-    assert (result.status, result.worse_than_start) == ("settled", True)
+    assert (result.outcome, result.worse_than_start) == ("completed", True)
     assert (steps[0], steps[-1]) == (1, 1_200) and len(steps) < 1_200
 
 

@@ -21,7 +21,7 @@ from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
-from cyxnode.scheduler.buyer.log.phases import JobPhase
+from cyxnode.scheduler.buyer.log.phases import JobPhase, Outcome
 from cyxnode.scheduler.buyer.purchase.saved_states import SavedStates
 from cyxnode.scheduler.buyer.request import JobResult
 from cyxnode.scheduler.buyer.terms import JobTerms
@@ -81,7 +81,7 @@ def test_checkpoints_and_losses_are_those_of_a_plain_loop_and_the_best_is_the_re
     assert index.best_step == min(losses, key=losses.get) != 7
     assert (adapter / WEIGHTS).read_bytes() == (adapter / f"checkpoint-{index.best_step}" / WEIGHTS).read_bytes()
     tracker = ProgressTracker(lambda share, text: None, lambda row: None)
-    result = Result("job", "settled", "", 0, b"", (), None)
+    result = Result("job", Outcome.COMPLETED, "", 0, b"", (), None)
     tracker.conclude(replace(result, validation_loss=index.validation_loss, best_step=index.best_step), 7)
     final = end_metrics(tracker.rows, index.best_step)
     assert (final["best_step"], final["final_loss"]) == (index.best_step, min(index.validation_loss.values()))

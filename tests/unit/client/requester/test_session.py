@@ -12,6 +12,7 @@ from cyxnode.client.requester.finishing import finish
 from cyxnode.client.requester.result import Result
 from cyxnode.client.requester.session import ESTIMATE_WAIT_S, JobSession
 from cyxnode.executor.data.tensors import read_tensors, write_tensors
+from cyxnode.scheduler.buyer.log.phases import Outcome
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from cyxnode.simulation.world.world import BALANCE, open_world
 from support.market.laptop_world import open_laptop
@@ -98,7 +99,7 @@ def test_several_nodes_multiply_the_price_by_jobs_and_the_time_by_rounds():
 
 def test_an_adapter_that_cannot_be_written_does_not_cost_the_result(tmp_path):
     weights = write_tensors({"layer.lora_A.default.weight": np.ones(2, np.float32)})
-    result = Result("job", "settled", "", 0, weights, (), None)
+    result = Result("job", Outcome.COMPLETED, "", 0, weights, (), None)
     plan = AdapterPlan({"r": 1}).encode()
     done = finish(result, adapter=plan, folder=tmp_path, measure=lambda data: {"bytes": len(data)})
     assert done == replace(
@@ -109,6 +110,6 @@ def test_an_adapter_that_cannot_be_written_does_not_cost_the_result(tmp_path):
 
 
 def test_unverified_bytes_that_are_no_weights_give_an_error_instead_of_an_adapter(tmp_path):
-    result = Result("job", "settled", "", 0, b"invented", (), None)
+    result = Result("job", Outcome.COMPLETED, "", 0, b"invented", (), None)
     (error,) = finish(result, adapter=AdapterPlan({}).encode(), folder=tmp_path).errors
     assert "no valid weights" in str(error)

@@ -17,7 +17,7 @@ NOW_MS = AT_MS + 60_000
 
 def test_a_settled_job_is_summarised_with_cost_worker_and_jurors() -> None:
     one = summarise(job_log_of(SETTLED), running=False)
-    assert one.job_id == base58(JOB) and one.status == "settled" and not one.left and one.reason == ""
+    assert one.job_id == base58(JOB) and one.outcome == "completed" and not one.detached and one.reason == ""
     assert (one.cost_micro_cyx, one.price_micro_cyx, one.worker) == (1_428_000, BOUND.price, base58(WORKER))
     assert set(one.verified_by) == {base58(juror) for juror in JURORS}
     assert one.result == f"ipfs://{CLAIM_FILE.result}"
@@ -29,9 +29,9 @@ def test_a_settled_job_is_summarised_with_cost_worker_and_jurors() -> None:
 @pytest.mark.parametrize("state", STATES)
 def test_every_state_can_be_listed(state: str, running: bool) -> None:
     one = summarise(job_log_of(STATES[state]), running=running)
-    assert one.status and one.what == "training of 64 steps"
-    assert one.left == (not running and state not in ENDED)
-    assert one.reason or one.left or state not in ENDED - {"settled"}
+    assert one.job_state and one.what == "training of 64 steps"
+    assert one.detached == (not running and state not in ENDED)
+    assert one.reason or one.detached or state not in ENDED - {"settled"}
     assert (one.cost_micro_cyx > 0) == (state == "settled")
 
 

@@ -93,7 +93,7 @@ async def test_a_shutdown_detaches_and_the_next_process_resumes(autojump_clock, 
         async with open_server(laptop, tmp_path) as session:
             outcome = await Driver(SessionHost(session)).resume(*driver.running_jobs)
             assert len(await session.summaries(9)) == 1
-    assert (outcome.result.status, outcome.result.reason) == ("settled", "")
+    assert (outcome.result.outcome, outcome.result.reason) == ("completed", "")
 
 
 async def test_a_resumed_run_falls_back_to_uploading_once(autojump_clock, tmp_path, monkeypatch):
@@ -117,7 +117,7 @@ async def test_a_resumed_run_falls_back_to_uploading_once(autojump_clock, tmp_pa
     with pytest.raises(ExecutionFailed, match="without access to the gated model"):
         unsold.check()
     assert captured == [with_upload]
-    assert outcome.result.status == "settled"
+    assert outcome.result.outcome == "completed"
 
 
 async def test_cancelling_stops_a_capture_and_submits_nothing(autojump_clock, tmp_path):
@@ -141,7 +141,7 @@ async def test_a_job_that_had_no_id_when_the_run_was_cancelled_is_cancelled(auto
     async with open_network(tmp_path) as session:
         driver = Driver(SessionHost(session, place))
         result = (await driver.start(RunPlan(sample_request()))).result
-    assert (result.status, result.cost_micro_cyx) == ("cancelled", 0)
+    assert (result.outcome, result.cost_micro_cyx) == ("cancelled", 0)
 
 
 async def test_several_nodes_are_never_silently_run_as_one(autojump_clock, tmp_path):
@@ -208,7 +208,7 @@ async def test_a_run_fails_with_its_paid_weights_if_a_share_stops_after_a_failed
         outcome = await Driver(SessionHost(session), events.append).start(
             plan_in_rounds(requests, [sample_request(21)])
         )
-    assert [job.status for job in outcome.jobs] == ["settled", "cancelled"]
+    assert [job.outcome for job in outcome.jobs] == ["completed", "cancelled"]
     assert outcome.result.outcome == "failed" and outcome.result.weights
     assert [claim.worker for claim in outcome.result.verification.failed_claims] == [base58(cheater.node_id)]
     assert len([event for event in events if isinstance(event, Submitted)]) == 2
@@ -220,7 +220,7 @@ async def test_wait_limits_only_the_start_of_a_run_whose_jobs_share_one_queue(au
     plan = plan_in_rounds([request, request], [request])
     async with open_laptop(1, private=True) as laptop, open_server(laptop, tmp_path) as session:
         outcome = await Driver(SessionHost(session)).start(plan)
-        assert [job.status for job in outcome.jobs] == ["settled"] * 3
+        assert [job.outcome for job in outcome.jobs] == ["completed"] * 3
         await session.wait_until_handed_over(await session.submit(sample_request(20_000)))
         with pytest.raises(ExecutionFailed, match="did not start within 10 s"):
             await Driver(SessionHost(session)).start(plan)

@@ -16,6 +16,7 @@ from cyxnode.prepare.jobs.job import Job, prepare
 from cyxnode.prepare.jobs.order import Recipe
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
+from cyxnode.scheduler.buyer.log.phases import Outcome
 from support.training.training_orders import CPU, result_of
 
 pytestmark = [
@@ -42,7 +43,7 @@ def test_an_adapter_is_trained_alone_and_goes_back_into_peft(tmp_path: Path) -> 
     assert len(state) == 4 * sum(one.numel() for one in model.parameters() if one.requires_grad)
 
     done = result_of(TrainingWork(Order(encode_order(prepared.order), prepared.blobs), CPU).work())
-    run = Run(model, Result("job", "settled", "", 0, done.result, (), None), [])
+    run = Run(model, Result("job", Outcome.COMPLETED, "", 0, done.result, (), None), [])
     ids = torch.from_numpy(tokens)
     with torch.no_grad():
         before = model(input_ids=ids, labels=ids)

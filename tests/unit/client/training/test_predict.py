@@ -25,6 +25,7 @@ from cyxnode.prepare.request import prepare_request
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
+from cyxnode.scheduler.buyer.log.phases import Outcome
 from cyxnode.scheduler.buyer.request import JobRequest, JobUpdate
 from support.training.training_orders import CPU, result_of
 
@@ -46,7 +47,7 @@ class Mean(nn.Module):
 
 def run_of(module: nn.Module, learnt: Any = None, **weights: list[float]) -> Run:
     blob = write_tensors({name: np.array(value, np.float32) for name, value in weights.items()})
-    return Run(module, Result("job", "settled", "", 0, blob, (), None), [], learnt)
+    return Run(module, Result("job", Outcome.COMPLETED, "", 0, blob, (), None), [], learnt)
 
 
 def test_predictions_keep_the_order_of_the_examples() -> None:
@@ -100,8 +101,8 @@ class Worker:
         return iter([])
 
     def result(self, job: str) -> Result:
-        status = "cancelled" if self.batches else "settled"
-        return Result(job, status, "out of range" if self.batches else "", 7, None, (), None, self.outputs)
+        outcome = Outcome.CANCELLED if self.batches else Outcome.COMPLETED
+        return Result(job, outcome, "out of range" if self.batches else "", 7, None, (), None, self.outputs)
 
 
 def test_remote_predictions_equal_local_ones(tmp_path: Path) -> None:

@@ -15,6 +15,8 @@ from cyxnode.client.requester.result import Result
 from cyxnode.client.training.chart import Drawing, panels, svg
 from cyxnode.client.training.run import Run
 from cyxnode.executor.data.tensors import write_tensors
+from cyxnode.scheduler.buyer.log.account import Money
+from cyxnode.scheduler.buyer.log.phases import Outcome
 
 ROWS = [
     {"step": 10, "epoch": 0, "learning_rate": 0.1, "loss": 2.0},
@@ -41,7 +43,11 @@ class Tied(nn.Module):
 def run() -> Run:
     trained = torch.arange(12.0).reshape(4, 3)
     weights = write_tensors({"embed.weight": trained.numpy()})
-    return Run(Tied(), Result("job", "settled", "", 1_500_000, weights, (), {"job": "job"}), ROWS)
+    return Run(
+        Tied(),
+        Result("job", Outcome.COMPLETED, "", 1_500_000, weights, (), {"job": "job"}, money=Money.of_sum(1_500_000)),
+        ROWS,
+    )
 
 
 def test_weights_have_all_names_of_the_module(run: Run) -> None:
@@ -58,7 +64,7 @@ def test_save_writes_weights_metrics_and_receipt(run: Run, tmp_path: Path) -> No
     assert load_file(folder / "model.safetensors").keys() == run.state_dict().keys()
     assert json.loads((folder / "metrics.json").read_text()) == ROWS
     assert json.loads((folder / "receipt.json").read_text()) == {"job": "job"}
-    assert "settled for 1.500000 CYX" in repr(run) and "validation_loss 1.5" in repr(run)
+    assert "completed for 1.500000 CYX" in repr(run) and "validation_loss 1.5" in repr(run)
 
 
 def test_save_keeps_another_model_in_its_folder(run: Run, tmp_path: Path) -> None:

@@ -38,6 +38,7 @@ from cyxnode.protocol.evidence.verification import FailedClaim, Verification
 from cyxnode.protocol.order import TrainOrder, encode_order
 from cyxnode.protocol.ports.compute import Order, WorkDone
 from cyxnode.protocol.units import base58
+from cyxnode.scheduler.buyer.log.account import Money
 from cyxnode.scheduler.buyer.log.blocker import JobPaused
 from cyxnode.scheduler.buyer.log.phases import Outcome
 from cyxnode.scheduler.buyer.quote import Quote
@@ -78,7 +79,8 @@ class Market:
 
     def result(self, job: str) -> Result:
         weights = None if int(job) in self.lost else _trained(self.wishes[int(job)])
-        result = Result(job, "settled" if weights else "failed", "" if weights else "lost", 7, weights, (), {"of": job})
+        outcome, reason = (Outcome.COMPLETED, "") if weights else (Outcome.FAILED, "lost")
+        result = Result(job, outcome, reason, 7, weights, (), {"of": job}, money=Money.of_sum(7))
         return replace(result, **self.changes.get(int(job), {}))
 
 
@@ -155,7 +157,7 @@ def test_a_module_learns_from_all_shards() -> None:
     assert len(losses) == EPOCHS and losses[-1] < losses[0] / 2
     assert result.start_comparison.initial_loss > result.start_comparison.result_loss == losses[-1]
     assert [row["epoch"] for row in tracker.rows] == list(range(EPOCHS))
-    assert bar == sorted(bar) and result.status == "settled"
+    assert bar == sorted(bar) and result.outcome == "completed"
     assert result.weights is not None and set(read_tensors(result.weights)) >= {"0.weight", "1.running_mean"}
 
 
@@ -234,7 +236,7 @@ def test_an_interruption_returns_the_partial_result() -> None:
     market = Market(interrupted=NODES)
     result, jobs, _, _ = run(team_of(), market)
     assert market.cancelled == ["3", "4", "5"] and len(jobs) == 2 * NODES
-    assert (result.status, result.reason) == ("cancelled", "cancelled") and result.weights is not None
+    assert (result.outcome, result.reason) == ("cancelled", "cancelled") and result.weights is not None
 
 
 async def test_the_estimate_is_that_of_the_jobs_that_are_then_ordered(autojump_clock: MockClock) -> None:
@@ -257,7 +259,7 @@ async def test_the_estimate_is_that_of_the_jobs_that_are_then_ordered(autojump_c
 def test_patience_stops_the_rounds_early() -> None:
     team = team_of(nodes=1, patience=1)
     stubborn = Market()
-    stubborn.result = lambda job: Result(job, "settled", "", 0, _trained(stubborn.wishes[0]), (), None)  # type: ignore[method-assign]
+    stubborn.result = lambda job: Result(job, Outcome.COMPLETED, "", 0, _trained(stubborn.wishes[0]), (), None)  # type: ignore[method-assign]
     result, jobs, _, _ = run(team, stubborn)
     assert len(jobs) == 2 and "validation loss did not improve" in result.reason
     assert result.outcome == "stopped early"

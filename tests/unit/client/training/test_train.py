@@ -11,6 +11,7 @@ from cyxnode.client.requester.client import Client
 from cyxnode.client.requester.result import Result
 from cyxnode.client.runs.plan import RunPlan
 from cyxnode.client.training.following import ProgressTracker, follow, tracking
+from cyxnode.scheduler.buyer.log.phases import Outcome
 from cyxnode.scheduler.buyer.request import JobUpdate, Measured, Stage
 from support.market.node_world import sample_request
 
@@ -40,7 +41,7 @@ class Market:
         self.cancelled = True
 
     def result(self, job: str) -> Result:
-        return Result(job, "cancelled" if self.cancelled else "settled", "", 0, self.weights, (), None)
+        return Result(job, Outcome.CANCELLED if self.cancelled else Outcome.COMPLETED, "", 0, self.weights, (), None)
 
 
 def followed(market: Market, error: BaseException | None = None) -> tuple[Result, ProgressTracker, list[Any]]:
@@ -56,7 +57,7 @@ def followed(market: Market, error: BaseException | None = None) -> tuple[Result
 
 def test_events_become_metric_rows_and_a_progress_bar() -> None:
     result, tracker, bar_updates = followed(Market())
-    assert result.status == "settled"
+    assert result.outcome == "completed"
     assert tracker.rows == [{"step": 5, "epoch": 1, "learning_rate": 0.01, "loss": 0.5, "validation_loss": 0.7}]
     assert bar_updates[1] == (0.0, "working") and bar_updates[-1] == (1.0, "done  validation: loss 0.7")
     assert (0.5, "step 5/10  loss 0.5  2 s left  validation: loss 0.7") in bar_updates
@@ -90,7 +91,7 @@ def test_each_step_has_one_row_and_repeated_steps_replace_theirs() -> None:
 
 def test_an_interruption_cancels_and_returns_the_partial_result() -> None:
     result, tracker, bar_updates = followed(Market(), KeyboardInterrupt())
-    assert result.status == "cancelled" and len(tracker.rows) == 1
+    assert result.outcome == "cancelled" and len(tracker.rows) == 1
     assert bar_updates[-1] == (1.0, "done  validation: loss 0.7")
 
 

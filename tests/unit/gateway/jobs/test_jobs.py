@@ -12,6 +12,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from cyxnode.client.record.states import JobState
 from cyxnode.gateway.files.files import Files
 from cyxnode.gateway.jobs import submitting
 from cyxnode.protocol.evidence.receipt import verify_receipt
@@ -32,6 +33,7 @@ async def test_a_job_is_followed_to_its_receipt(tmp_path: Path, autojump_clock: 
             order = {"type": "inference", "model": "sim", "prompt": ["Well", "So"], "max_tokens": 20}
             submission = (await client.post("/v1/jobs", json=order)).json()
             assert submission["status"] == "pending" and submission["submitted_at"]
+            assert submission["job_state"] in set(JobState) - {JobState.ENDED, JobState.UNKNOWN}
             job = f"/v1/jobs/{submission['job_id']}"
             event_stream = (await client.get(f"{job}/events")).text
             assert "event: stage" in event_stream and event_stream.rstrip().endswith("event: end\ndata: {}")

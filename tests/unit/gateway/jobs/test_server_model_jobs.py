@@ -111,7 +111,7 @@ async def test_a_server_error_is_reported_and_free(tmp_path, autojump_clock):
         assert (status["status"], status["cost_micro_cyx"], status["locked_micro_cyx"]) == ("failed", 0, 0)
         assert "out of memory" in status["reason"]
         result = await gateway.context.session.result(await submit(client, prompt=["Well", "Crash", "So"]))
-        assert result.status == "failed" and len(result.answers) == 1
+        assert result.outcome == "failed" and len(result.answers) == 1
         assert result.cost_micro_cyx == result.receipt["result"]["cost_micro_cyx"]
         completion = await client.post("/v1/completions", json=ORDER | {"prompt": "Crash"})
         assert "1 worker has failed in 4 attempts" in completion.text
@@ -147,7 +147,7 @@ async def test_paid_responses_survive_a_cancellation_or_the_end_of_the_process(t
             await trio.sleep(5)
             assert (await session.summary(job)).activity.state == "stopped"
         result = await session.result(job)
-        assert (result.status, len(result.answers)) == (ending, 1) and verify_receipt(result.receipt)
+        assert (result.outcome, len(result.answers)) == (ending, 1) and verify_receipt(result.receipt)
         assert result.cost_micro_cyx == result.receipt["total"]["paid_micro_cyx"]
 
 
@@ -158,7 +158,7 @@ async def test_a_job_that_nobody_takes_fails_after_a_minute_unless_it_may_wait(t
         starting = Decline(Reason.BUSY, "a job is starting")
         node.leaser.sharing_obstacle = lambda pool: starting if trio.current_time() < free_at else None
         status = await final_status(client, await submit(client))
-        assert (status["phase"], status["cost_micro_cyx"], status["locked_micro_cyx"]) == ("unsold", 0, 0)
+        assert (status["outcome"], status["cost_micro_cyx"], status["locked_micro_cyx"]) == ("unsold", 0, 0)
         assert "(1 node busy)" in status["reason"] and 60_000 <= status["completed_in_ms"] < 65_000
         assert "did not start within" in (await final_status(client, await submit(client, wait="10s")))["reason"]
         assert (await final_status(client, await submit(client, wait="10m")))["status"] == "completed"

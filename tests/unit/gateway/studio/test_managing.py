@@ -134,7 +134,7 @@ async def test_a_broken_job_has_failed_after_the_steps_that_it_computed(tmp_path
         job = await world.session.submit(JobRequest.of_flat(order, blobs, work_mflop=50_000, state_bytes=300))
         result = await world.session.result(job)
         _, events = await world.session.events(job, 0)
-    assert (result.status, result.outcome, result.steps_done) == ("settled", "failed", 2)
+    assert (result.outcome, result.steps_done) == ("failed", 2)
     assert result.receipt["total"]["units"]["paid"] > 2
     (last_stage,) = (event for event in events if isinstance(event, Stage) and event.outcome)
     assert JobProgress().stage_line(last_stage)[0] == "failed"

@@ -67,7 +67,7 @@ async def test_a_claim_that_cannot_be_recorded_is_still_delivered(tmp_path, monk
     monkeypatch.setattr("cyxnode.scheduler.buyer.purchase.claim_checks.write_check", fail)
     async with runs_world(tmp_path, monkeypatch, nodes=2) as world, world.gateway() as http:
         run = await detail_of(http, (await run_with(http, await start_run(http)))["id"])
-        assert (run["state"], run["claims"], len(run["approvers"])) == ("completed", [], 1)
+        assert (run["outcome"], run["claims"], len(run["approvers"])) == ("completed", [], 1)
 
 
 async def test_accepted_work_names_no_juror(tmp_path, monkeypatch, autojump_clock):
@@ -99,7 +99,7 @@ async def test_a_stopped_run_shows_its_failed_claims_and_can_be_cancelled(tmp_pa
         await http.post(f"/studio/runs/{run_id}/cancel")
         await trio.sleep(120)
         (row,) = (await http.get("/studio/runs")).json()["data"]
-        assert (row["id"], row["state"]) == (run_id, "cancelled")
+        assert (row["id"], row["outcome"]) == (run_id, "cancelled")
 
 
 async def test_a_run_is_continued_by_its_own_key_only(tmp_path, monkeypatch, autojump_clock):
@@ -144,7 +144,7 @@ async def test_the_owner_sees_detached_and_older_jobs_of_other_programs(tmp_path
             await http.post(f"{path}/follow")
             await trio.sleep(60)
             run = await detail_of(http, job)
-            assert (run["state"], run["data"], run["chat_model"]) == ("completed", "chats.jsonl", job)
+            assert (run["outcome"], run["data"], run["chat_model"]) == ("completed", "chats.jsonl", job)
             archive = ZipFile(BytesIO((await http.get(f"{path}/output")).content))
             assert archive.read(WEIGHTS) == bytes((await world.session.result(job)).weights)
             refusal = await http.post(f"{path}/exports", json={"weight_type": "q8_0"})

@@ -152,7 +152,7 @@ def test_only_a_claim_that_jurors_approved_is_called_verified(tmp_path, cause, s
     journal.close()
     assert jobs.rows[0].events[-1][1] == f"{status}: {cause}"
     row = bought_row(summarise(job_log, running=True), "requester")
-    assert (row.status, row.number) == (status, job_log.number) and row.number
+    assert (row.status, row.number) == (row.job_state.label, job_log.number) and row.number
 
 
 async def test_a_job_whose_submission_is_damaged_is_named(home):

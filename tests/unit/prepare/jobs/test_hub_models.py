@@ -27,6 +27,7 @@ from cyxnode.prepare.request import prepare_request
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.hub import access_key
 from cyxnode.protocol.order import encode_order
+from cyxnode.scheduler.buyer.log.phases import Outcome
 from support.hubs.hub_server import COMMIT, serving
 from support.processes.commands import in_process
 from support.training.training_orders import CPU, finished
@@ -87,7 +88,7 @@ def test_shapes_train_like_the_loaded_model(hub, tmp_path) -> None:
     module = shapes()
     weights = trained(hub, job_of(module))
     assert weights == trained(hub, job_of(loaded(hub)))
-    run = Run(module, Result("job", "settled", "", 0, weights, (), None), [])
+    run = Run(module, Result("job", Outcome.COMPLETED, "", 0, weights, (), None), [])
     for target in module, loaded(hub):
         assert np.array_equal(run.load_into(target)[3].weight.detach(), read_tensors(weights)["3.weight"])
     assert load_file(run.save(tmp_path / "run") / "model.safetensors").keys() == read_tensors(weights).keys()

@@ -14,6 +14,7 @@ from cyxnode.prepare.capture.placeholders import Placeholder, read_values
 from cyxnode.prepare.jobs.gpus import summing_over_gpus
 from cyxnode.prepare.jobs.job import prepare
 from cyxnode.protocol.errors import LocalError
+from cyxnode.scheduler.buyer.log.phases import Outcome
 from support.hubs.hub_server import COMMIT, serving, use_hub
 from support.training.data_jobs import job_from_settings
 
@@ -173,7 +174,7 @@ def test_an_adapter_of_hub_embeddings_is_saved_as_the_warning_says_and_names_the
     with pytest.warns(UserWarning, match="save_embedding_layers=False"):
         names = prepared(model).captured.parameters
     weights = {name: one.detach().numpy() + 1 for name, one in names.items() if one.requires_grad}
-    run = Run(model, Result("job", "settled", "", 0, write_tensors(weights), (), None), [])
+    run = Run(model, Result("job", Outcome.COMPLETED, "", 0, write_tensors(weights), (), None), [])
     run.load_into(model).save_pretrained(tmp_path / "adapter", save_embedding_layers=False)
     loaded = peft.PeftModel.from_pretrained(
         transformers.LlamaForCausalLM.from_pretrained("me/model"), tmp_path / "adapter"

@@ -25,6 +25,7 @@ from cyxnode.prepare.jobs.module import load_weights
 from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
+from cyxnode.scheduler.buyer.log.phases import Outcome
 from support.training.data_jobs import job_from_settings
 from support.training.judged_orders import claim_of, drive, shown_by, train
 from support.training.training_orders import CPU, finished
@@ -308,7 +309,7 @@ def test_the_buffers_of_a_module_that_the_loss_uses_are_loaded_and_saved(tmp_pat
     settings = {"model": model, "data": (X, Y), "batch_size": 6, "loss": loss, "optimizer": optimizer}
     prepared = prepare(job_from_settings(settings))
     checked = check_order(prepared.order, prepared.blobs)
-    result = Result("job", "settled", "", 0, bytes(finished(checked)[2].weights), (), None)
+    result = Result("job", Outcome.COMPLETED, "", 0, bytes(finished(checked)[2].weights), (), None)
     loop(checked, model, optimizer, loss=loss)
     expected = copy.deepcopy(norm.state_dict())
     norm[0].reset_parameters()
@@ -331,7 +332,9 @@ def test_the_parameters_of_a_loss_are_trained_if_the_optimizer_has_them(tmp_path
     loop(checked, model, optimizer, loss=loss)
     expected = copy.deepcopy((model.state_dict(), loss.state_dict()))
     nn.init.zeros_(loss.scale), nn.init.zeros_(model[0].bias)
-    run = Run(model, Result("job", "settled", "", 0, weights, (), None), [], parameters=prepared.captured.parameters)
+    run = Run(
+        model, Result("job", Outcome.COMPLETED, "", 0, weights, (), None), [], parameters=prepared.captured.parameters
+    )
     with pytest.warns(UserWarning, match="the result also has .*scale, which this module lacks"):
         run.load_into(model)
     found = model.state_dict(), run.load_into(loss).state_dict()

@@ -20,6 +20,7 @@ from cyxnode.prepare.jobs.job_file import read_job, read_trained_job
 from cyxnode.prepare.jobs.predictions import read_predictions
 from cyxnode.prepare.request import read_training
 from cyxnode.protocol.errors import LocalError
+from cyxnode.scheduler.buyer.log.phases import Outcome
 from support.training.data_jobs import job_from_settings
 from support.training.training_orders import finished
 
@@ -37,7 +38,7 @@ def weights_of(ready):
 
 
 def run_of(ready):
-    return Run(ready.model, Result("job", "settled", "", 0, weights_of(ready), (), None), [])
+    return Run(ready.model, Result("job", Outcome.COMPLETED, "", 0, weights_of(ready), (), None), [])
 
 
 def plain_loop(model):

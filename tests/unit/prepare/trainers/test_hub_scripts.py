@@ -82,7 +82,7 @@ def test_a_qlora_script_downloads_its_weights_only_to_merge_them(hub, tmp_path, 
     assert hub.sent_bytes < 2_000
 
     weights = bytes(outcome_on_node(hub, prepared).weights)
-    continue_script(prepared, Result("job", "settled", "", 1, weights, (), None, outcome=Outcome.COMPLETED), [])
+    continue_script(prepared, Result("job", Outcome.COMPLETED, "", 1, weights, (), None), [])
     assert json.loads((tmp_path / "output/base_quantization.json").read_text())["quantize"] == "nf4"
     base = AutoModelForCausalLM.from_pretrained("me/model", dtype=torch.float32)
     expected = PeftModel.from_pretrained(copy.deepcopy(base), "output").merge_and_unload().state_dict()

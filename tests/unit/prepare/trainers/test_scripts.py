@@ -62,11 +62,11 @@ def test_a_script_continues_only_with_a_complete_result(tmp_path, capsys) -> Non
 
     prepared, _ = read_training(write_script(tmp_path, SCRIPT + "    main()\n"))
     weights, _ = node_result(prepared)
-    for status, reason in (("cancelled", "cancelled"), ("settled", "step 2 is dead")):
-        continue_script(prepared, Result("job", status, reason, 1, save(weights), (), None), ROWS)
+    for outcome, reason in ((Outcome.CANCELLED, "cancelled"), (Outcome.FAILED, "step 2 is dead")):
+        continue_script(prepared, Result("job", outcome, reason, 1, save(weights), (), None), ROWS)
     assert list(tmp_path.rglob("*.safetensors")) == []
 
-    stopped_early = Result("job", "settled", "no gain", 1, save(weights), (), None, outcome=Outcome.STOPPED_EARLY)
+    stopped_early = Result("job", Outcome.STOPPED_EARLY, "no gain", 1, save(weights), (), None)
     with pytest.raises(LocalError, match="trains more than once"):
         continue_script(prepared, stopped_early, ROWS)
     assert "steps: 6 0.25" in capsys.readouterr().err
@@ -167,7 +167,7 @@ def test_the_extra_copy_of_the_model_replaces_no_file(tmp_path) -> None:
     base = tmp_path / "output" / "model.safetensors"
     base.parent.mkdir(exist_ok=True)
     base.write_bytes(b"the base model")
-    continue_script(prepared, Result("job", "settled", "", 1, save(node_result(prepared)[0]), (), None), ROWS)
+    continue_script(prepared, Result("job", Outcome.COMPLETED, "", 1, save(node_result(prepared)[0]), (), None), ROWS)
     assert sorted(path.name for path in base.parent.iterdir()) == ["job", "model.safetensors"]
     assert base.read_bytes() == b"the base model"
     assert (base.parent / "job" / base.name).read_bytes() == (tmp_path / "final" / base.name).read_bytes()

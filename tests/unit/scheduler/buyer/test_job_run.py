@@ -78,7 +78,7 @@ def test_the_job_log_agrees_with_the_result() -> None:
     result, buyer, _, gains = completed_job()
     (job_log,) = read_job_logs(buyer.journal, 9)
     summary = summarise(job_log, running=False)
-    assert (summary.job_id, summary.status, summary.cost_micro_cyx) == (result.name, "settled", -gains["buyer"])
+    assert (summary.job_id, summary.outcome, summary.cost_micro_cyx) == (result.name, "completed", -gains["buyer"])
     assert [phase.value for _, _, phase, _ in job_log.moves] == [
         "queued",
         "awarded",

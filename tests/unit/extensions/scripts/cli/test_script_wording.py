@@ -206,7 +206,7 @@ def test_the_summary_tells_an_empty_folder_and_how_to_mend_an_import(tmp_path, c
     (tmp_path / "log").write_bytes(log)
     files = {kind: str(tmp_path / kind) for kind in ("folder", "log", "manifest")}
     outcome = Outcome.FAILED if code else Outcome.COMPLETED
-    result = Result("job", "settled", "", 0, None, (), None, files=files, outcome=outcome, exit_code=code)
+    result = Result("job", outcome, "", 0, None, (), None, files=files, exit_code=code)
     rows = {line[:13].strip(): line[14:] for line in script_lines(result, MARKET)}
     assert (rows["folder"], "files" in rows) == (files["folder"], is_empty)
     assert hint in rows["hint"] if hint else "hint" not in rows
@@ -222,7 +222,7 @@ def test_the_summary_explains_a_clean_exit_after_a_stop(tmp_path, cause, code, i
     )
     (tmp_path / "manifest").write_bytes(codec.encode(script_result))
     files = {"manifest": str(tmp_path / "manifest")}
-    result = Result("job", "settled", "", 0, None, (), None, files=files, outcome=Outcome.FAILED, exit_code=code)
+    result = Result("job", Outcome.FAILED, "", 0, None, (), None, files=files, exit_code=code)
     assert any("SIGTERM" in line for line in script_lines(result, MARKET)) == is_explained
 
 

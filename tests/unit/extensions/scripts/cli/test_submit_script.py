@@ -154,7 +154,7 @@ def test_vram_requires_a_gpu_of_that_size(home, vram, memory_mb):
     [("completed", 0, 0), ("failed", 3, 3), ("failed", 0, 7), ("unsold", None, 7), ("cancelled", 0, 130)],
 )
 def test_the_exit_code_is_zero_only_after_a_success(outcome, script_code, command_code):
-    result = Result("job", "settled", "", 0, None, (), None, outcome=Outcome(outcome), exit_code=script_code)
+    result = Result("job", Outcome(outcome), "", 0, None, (), None, exit_code=script_code)
     assert exit_code_of(result) == command_code
 
 

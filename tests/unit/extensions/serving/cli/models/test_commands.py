@@ -131,7 +131,7 @@ def test_broken_records_and_missing_files_are_shown(command: Command, home: Path
     assert "is missing" in out
     assert "\x1b" not in out
     lines = [json.loads(line) for line in command("models", "list", "--json").out.splitlines()]
-    assert [sorted(line)[:1] for line in lines] == [["at_once"], ["fault"]]
+    assert [sorted(line)[:1] for line in lines] == [["context_length"], ["fault"]]
     assert len(read_registry([home / "models"])[1]) == 1
 
 
