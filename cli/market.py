@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 import trio
 
+from ..client.network.display import MARKET, Display
 from ..client.profile import program_id
 from ..client.seeds import SeedSources, current_sources, no_peers_error, seeds
 from ..common.text import aligned, plain
@@ -166,7 +167,7 @@ def nodes(home: Path, rpc: str, program: str | None, bootstrap: SeedSources, wai
         for node, capability in live_nodes:
             click.echo(json.dumps(node_json(node, capability)))
     else:
-        click.echo("\n".join(node_lines(live_nodes, runs_scripts=current_display().policy.runs_scripts)))
+        click.echo("\n".join(node_lines(live_nodes, current_display())))
 
 
 def node_json(node: NodeId, capability: Capability) -> dict[str, Any]:
@@ -179,7 +180,7 @@ def node_json(node: NodeId, capability: Capability) -> dict[str, Any]:
     }
 
 
-def node_lines(live_nodes: list[tuple[NodeId, Capability]], *, runs_scripts: bool = False) -> list[str]:
+def node_lines(live_nodes: list[tuple[NodeId, Capability]], display: Display = MARKET) -> list[str]:
     """Return the lines of the node table, or a hint if no node was found.
 
     Where scripts run, the time that a busy node announces may be only a script's limit, so it is not shown.
@@ -199,7 +200,7 @@ def node_lines(live_nodes: list[tuple[NodeId, Capability]], *, runs_scripts: boo
             str(len(capability.models)),
         )
         minutes = (capability.free_at_ms / 1_000 - time.time()) / 60
-        free = "now" if minutes <= 0 else "see `cyxnode queue`" if runs_scripts else f"in {minutes + 1:.0f} min"
+        free = "now" if minutes <= 0 else display.busy_text(minutes)
         table.append((base58(node), price, f"{speed:.0f}", *details, free))
     return aligned(table)
 

@@ -47,7 +47,7 @@ class WatchedRule:
     async def __call__(self, job: PricedJob, node: PricingNode, market: SeenMarket) -> float | None:
         """Return the rule's price. The measured time includes the wait behind other calls, which delays a bid too."""
         await self.load_if_changed()
-        limit_s = rule_time_limit_s(market.providers, is_group=self.has_queue)
+        limit_s = rule_time_limit_s(market.providers, has_queue=self.has_queue)
         began_s = trio.current_time()
         try:
             price = await self._in_thread(partial(self.rule_file.price, job, node, market))

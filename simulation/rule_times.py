@@ -23,7 +23,7 @@ class RuleTimes:
             price = await rule(job, node, market)
             seconds = round(trio.current_time() - began_s, 3)
             self.slow_calls += price is not None and seconds >= rule_time_limit_s(
-                market.providers, is_group=self.is_group
+                market.providers, has_queue=self.is_group
             )
             return price
 

@@ -236,7 +236,7 @@ class Startup:
         is_play_money = options.local or bool(token_of(options.profile.rpc))  # Only a private chain has a token.
         display = current_display()
         # A saved --rate shows prices in a group too, and must not keep the studio from starting the node.
-        if display.policy.shows_prices or not is_play_money or (display.shows_prices and on_terminal()):
+        if display.always_shows_prices or not is_play_money or (display.shows_prices and on_terminal()):
             confirm(plan, partial(click.echo, err=True), yes=options.yes)
         if options.faucet:
             staking.check_funds(trio.run(partial(self._plan_stake, top_up=True)))

@@ -53,7 +53,15 @@ class Display:
 
     @property
     def shows_prices(self) -> bool:
-        return self.policy.shows_prices or self.has_limit or are_prices_requested()
+        return self.always_shows_prices or self.has_limit or are_prices_requested()
+
+    @property
+    def always_shows_prices(self) -> bool:
+        return self.policy.shows_prices
+
+    def busy_text(self, minutes: float) -> str:
+        """Say when a busy node is free. One that runs a script announces its time limit, and not its likely end."""
+        return "see `cyxnode queue`" if self.policy.runs_scripts else f"in {minutes + 1:.0f} min"
 
     def with_names(self, text: str) -> str:
         """Replace the full and short ids of a group's nodes with the names of their owners."""

@@ -11,7 +11,9 @@ from ...protocol.job_kinds import traits
 from ...protocol.messages.presence import Capability
 from ...protocol.order import ProgramOrder
 from ...protocol.units import base58, format_cyx
+from ...scheduler.buyer.providers import ExpectedStart
 from ...scheduler.buyer.quote import Quote
+from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.buyer.spending import within_limits
 from ..network.display import Display
@@ -133,12 +135,18 @@ def estimate_of(service: BuyerService, quote: Quote) -> Estimate:
         return replace(estimate, not_verified="no juror can verify a script", needs_consent=True)
     if not isinstance(request.order, ProgramOrder):
         return estimate
-    live_nodes = len(service.presence.alive())
-    is_group = service.party.wire.policy.is_group
-    durations = [
-        seconds for offer in offers for seconds in duration_range_s(request, offer, live_nodes, is_group=is_group)
-    ]
+    durations = [seconds for offer in offers for seconds in duration_on(service, request, offer)]
     return replace(estimate, duration_low_s=min(durations), duration_high_s=max(durations))
+
+
+def duration_on(service: BuyerService, request: JobRequest, offer: Capability) -> tuple[int, int]:
+    """Return the time from order to result on the node with this offer, with fast and with slow connections."""
+    return duration_range_s(request, offer, len(service.presence.alive()), is_group=service.party.policy.is_group)
+
+
+async def queued_start(service: BuyerService, request: JobRequest) -> ExpectedStart | None:
+    """Ask the providers' queues when a job would start. A market has no queues, and gives None."""
+    return await service.providers.expected_start(request) if service.party.policy.queues_jobs else None
 
 
 def scale_estimate(estimate: Estimate, jobs: int, rounds: int) -> Estimate:

@@ -131,8 +131,13 @@ async def ask_providers(
     *,
     slowness: float = 1.0,
 ) -> tuple[ProviderQueue, ...]:
-    """Ask the workers among `members` for their queues, right after a survey. A node passes its `own_queue`."""
+    """Ask the workers among `members` for their queues, right after a survey. A market has none.
+
+    A node passes its `own_queue`.
+    """
     wire = presence.wire
+    if not wire.policy.queues_jobs:
+        return ()
     providers = []
 
     async def ask(member: KnownMember) -> None:

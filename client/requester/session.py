@@ -53,7 +53,7 @@ from ..record.writer import JobWriter
 from .adapter import plan_of_job, with_home
 from .attaching import store_preprocessing, stored_preprocessing
 from .cancelling import store_cancellation, warn_of_undelivered
-from .estimate import Estimate, estimate_of
+from .estimate import Estimate, estimate_of, queued_start
 from .extension import KindClient, LogSource
 from .finishing import finish, keep_checkpoint
 from .followed import FollowedJob
@@ -148,8 +148,11 @@ class JobSession:
         service = self.service
         estimate = estimate_of(service, quote)
         is_program = isinstance(quote.request.order, SlotOrder)
-        if is_program and service.party.policy.queues_jobs and service.providers.online(quote.request):
-            start = await service.providers.expected_start(quote.request)
+        if (
+            is_program
+            and service.providers.online(quote.request)
+            and (start := await queued_start(service, quote.request))
+        ):
             is_unknown = start.wait_s is None and not start.is_paused
             return replace(estimate, starts_in_s=start.wait_s, is_paused=start.is_paused, is_start_unknown=is_unknown)
         return estimate
@@ -268,7 +271,7 @@ class JobSession:
         detached_logs = [
             self.job_index.find(summary.job_id)
             for summary in summaries.values()
-            if summary is not None and summary.left and self._reports.get(summary.number) is None
+            if summary is not None and summary.detached and self._reports.get(summary.number) is None
         ]
         unreported_logs = list(filter(needs_report, detached_logs))
         chain = self.service.purchases.chain

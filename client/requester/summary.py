@@ -87,10 +87,6 @@ class JobSummary:
     """The `ipfs://` URI of the last paid checkpoint that this machine has followed. A settled job has `result`."""
 
     @property
-    def left(self) -> bool:
-        return self.detached
-
-    @property
     def view(self) -> RunView:
         return RunView(self.job_state, self.outcome, self.activity)
 

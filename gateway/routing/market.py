@@ -122,7 +122,7 @@ class Market:
     async def _find_on_hub(self, name: str) -> ModelProviders | None:
         name, sellers = self._split_node(name)
         try:
-            if (model := hub_model(name, has_members=self.service.party.policy.downloads_on_request)) is None:
+            if (model := hub_model(name, self.service.party.policy)) is None:
                 return None
             providers = self._hosted(model, sellers)
             if not providers.nodes and providers.hosted is not None:

@@ -310,8 +310,7 @@ class NetworkWatcher:
         members = [member for member in roster.members if presence.cell.holds(NodeId(member.node))]
         # If the chain has not been read, fall back on the members last known to have stake.
         jurors = self._jurors.keys() if self._genesis else {member.node for member in members if member.staked}
-        if presence.wire.policy.queues_jobs:
-            self._queues = await ask_providers(presence, members, self.own_queue)
+        self._queues = await ask_providers(presence, members, self.own_queue)
         return member_rows(members, online, jurors, is_connected=peers.answered)
 
 

@@ -69,7 +69,7 @@ def listed_in_a_copy(home):
     return json.loads(json.dumps(listed(copy)).replace(str(copy), str(home)))
 
 
-OUTCOMES = {"settled": "completed", "fraud": "failed", "unsold": "unsold"}  # of the states of that release
+OUTCOMES = {"settled": "completed", "unsold": "unsold"}  # A job in any other state of that release has failed.
 
 
 def listed(home, name="requester"):
@@ -84,7 +84,7 @@ def test_every_job_is_listed_as_that_release_listed_it(home, expected):
             job["cost_micro_cyx"] = None
             del job["reason"]
         for job in jobs:
-            job |= {"outcome": OUTCOMES.get(job.pop("status")), "detached": job.pop("left")}
+            job |= {"outcome": OUTCOMES.get(job.pop("status"), "failed"), "detached": job.pop("left")}
         assert [{key: now[key] for key in job} for now, job in zip(listed(home, name), jobs, strict=True)] == jobs
 
 

@@ -6,8 +6,7 @@ from dataclasses import dataclass
 
 import trio
 
-from ....client.record.duration import duration_range_s
-from ....client.requester.estimate import hardware_text
+from ....client.requester.estimate import duration_on, hardware_text, queued_start
 from ....protocol.messages.presence import Capability
 from ....protocol.order import ProgramOrder
 from ....protocol.units import NodeId, base58
@@ -54,16 +53,14 @@ async def provider_fits(service: BuyerService, request: JobRequest) -> list[Prov
         fit = ProviderFit(base58(node), member, offer.display_name, hardware, offer.memory_mb, node in alive, obstacle)
         if not obstacle:
             fit.cost_micro_cyx = request.cost_at(offer)
-            fit.duration_s = duration_range_s(request, offer, len(alive), is_group=wire.policy.is_group)
+            fit.duration_s = duration_on(service, request, offer)
         fits[node] = fit
     nodes = sorted(fits, key=lambda node: _rank(fits[node]))[:OFFERS_LISTED_MAX]
 
     async def find_start(node: NodeId) -> None:
         job = request.with_terms(sellers=Sellers(only=frozenset({node})))
-        if wire.policy.queues_jobs:
-            fits[node].starts_in_s = (await service.providers.expected_start(job)).wait_s
-        else:
-            fits[node].starts_in_s = service.starts_in_s(job)
+        start = await queued_start(service, job)
+        fits[node].starts_in_s = service.starts_in_s(job) if start is None else start.wait_s
 
     async with trio.open_nursery() as nursery:
         for node in nodes:

@@ -33,9 +33,9 @@ _Question = tuple[JobId, Announce, str, int]  # With the device, and the time fo
 log = structlog.get_logger()
 
 
-def rule_time_limit_s(providers: int, *, is_group: bool) -> float:
+def rule_time_limit_s(providers: int, *, has_queue: bool) -> float:
     """Return the duration of a call from which its bid loses to a node that answers immediately, at any price."""
-    if is_group:
+    if has_queue:
         return QUEUE_BIDS_WINDOW_S[0]
     return limits.COUNTERBID_ARRIVES_S if providers > limits.FIRST_ASKED else limits.BIDS_WINDOW_S
 

@@ -29,6 +29,7 @@ from .....scheduler.buyer.named_nodes import absence_error, find_named_nodes
 from .....scheduler.buyer.service import BuyerService
 from .....scheduler.wire.protocols import HOSTING
 from .....scheduler.wire.supervision import plain_nursery
+from ...models.on_demand import on_demand_rules
 from ..asking import FIND_TIMEOUT_S, POLL_INTERVAL_S, HostedModel, ModelProviders, Offers
 from .gated import access_proof, check_public
 
@@ -206,8 +207,7 @@ class Hosts:
         }
         if not providers:
             raise TransientError(f"no provider is online to serve {plain(model.name)}")
-        if not self.service.party.policy.downloads_on_request:
-            await self.service.funds.open_escrow()
+        await on_demand_rules(self.service.party.policy).prepare_buyer(self.service)
         return providers
 
     async def _willing_nodes(self, model: HostedModel, candidates: Offers, errors: list[CyxError]) -> list[NodeId]:

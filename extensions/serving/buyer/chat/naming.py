@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,11 +13,11 @@ from .....client.requester.session import JobSession
 from .....common.screen import print_notes
 from .....prepare.finetuning.settings import CONFIG
 from .....protocol.errors import LocalError
-from .....protocol.hub import REPOSITORY_PATTERN
 from .....protocol.messages.hosting import HubModel
+from .....protocol.network_policy import NetworkPolicy
 from .....scheduler.buyer.auction.sellers import Sellers
-from ...gguf.published import parse_published
 from ...models.home_registry import PRIVATE_PREFIX, home_identities, registered_model
+from ...models.on_demand import on_demand_rules
 from ..asking import (
     FIND_REGISTERED_TIMEOUT_S,
     FIND_TIMEOUT_S,
@@ -44,16 +43,10 @@ def read_folder(text: str) -> HostedModel:
     return name.select(read_adapter(_folder_of(name), text))
 
 
-def hub_model(text: str, *, has_members: bool) -> HostedModel | None:
+def hub_model(text: str, policy: NetworkPolicy) -> HostedModel | None:
     """Return the hub model that OWNER/NAME or hf.co/OWNER/NAME:TAG stands for, or None. Raises LocalError."""
-    if (published := parse_published(text)) is None:
-        is_repository = has_members and "/" in text and re.match(REPOSITORY_PATTERN, text)
-        return HostedModel(text, HubModel(repository=text)) if is_repository else None
-    if not has_members:
-        problem = f"no node serves {text}, and nodes download a published GGUF only on a network with a member list"
-        raise LocalError(problem, field="model", fix=f"have a provider run: cyxnode models add NAME --from {text}")
-    repository, tag = published
-    return HostedModel(text, HubModel(repository=repository, gguf=tag.upper()))
+    source = on_demand_rules(policy).hub_model(text)
+    return None if source is None else HostedModel(text, source)
 
 
 async def resolve_model(
@@ -79,7 +72,7 @@ async def resolve_model(
     if not is_registered and model_named(model, restrict_to(service.presence.alive(), sellers.only)) is None:
         if await trio.to_thread.run_sync(os.path.exists, name.source):
             return read_folder(model)  # It says why the path is no adapter.
-        if (on_hub := hub_model(model, has_members=service.party.policy.downloads_on_request)) is not None:
+        if (on_hub := hub_model(model, service.party.policy)) is not None:
             return on_hub
     timeout_s = FIND_REGISTERED_TIMEOUT_S if is_registered else FIND_TIMEOUT_S
     providers = await find_model(service, own_model or model, only=sellers.only, within_s=timeout_s, takes_runs=True)

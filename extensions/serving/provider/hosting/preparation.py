@@ -25,7 +25,6 @@ from .....protocol.causes import shortened
 from .....protocol.errors import LocalError, TransientError
 from .....protocol.limits.hosting import BASE_DOWNLOADS_MAX, HOSTED_MAX, HOSTING_POLL_S
 from .....protocol.limits.shared import MICRO
-from .....protocol.limits.trade import DATA_MIN_BYTES_PER_S, QUEUED_UPLOAD_MIN_BYTES_PER_S
 from .....protocol.messages.hosting import HostState, HostStatus, HubModel, LoraAdapter, adapter_job
 from .....protocol.ports.machine import Blob, BlobFile
 from .....protocol.units import NodeId
@@ -35,6 +34,7 @@ from .....scheduler.worker.awards.allowance import DailyAllowance
 from ...gguf.conversion import SERVED_QUANTISATIONS, Conversion, ConversionJob, ConversionReport
 from ...gguf.folder import CONVERTER_VERSION
 from ...models.hosted import HostedFiles, fit_model
+from ...models.on_demand import on_demand_rules
 from ...models.registry import ModelRegistry
 from ...models.sizing import ModelSize
 from .repository import Repositories, Repository, cache_name, mark_used
@@ -181,9 +181,7 @@ class Preparation:
             [self.buyer],
             job=adapter_job(upload.wire.me, adapter.weights),
             max_bytes=adapter.size,
-            min_bytes_per_s=QUEUED_UPLOAD_MIN_BYTES_PER_S
-            if upload.wire.policy.waits_for_peers
-            else DATA_MIN_BYTES_PER_S,
+            min_bytes_per_s=on_demand_rules(upload.wire.policy).upload_min_bytes_per_s,
         )
         if size != adapter.size:
             raise LocalError(f"it has {size} bytes, but {adapter.size} were announced", field="adapter")

@@ -39,6 +39,7 @@ from .....scheduler.worker.awards.allowance import DailyAllowance
 from ...gguf.errors import NeedsGgufFile
 from ...models.home_registry import PRIVATE_PREFIX
 from ...models.hosted import HostedFiles, warm_up
+from ...models.on_demand import on_demand_rules
 from ...models.registry import ModelRegistry
 from ...models.served import ServedModel
 from ...models.sharing import SharedProcesses
@@ -82,7 +83,8 @@ class HostingService:
     def __init__(self, node: Node, resources: Resources, mode: OnDemand) -> None:
         self._node = node
         self._resources = resources
-        self._mode = mode
+        self._rules = on_demand_rules(node.party.policy)
+        self._may_download = mode in self._rules.downloading_modes
         self._processes = SharedProcesses(resources.registry)
         self._members = node.party.wire.members
         self._allowances: dict[str | None, DailyAllowance] = {}
@@ -133,22 +135,16 @@ class HostingService:
         """Return the model's repository if the owner's settings allow the request."""
         if model.gguf and model.adapter is not None:
             raise LocalError("an adapter cannot run on a published GGUF", fix="name the base model of its training")
-        if model.gguf and not self._node.party.policy.downloads_on_request:
-            problem = "a published GGUF can be named only on a network with a member list"
-            raise LocalError(problem, fix="choose a served model")
-        may_download = self._mode == "all" or (self._mode == "auto" and self._node.party.policy.downloads_on_request)
-        if model.adapter is None and not may_download:
+        self._rules.check_model(model)
+        if model.adapter is None and not self._may_download:
             raise LocalError("the node serves only the models that its owner has added", fix=_OWNER_FIX)
         if reason := self._resources.pause_reason():
             raise TransientError(reason)
-        if not self._node.party.policy.downloads_on_request:
-            purse = await self._node.party.ledger.purse(buyer)
-            if purse is None or not purse.balance:
-                raise TransientError("the node prepares models only for buyers with an escrow balance")
+        await self._rules.check_buyer(self._node.party.ledger, buyer)
         repository = await self._resources.repositories.find(
             model, partial(self._charge, buyer, limits.LOOKUP_COST_BYTES)
         )
-        if not may_download and self._resources.missing_bytes(model, repository):
+        if not self._may_download and self._resources.missing_bytes(model, repository):
             fix = f"choose the node that trained the adapter, or {_OWNER_FIX}"
             raise LocalError(f"the node does not have {repository.name}, and downloads no model for a chat", fix=fix)
         return repository

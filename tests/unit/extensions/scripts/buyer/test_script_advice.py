@@ -7,6 +7,7 @@ import trio
 from msgspec import structs
 
 from cyxnode.cli.market import node_lines
+from cyxnode.client.network.display import Display
 from cyxnode.client.requester.session import JobSession
 from cyxnode.extensions.scripts.buyer.logs import LogReader
 from cyxnode.extensions.scripts.buyer.script_command import script_command
@@ -33,7 +34,7 @@ async def test_no_job_behind_a_script_takes_its_time_limit_for_the_wait(autojump
                 assert "starts when the jobs ahead of it have ended" in str(estimate)
                 assert await service.providers.earliest_start_s(request) == 0
             offer = structs.replace(service.presence.alive()[peer.node_id], free_at_ms=2**52)
-            assert node_lines([(peer.node_id, offer)], runs_scripts=True)[1].endswith("see `cyxnode queue`")
+            assert node_lines([(peer.node_id, offer)], Display(service.party.policy))[1].endswith("see `cyxnode queue`")
 
 
 async def test_a_job_behind_a_training_still_gets_an_estimate(autojump_clock, tmp_path):

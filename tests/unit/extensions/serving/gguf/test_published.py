@@ -5,6 +5,7 @@ import pytest
 from cyxnode.extensions.serving.buyer.chat.naming import hub_model
 from cyxnode.extensions.serving.gguf.published import parse_published, select_files, select_projector
 from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.network_policy import NetworkPolicy
 
 SHARDS = ("Q8_0/m-Q8_0-00001-of-00002.gguf", "Q8_0/m-Q8_0-00002-of-00002.gguf")
 FILES = [
@@ -92,4 +93,4 @@ def test_an_error_says_what_to_write(name, problem):
 
 def test_a_public_network_says_who_can_add_the_model():
     with pytest.raises(LocalError, match=r"member list.*models add NAME --from hf\.co/a/b"):
-        hub_model("hf.co/a/b", has_members=False)
+        hub_model("hf.co/a/b", NetworkPolicy())

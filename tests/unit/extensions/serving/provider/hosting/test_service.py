@@ -3,6 +3,7 @@
 import json
 import shutil
 from io import BytesIO
+from types import SimpleNamespace
 
 import PIL.Image
 import pytest
@@ -22,6 +23,7 @@ from cyxnode.protocol.messages.hosting import (
     HubModel,
     config_proof,
 )
+from cyxnode.protocol.network_policy import NetworkPolicy
 from cyxnode.protocol.pool_ids import model_pool
 from support.harness.patience import HANG_S, until
 from support.hubs.hub_server import COMMIT, serving
@@ -302,7 +304,7 @@ async def test_a_published_gguf_is_served_from_its_shards_and_a_false_one_is_ref
     hub.lists_files = True
 
     def source_with_tag(tag):
-        return hub_model(f"hf.co/org/published:{tag}", has_members=True).source
+        return hub_model(f"hf.co/org/published:{tag}", NetworkPolicy(SimpleNamespace(has_list=True))).source
 
     async with market(hub, tmp_path / "store") as here:
         buyer = await here.buyer()
@@ -339,7 +341,9 @@ async def test_a_published_gguf_reads_images_or_else_serves_text(hub, tmp_path, 
     hub.lists_files = True
     async with market(hub, tmp_path / "store", **limit.get(obstacle, {})) as here:
         buyer = await here.buyer()
-        status = await here.prepare(buyer, hub_model("hf.co/org/vision", has_members=True).source)
+        status = await here.prepare(
+            buyer, hub_model("hf.co/org/vision", NetworkPolicy(SimpleNamespace(has_list=True))).source
+        )
         assert status.state == "ready" and bool(status.offer.image_tokens) == (not obstacle), status
         text_response = await here.chat(buyer, status.offer, "Tide?")
         assert text_response.generated_tokens
