@@ -22,13 +22,15 @@ def read_stored_award(raw: bytes, genesis: bytes, program: bytes) -> AwardAudit:
     audited = NEWEST.rules_of(raw).audit(raw, genesis, program)
     award = _converted(raw, Award).message
     first_bids = {bid.sender: bid for bid in (_converted(envelope, Bid) for envelope in reversed(award.bids))}
+    terms = asdict(audited.terms)
+    terms["judging_slots"] = terms.pop("slots")
     return AwardAudit(
         job=JobId(audited.job),
         requester=NodeId(audited.requester),
         worker=NodeId(audited.worker),
         announce=_converted(award.announce, Announce).message,
         award=award,
-        terms=Terms(**asdict(audited.terms)),
+        terms=Terms(**terms),
         ranking=tuple(first_bids[NodeId(bid.sender)] for bid in audited.ranking),
         raw=raw,
     )
