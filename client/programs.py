@@ -5,7 +5,7 @@ program-N.lock      held by the process in slot N
 program-N.reserved  the escrow funds that this process needs
 sale.lock           held by the process whose job is being auctioned on a network with a member list
 job-N.lock          held by the process that follows job N
-job-N.cancel        asks that process to cancel the job, if it is of release 0.7.0 or the journal cannot be written
+job-N.cancel        asks that process to cancel the job, which works even if the journal cannot be written
 """
 
 from __future__ import annotations
@@ -126,8 +126,7 @@ class ProgramFiles:
         for slot in self._other_slots():
             if self._slot_lock(slot).held_by_another():
                 with suppress(FileNotFoundError):
-                    # Release 0.3.0 wrote a third field.
-                    micro_cyx, sales, *_ = self._reservation(slot).read_text().split()
+                    micro_cyx, sales = self._reservation(slot).read_text().split()
                     reservations.append(FundsReservation(int(micro_cyx), int(sales)))
         return FundsReservation(*map(sum, zip(*reservations, strict=True)))
 
@@ -145,10 +144,7 @@ class ProgramFiles:
 
 
 def tell_follower(identity: Path, number: int) -> bool:
-    """Ask a job's follower to cancel it, and return whether that worked. An empty file fits on a full disk.
-
-    A follower of release 0.7.0 reads nothing else, and would buy the rest of a job whose worker has stopped.
-    """
+    """Ask a job's follower to cancel it, and return whether that worked. An empty file fits on a full disk."""
     with suppress(OSError):
         cancel_file(identity, number).touch()
         return True

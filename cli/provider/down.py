@@ -62,7 +62,7 @@ def down(profile: Profile, unstake: bool, timeout: int, as_json: bool) -> None:
         stop_node(process, timeout)
     removed = UserService(profile.home, profile.name).remove()
     if record is None and folder.exists() and ProgramFiles(folder).host_lock.held_by_another():
-        fix = "stop it with Ctrl-C or SIGTERM; it is a buyer, or a node of an earlier version"
+        fix = "stop it with Ctrl-C or SIGTERM; it is probably a buyer"
         raise LocalError(f"another program is using the identity {folder}", field="name", fix=fix)
     notify(
         ("the node has stopped" if record else "no node is running") + ("; its service is removed" if removed else "")

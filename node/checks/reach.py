@@ -68,7 +68,7 @@ class ReachChecks:
     def findings(self, report: ReachReport, peer_count: int) -> list[CheckResult]:
         """Convert a reachability report into check results. `peer_count` is the number of connected peers."""
         if report.leaning is ReachVerdict.UNKNOWN:
-            fix = "try again, with more bootstrap addresses; older bootstrap nodes do not dial back"
+            fix = "try again, with more bootstrap addresses"
             return [warning(f"none of {peer_count} peers dialled back, or they disagree", fix)]
         fix = port_fix(self.port)
         return [self._dial_back_result(report), _nat_result(report, fix), *_relay_results(report, fix)]

@@ -30,7 +30,7 @@ def test_reservations_add_up_and_end_with_their_program(tmp_path):
         assert first.reserve(FundsReservation(100, 1)) == (100, 1)
         with ProgramFiles(tmp_path).joined() as second:
             assert second.reserve(FundsReservation(30, 2)) == (130, 3)
-            (second.folder / "program-2.reserved").write_text("40 2 7")  # release 0.3.0 added its bonds
+            (second.folder / "program-2.reserved").write_text("40 2")
             assert first.reserve(FundsReservation(5, 0)) == (45, 2)
         assert first.reserve(FundsReservation(5, 0)) == (5, 0)
         with ProgramFiles(tmp_path).joined():
