@@ -35,14 +35,23 @@ _SIGNS_OF_DAMAGE = ("No such file", "Corruption", "missing", "Invalid argument")
 
 
 def _migrate_first_release(records: Records) -> Mapping[bytes, bytes | None]:
-    from .legacy.journal_migration import migrate_first_release  # it loads Solana's libraries and the scheduler
+    from .migrations.first_release_journal import migrate_first_release  # loads Solana's libraries and the scheduler
 
     return migrate_first_release(records)
 
 
-JOURNAL_FORMAT = StoreFormat("journal", (records_unchanged, _migrate_first_release, records_unchanged))
+def _fill_in_job_logs(records: Records) -> Mapping[bytes, bytes | None]:
+    from .migrations.job_logs import fill_in_job_logs  # loads the scheduler
+
+    return fill_in_job_logs(MemoryJournal(dict(records)))
+
+
+JOURNAL_FORMAT = StoreFormat(
+    "journal", (records_unchanged, _migrate_first_release, records_unchanged, _fill_in_job_logs)
+)
 """Version 2 holds envelopes of protocol version 2, and records with more fields. In version 3 the jobs of release 0.1.0
-are archived, and paths inside the home are relative. From version 4 on, the folder may hold an SQLite database."""
+are archived, and paths inside the home are relative. From version 4 on, the folder may hold an SQLite database. In
+version 5, every job's flags, outcome and cancellation are stored as today."""
 
 
 class JournalInUse(LocalError):

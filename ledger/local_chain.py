@@ -21,9 +21,9 @@ from .deployment.waits import rescale_waits
 from .endpoint.behavior import EndpointBehavior
 from .endpoint.endpoint import PublicEndpoint
 from .endpoint.subscriptions import LeveledSubscriptions
-from .legacy.chain_migration import migrate_chain
 from .local.chain import LocalChain
 from .local.group_commit import GroupCommit
+from .migrations.first_release_chain import migrate_chain
 from .runtime.addresses import LOCAL_MINT
 from .server.http import open_port_pair, serve_http, serve_rpc
 from .server.methods import RpcMethods

@@ -27,7 +27,7 @@ from ..executor.sandbox.runner import ProcessRunner
 from ..executor.sandbox.sandbox_layers import LAYER_RISKS
 from ..executor.slot_set import SlotSet
 from ..ledger.client.policy import SendPolicy
-from ..ledger.legacy.journal_migration import FIRST_RELEASE_KEY
+from ..ledger.migrations.first_release_journal import FIRST_RELEASE_KEY
 from ..p2p.upnp import PortForwarding
 from ..protocol.errors import LocalError
 from ..protocol.limits.shared import MICRO

@@ -19,7 +19,7 @@ from ...ledger.client.http import open_http_rpc
 from ...ledger.client.rpc import HistoryRpc
 from ...ledger.identity_journal import open_buyer_journal, read_journal
 from ...ledger.legacy import first_program
-from ...ledger.legacy.journal_migration import archived_record
+from ...ledger.migrations.first_release_journal import archived_record
 from ...protocol import stored
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, LocalError, file_errors

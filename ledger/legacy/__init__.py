@@ -1,1 +1,1 @@
-"""Reads and migrates the Solana accounts, transactions and journals of earlier releases."""
+"""Reads the Solana accounts and transactions of earlier releases."""

@@ -19,9 +19,9 @@ from ..deployment.network import DeploymentPlan, deploy_network
 from ..identity_journal import open_node_journal
 from ..local.chain import LocalChain
 from ..local.group_commit import GroupCommit
-from ..local.registration_migration import shorten_registrations
 from ..local.seating import seat_claims
 from ..local_chain import tick, wall_unix_s
+from ..migrations.registrations import shorten_registrations
 from ..server.direct import DirectRpc
 from .access import ChainAccess
 from .endpoint import HTTP_LIMITS, PrivateEndpoint

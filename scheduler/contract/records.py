@@ -118,7 +118,6 @@ class StoredContract(msgspec.Struct, frozen=True, kw_only=True):
     slot_count: int = 1  # The number of slots that compute the job together.
     mode: ComputeMode = ComputeMode.TUNED  # Worker only: the mode in which the job continues.
     contract: Contract | None = None  # Buyer only: the last state read from the chain.
-    cancelled: bool = False  # Only releases up to 0.7.0 set this: see `legacy/stops.py`.
     closed: bool = False  # Whether the buyer has processed the contract's outcome.
     inherited_blobs: tuple[str, ...] | None = None
     """The blobs that were stored before release 0.5.0, outside the buyer's namespace. None means all of them."""

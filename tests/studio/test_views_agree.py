@@ -16,15 +16,14 @@ from cyxnode.client.requester.result import read_result
 from cyxnode.gateway.files.record_store import RecordStore
 from cyxnode.gateway.runs.stored import StoredRun
 from cyxnode.ledger.identity_journal import open_buyer_journal
-from cyxnode.protocol import stored
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.log.costs import ContractRecord, write_contract
 from cyxnode.scheduler.buyer.log.delays import Delay, write_delay
+from cyxnode.scheduler.buyer.log.stops import store_stop
 from cyxnode.scheduler.contract.events import Reached
-from cyxnode.scheduler.contract.records import PREFIX, StoredContract
 from support.gateway.studio_world import Studio
 from support.market import chronicles
-from support.market.chronicles import BOUND, CARRIED, CONTRACT, NAMED, PLACED, QUEUED, RUNNING, SETTLED, STATES
+from support.market.chronicles import CARRIED, CONTRACT, NAMED, PLACED, QUEUED, RUNNING, SETTLED, STATES
 from support.processes.commands import in_process
 
 pytestmark = pytest.mark.long
@@ -74,8 +73,7 @@ def write_job(journal, programs, index, case):
     if case.label in ("downloading", "queued", "paused"):
         write_delay(journal, job, Delay(state=case.label, heard_at_ms=chronicles.AT_MS))
     if case.label == "cancelling":
-        record = StoredContract(requester=b"", worker=BOUND.worker, until_ms=2**52, cancelled=True)
-        journal.put(PREFIX + job, stored.encode(record))
+        store_stop(journal, number)
     if case.label == "ready":
         contract = replace(CONTRACT, job=job, paid_units=64)
         write_contract(journal, number, ContractRecord(job=job, status="open", contract=contract))

@@ -44,8 +44,6 @@ from ...contract.events import (
     stage_of,
 )
 from ...contract.stage_facts import StageFacts
-from ...legacy.stage_flags import means_complete, with_stage_flags
-from ...legacy.stops import earlier_stop
 from .accepted import forget_accepted, read_accepted
 from .account import JobAccount, Limits
 from .archived import ARCHIVED, ArchivedJob
@@ -54,8 +52,8 @@ from .checks import forget_checks
 from .commands import forget_command
 from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
 from .delays import TASK_PREFIX, Delay, delay_blocker, read_delay, write_delay
-from .phases import CANCELLING, EARLY_STOP, FINAL, PHASE_OUTCOMES, JobPhase, Outcome, phase_after
-from .stops import CANCELLED, Stop, forget_stop, read_stop
+from .phases import CANCELLING, FINAL, PHASE_OUTCOMES, JobPhase, Outcome, phase_after
+from .stops import Stop, forget_stop, read_stop
 from .verification import failed_claims, payments
 
 RECORDS = b"job/"
@@ -127,11 +125,6 @@ class JobLog:
         """How the job has ended, or None while it is open."""
         if self._named_outcome is not None or not self.ended:
             return self._named_outcome
-        # Releases up to 0.5.0 named no outcome.
-        if self.phase in (JobPhase.SETTLED, JobPhase.CANCELLED) and EARLY_STOP in self.stages:
-            return Outcome.STOPPED_EARLY
-        if self.phase is JobPhase.SETTLED and self.shortcoming and not (self.is_conversation or self.archived):
-            return Outcome.FAILED
         return PHASE_OUTCOMES[self.phase]
 
     @property
@@ -383,7 +376,6 @@ class JobLog:
         self.phase = archived.phase
         self.since_ms = archived.since_ms
         self.cause = archived.cause
-        self.complete = means_complete(archived.cause)
         for job in (event.job for event in self.jobs):
             if archived.cost is None:
                 self._contracts_from_events[job] = ContractRecord(job=job, status="unknown")
@@ -491,7 +483,7 @@ def read_job_log(journal: Journal, number: int) -> JobLog | None:
         position = int.from_bytes(key[-PLACE_BYTES:], "big")
         try:
             record = stored.decode(value, Record, "a record of a job")
-            job_log.add(record.at_ms, with_stage_flags(record.fact), position)
+            job_log.add(record.at_ms, record.fact, position)
         except DamagedRecord:
             job_log.damaged += 1
             job_log.place = max(job_log.place, position)
@@ -509,20 +501,8 @@ def read_job_log(journal: Journal, number: int) -> JobLog | None:
         if job_log.delay is not None and job_log.blocker is None:  # Release 0.6.0 logged its end apart from a wait's.
             job_log.blocker = delay_blocker(job_log.delay)
         job_log.task = (journal.get(TASK_PREFIX + job_log.job) or b"").decode(errors="replace")
-    job_log.stop = read_stop(journal, number) or _stop_of_earlier_release(job_log)
+    job_log.stop = read_stop(journal, number)
     return job_log
-
-
-def _stop_of_earlier_release(job_log: JobLog) -> Stop | None:
-    if job_log.ended and job_log.phase is not JobPhase.CANCELLED:
-        return None
-    if (stop := earlier_stop(job_log.journal, job_log.number, job_log.job)) is None:
-        return None
-    if stop.outcome:
-        return Stop(Outcome(stop.outcome), stop.reason)
-    return (
-        Stop(Outcome.STOPPED_EARLY, job_log.details.get(EARLY_STOP, "")) if EARLY_STOP in job_log.stages else CANCELLED
-    )
 
 
 def change_submission(job_log: JobLog, **changes: object) -> None:

@@ -3,8 +3,7 @@
 The record is written before anybody is told, and stays as long as the job's log. The process that follows the job reads
 it before each decision, and `stop_delivery.py` passes it on if that process is suspended or gone.
 
-Releases up to 0.7.0 stored a cancellation in the plan and the contract's record, which are still read. They told a
-follower through a file, which is still written and read, since it also works on a full disk.
+A follower is also told through a file, which works on a full disk too.
 """
 
 from __future__ import annotations

@@ -22,6 +22,7 @@ from cyxnode.simulation.world.suspension import suspended
 from cyxnode.simulation.world.world import REAL_BALANCE
 from support.market.group_world import STEP_S, until
 from support.market.node_world import sample_request
+from support.market.old_journals import migrate_from_version_4
 from support.market.session_world import open_session_world
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("error:the cancellation")]
@@ -248,6 +249,7 @@ async def test_an_auction_that_waits_for_a_busy_node_shows_who_can_end_that(
 
 def store_as_release_0_7(journal, key, **fields):
     journal.put(key, msgspec.msgpack.encode(msgspec.msgpack.decode(journal.get(key)) | fields))
+    migrate_from_version_4(journal)
 
 
 @pytest.mark.parametrize("place", ["plan", "contract"])

@@ -11,6 +11,7 @@ from cyxnode.protocol.limits.job import JOB_LOG_NOTES_MAX
 from cyxnode.scheduler.buyer.log.job_log import RECORDS, read_job_log
 from cyxnode.scheduler.contract.events import Declined, Reached
 from support.market.chronicles import CARRIED, CLAIMED, QUEUED, TROUBLED, job_log_of, write
+from support.market.old_journals import migrate_from_version_4
 
 
 @pytest.mark.parametrize("flag", [True, False])
@@ -21,7 +22,7 @@ def test_flags_decide_whatever_the_wording(flag):
     )
 
 
-def test_records_without_flags_are_read_as_before():
+def test_records_without_flags_are_migrated():
     journal = MemoryJournal()
     payment = Reached("carried", "the claim was paid unverified: 64 of 64 units")
     number = write(journal, (*CLAIMED, payment, Reached("completed", "accepted and paid")))
@@ -29,8 +30,26 @@ def test_records_without_flags_are_read_as_before():
         record = msgspec.msgpack.decode(value)
         del record["fact"]["unverified"], record["fact"]["complete"]
         journal.put(key, msgspec.msgpack.encode(record))
+    migrate_from_version_4(journal)
     job_log = read_job_log(journal, number)
     assert job_log.ended and job_log.unverified and not job_log.shortcoming
+
+
+@pytest.mark.parametrize(
+    ("ending", "outcome"),
+    [
+        ([Reached("completed", "accepted and paid")], "completed"),
+        ([Reached("completed", "step 7 has failed")], "failed"),
+        ([Reached("stopped early", "no progress"), Reached("cancelled", "by its buyer")], "stopped early"),
+        ([Reached("stopped early", "no progress"), Reached("cancelled", "", outcome="failed")], "failed"),
+    ],
+)
+def test_the_migration_names_only_the_missing_outcomes_and_leaves_damaged_records(ending, outcome):
+    journal = MemoryJournal()
+    number = write(journal, (*CARRIED, *ending))
+    journal.put(damaged_key := RECORDS + (9).to_bytes(8) + (1).to_bytes(4), b"\xc1")
+    migrate_from_version_4(journal)
+    assert read_job_log(journal, number).outcome == outcome and journal.get(damaged_key) == b"\xc1"
 
 
 @pytest.mark.parametrize("notes", [0, JOB_LOG_NOTES_MAX])

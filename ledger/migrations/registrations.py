@@ -7,17 +7,28 @@ that have read it.
 
 from __future__ import annotations
 
+from typing import Protocol
+
 import structlog
+from solders.account import Account
 from solders.pubkey import Pubkey
 
 from ..contracts.layout import config_address, decode_config, with_short_check_in
-from .chain import LocalChain
 
 _BACKUP_PREFIX = b"long-registrations/"
 _log = structlog.get_logger()
 
 
-def shorten_registrations(chain: LocalChain, program: Pubkey, seconds: int) -> None:
+class _Chain(Protocol):
+    """The part of `LocalChain` that the migration uses."""
+
+    slot_ms: int
+
+    def account(self, address: bytes, /) -> Account | None: ...
+    def migrate_account(self, address: Pubkey, data: bytes, /, *, backup: bytes) -> None: ...
+
+
+def shorten_registrations(chain: _Chain, program: Pubkey, seconds: int) -> None:
     """Make new registrations last at most `seconds`. This does nothing if they already do."""
     address = config_address(program)
     account = chain.account(bytes(address))

@@ -21,10 +21,10 @@ from solders.pubkey import Pubkey
 from ...protocol.errors import LocalError
 from ...protocol.stored import FIRST_RELEASE
 from ..contracts import layout
+from ..legacy import first_program
+from ..legacy.first_program import LOCAL_PROGRAM, ConfigAccount, JobAccount, NodeAccount
 from ..runtime.addresses import LOCAL_MINT, TOKEN_PROGRAM, associated_token_address
 from ..runtime.token import TOKEN_ACCOUNT_BYTES
-from . import first_program
-from .first_program import LOCAL_PROGRAM, ConfigAccount, JobAccount, NodeAccount
 
 _TOKEN_AMOUNT_AT = 64
 _TOKEN_STATE_AT = 108
