@@ -51,7 +51,7 @@ ROUTES: dict[str, str] = {
     "ScriptOutput": "answer to OutputRequest",
     "SnapshotRequest": f"`{protocols.SCRIPT_SNAPSHOT}`, buyer's home to worker",
     "Snapshot": "answer to SnapshotRequest",
-    "FilesReceived": f"`{protocols.SCRIPT_RECEIVED}`, buyer's home to worker",
+    "FilesReceived": f"`{protocols.FILES_RECEIVED}`, buyer's home to worker",
     "ListingRequest": f"`{protocols.SCRIPT_LISTING}`, buyer's home to worker",
     "Listing": "answer to ListingRequest",
     "FilePieceRequest": f"`{protocols.SCRIPT_FILE}`, buyer's home to worker",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ...protocol.messages.scripts import FilesReceived
 from ...protocol.units import JobId, NodeId
-from ..wire.protocols import SCRIPT_RECEIVED
+from ..wire.protocols import FILES_RECEIVED
 from ..wire.wire import Wire
 
 
@@ -12,4 +12,4 @@ async def release_result(
     wire: Wire, worker: NodeId, job: JobId, *, keeps_checkpoints: bool = False, keeps_folder: bool = False
 ) -> None:
     """Release a job's result, except for the parts of a script's that the options name. Raises CyxError."""
-    await wire.deliver(worker, SCRIPT_RECEIVED, wire.seal(FilesReceived(job, keeps_checkpoints, keeps_folder)))
+    await wire.deliver(worker, FILES_RECEIVED, wire.seal(FilesReceived(job, keeps_checkpoints, keeps_folder)))

@@ -45,7 +45,7 @@ from ...protocol.ports.machine import Blobs, Journal
 from ...protocol.tree import PartHashes
 from ...protocol.units import Buffer, JobId, NodeId, base58
 from ..data.service import DataService
-from ..wire.protocols import CLAIM_FILE, COMPUTED, JUDGED_ORDER, SCRIPT_RECEIVED
+from ..wire.protocols import CLAIM_FILE, COMPUTED, FILES_RECEIVED, JUDGED_ORDER
 from .instalments import digest_of, read_claim
 from .kept_results import KeptResults
 from .record_keys import CONTRACTS_PREFIX
@@ -227,7 +227,7 @@ class ContractStore:
         wire = self.chain.party.wire
         wire.serve(JUDGED_ORDER, OrderRequest, self._serve_order)
         wire.serve(CLAIM_FILE, ClaimRequest, self._serve_claim)
-        wire.serve(SCRIPT_RECEIVED, FilesReceived, self.kept.handle_received)
+        wire.serve(FILES_RECEIVED, FilesReceived, self.kept.handle_received)
         wire.serve(COMPUTED, ComputedRequest, self._serve_computed)
 
     def _reserve_weights(self) -> None:

@@ -14,7 +14,7 @@ from cyxnode.protocol.scripts import Continuation, ScriptExit, UploadDetails, re
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.log.phases import Outcome
 from cyxnode.scheduler.buyer.result_release import release_result
-from cyxnode.scheduler.wire.protocols import SCRIPT_RECEIVED
+from cyxnode.scheduler.wire.protocols import FILES_RECEIVED
 from support.market.group_world import until
 from support.market.node_world import MACHINE
 from support.market.script_world import DETAILS, OUTPUT, open_script_group, sleeping_script
@@ -205,7 +205,7 @@ async def test_only_the_buyers_home_can_give_up_a_result(autojump_clock):
         job = await run_script(group, sleeping_script(5, details=DETAILS))
         wire = next(peer.node for peer in peers if peer is not job.worker).party.wire
         with pytest.raises(Refusal, match="no such job of yours"):
-            await wire.deliver(job.worker.node_id, SCRIPT_RECEIVED, wire.seal(FilesReceived(job.id)))
+            await wire.deliver(job.worker.node_id, FILES_RECEIVED, wire.seal(FilesReceived(job.id)))
 
 
 async def test_a_script_that_the_machine_has_stopped_starts_again(autojump_clock):
