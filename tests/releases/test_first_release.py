@@ -24,10 +24,10 @@ from cyxnode.ledger.deployment.genesis import ensure_genesis
 from cyxnode.ledger.deployment.network import DeploymentPlan, deploy_network
 from cyxnode.ledger.identity_journal import open_node_journal
 from cyxnode.ledger.journal import LevelJournal
-from cyxnode.ledger.legacy import journal_migration
-from cyxnode.ledger.legacy.chain_migration import migrate_chain
 from cyxnode.ledger.legacy.first_program import LOCAL_PROGRAM
 from cyxnode.ledger.leveldb_files import read_records
+from cyxnode.ledger.migrations import first_release_journal
+from cyxnode.ledger.migrations.first_release_chain import migrate_chain
 from cyxnode.ledger.runtime.addresses import LOCAL_MINT, TOKEN_PROGRAM, local_keypair
 from cyxnode.ledger.runtime.token import read_token_account
 from cyxnode.ledger.server.direct import DirectRpc
@@ -95,7 +95,7 @@ def test_a_journal_that_a_later_release_has_added_to_keeps_the_jobs_of_both(home
     path = home / "requester" / "journal"
     placement = facts.Placed(kind="train", what="work_seconds", price_limit=7, results="")
     with closing(plyvel.DB(str(path))) as database:
-        database.put(journal_migration.record_key(9, 1), stored.encode(facts.Record(1, placement)))
+        database.put(first_release_journal.record_key(9, 1), stored.encode(facts.Record(1, placement)))
         database.put(b"jobs", (9).to_bytes(8, "big"))
         if stamp:
             database.put(b"format", stamp)
@@ -111,7 +111,7 @@ def test_a_migration_that_is_killed_loses_no_record_and_runs_again(home, monkeyp
     jobs = listed_in_a_copy(home)
     before = read_records(path)
     with monkeypatch.context() as patch:
-        patch.setattr(journal_migration, "archived_record", lambda job: 1 / 0)
+        patch.setattr(first_release_journal, "archived_record", lambda job: 1 / 0)
         with pytest.raises(ZeroDivisionError):
             LevelJournal(path)
     assert read_records(path) == before | {b"format": b"2"}
