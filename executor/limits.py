@@ -115,8 +115,6 @@ MODEL_TEXTS_MAX_BYTES = 64 * 1024**2  # per JSON file of a hub model, such as it
 CONVERSION_MEMORY_MAX_BYTES = 4 * 1024**3  # four float32 copies of the largest layer of a 70B model
 CONVERSION_SETUP_MAX_S = 120.0  # CPU time of the sandboxed converter for a tokenizer or an adapter
 CONVERSION_MIN_BYTES_PER_S = 2_000_000  # it gets another CPU second for this many bytes of weights
-CHAT_FORMAT_KEY = "cyxnode.chat_format"  # GGUF metadata: a ChatFormat as JSON, which nodes of 0.4.0 read
-CHAT_FORMAT_MAX_BYTES = 16_384
 UNIT_VECTORS_KEY = "cyxnode.unit_vectors"
 """The GGUF metadata key that says whether embeddings are L2-normalized. They are if the key is absent."""
 # Structured output

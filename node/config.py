@@ -197,9 +197,9 @@ class ProviderConfig(PeerConfig):
         group=Heading.HARDWARE,
     )
     instructions: InstructionsChoice = setting(
-        "avx2",
-        "CPU instruction set for training jobs. `auto` is the fastest that the CPU has, and `up` proposes it "
-        "for a new node. `avx512-onednn` is for AMD's CPUs. A job that has begun keeps its own.",
+        "auto",
+        "CPU instruction set for training jobs. `auto` is the fastest that the CPU has. `avx512-onednn` is for AMD's "
+        "CPUs. A job that has begun keeps its own.",
         type=click.Choice(["auto", "default", "avx2", "avx512", "avx512-onednn"]),
         group=Heading.HARDWARE,
     )

@@ -3,7 +3,7 @@
 The order (`ScriptOrder`) names a `Manifest` of the uploaded folder. The claim's result is a `ScriptResult`, which names
 the files that the script has written. Each side treats the other's paths as untrusted.
 
-A buyer of release 0.7.0 sends no `UploadDetails`. It could not read the optional fields of a result, so it gets none.
+What release 0.7.0 has stored lacks `UploadDetails`, and the optional fields of a result.
 """
 
 from __future__ import annotations
@@ -106,10 +106,7 @@ class Continuation(Message, frozen=True, kw_only=True):
 
 
 class UploadDetails(Message, frozen=True, kw_only=True):
-    """The one blob of an order that its manifest does not name. A node of release 0.7.0 ignores it.
-
-    By sending it, a buyer promises `FilesReceived`, so its result stays on the worker until then.
-    """
+    """The one blob of an order that its manifest does not name."""
 
     modified_ns: Annotated[tuple[UnixNanos, ...], Meta(max_length=limits.INPUT_FILES_MAX)]  # in the manifest's order
     continues: Continuation | None = None

@@ -7,10 +7,10 @@ import click
 from .backup import backup, restore
 from .joining import join, leave, show
 from .operating import create, grant, run, stop
-from .removing import remove, replace_invite
+from .removing import close, remove
 from .status import status
 
 
-@click.group(commands=[create, run, stop, backup, restore, grant, remove, replace_invite, join, show, status, leave])
+@click.group(commands=[create, run, stop, backup, restore, grant, remove, close, join, show, status, leave])
 def network() -> None:
     """Create a network, or join one with its invite file."""

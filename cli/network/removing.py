@@ -1,4 +1,4 @@
-"""`cyxnode network remove` and `replace-invite`: the founder decides who may connect."""
+"""`cyxnode network remove` and `close`: the founder decides who may connect."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import click
 import trio
 
 from ...common.text import plain
+from ...protocol.errors import LocalError
 from ..options.settings import home_option
 from .joining import json_option
 
@@ -36,13 +37,17 @@ def remove(member: str, home: Path, as_json: bool) -> None:
     _report(result, [text], as_json, removed=removed_home.name)
 
 
-@click.command("replace-invite")
+@click.command()
 @home_option
+@click.option("--new-invite", is_flag=True, help="Revoke the invite, and write a new one.")
 @json_option
-def replace_invite(home: Path, as_json: bool) -> None:
-    """Revoke the invite and write a new one, for example after it has leaked. All members stay."""
+def close(home: Path, new_invite: bool, as_json: bool) -> None:
+    """Close the network to the holders of its invite, for example after that has leaked. All members stay."""
     from ...node.network.managing import revoke_invite
 
+    if not new_invite:
+        fix = "add --new-invite to revoke the invite"
+        raise LocalError("only members and holders of the invite can connect already", field="new-invite", fix=fix)
     _report(trio.run(revoke_invite, home), [], as_json)
 
 

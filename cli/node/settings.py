@@ -31,7 +31,7 @@ NOT_SAVED = {
     "add_script_host",
 }
 """Options that select the node, that apply to one start only, or whose effect is stored elsewhere."""
-_DECIDED_AT_START = ("rate", "stake", "listen", "instructions")  # unless the user has chosen a value
+_DECIDED_AT_START = ("rate", "stake", "listen")  # unless the user has chosen a value
 
 
 def options_given(ctx: click.Context, sources: Collection[ParameterSource], identity: Path) -> dict[str, Any]:

@@ -136,10 +136,6 @@ def summary(record: ProcessRecord, state: str) -> list[str]:
         *([f"warning: {status['sleep_warning']}"] if status.get("sleep_warning") else []),
         *([plain(scripts_text(status["scripts_from"]))] if status.get("scripts_from") else []),
         *([price] if current_display().shows_prices else []),
-        *(
-            [dashboard_line(status["dashboard"], status.get("dashboard_key_file", ""))]
-            if status.get("dashboard")
-            else []
-        ),
+        *([dashboard_line(status["dashboard"], status["dashboard_key_file"])] if status.get("dashboard") else []),
         "`cyxnode status` shows what it does, and `cyxnode down` stops it",
     ]

@@ -91,7 +91,6 @@ class Startup:
         check_machine_settings(self.options)
         if self._is_chosen("rate") or self._is_chosen("stake"):
             request_prices(self._ctx)
-        self._propose_instructions()
         self._require_address()
         if self.options.local:
             self._check_local()
@@ -134,16 +133,6 @@ class Startup:
         if source is ParameterSource.DEFAULT_MAP:
             return name in self._from_files and self._from_files[name].layer.table != ("proposed",)
         return source is not ParameterSource.DEFAULT
-
-    def _propose_instructions(self) -> None:
-        """Give a new node its CPU's fastest instruction set.
-
-        A node that has run before keeps AVX2, since a juror of release 0.6.0 can refuse steps from AVX-512.
-        """
-        has_run = self.saved.path.exists() or (self._folder / "journal").exists()
-        if not (has_run or self._is_chosen("instructions")):
-            self.options = replace(self.options, instructions="auto")
-            self.saved.proposed["instructions"] = "auto"
 
     def _replace_chosen_hours(self) -> None:
         """Drop the hours that were set in the studio, if this command has --hours or --reset."""

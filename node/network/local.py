@@ -38,7 +38,7 @@ async def start_group(stack: AsyncExitStack, home: Path, name: str = "Local netw
 
 
 async def start_node(stack: AsyncExitStack, home: Path, name: str, options: Sequence[str]) -> ChildProcess:
-    command = ["run", "--name", name, "--listen", "127.0.0.1:0", "--allow-battery", "--instructions", "auto", *options]
+    command = ["run", "--name", name, "--listen", "127.0.0.1:0", "--allow-battery", *options]
     return await stack.enter_async_context(open_child(name, command, home, isolated=True))
 
 

@@ -102,8 +102,6 @@ def node_controls(folder: Path) -> NodeControls:
     facts = {} if record is None else record.facts
     pause = pause_state(folder)
     notes = pause_notes(folder) if pause == "now" else []
-    if "node" in facts and "hours" not in facts:
-        notes.append("the node runs an earlier release, and follows hours that are set here only after a restart")
     try:
         text = facts["hours"] if "hours" in facts else load_config(folder.parent).with_saved(folder).get(UP, "hours")
         configured_hours = None if text is None else parse_hours(str(text))

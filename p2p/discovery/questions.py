@@ -51,7 +51,7 @@ def judge(peer: NodeId, raw: bytes) -> AdmittedRequest | DiscoveryRefusal:
     except DecodeError:
         return DiscoveryRefusal("malformed")
     if message.type in (Message.GET_VALUE, Message.PUT_VALUE):
-        return DiscoveryRefusal("values", malformed=False)  # earlier releases send these, and must not be banned for it
+        return DiscoveryRefusal("values", malformed=False)  # Other libp2p nodes send these in good faith.
     message.DiscardUnknownFields()
     for name in ("senderRecord", "closerPeers", "record"):
         message.ClearField(name)

@@ -116,7 +116,7 @@ def test_an_open_network_on_a_private_chain_is_joined_by_address_also_after_a_re
         account = find_account(home=tmp_path / "buyer", bootstrap=report["bootstrap"])
         assert account.faucet and token_of(account.profile.rpc) != token_of(find_account(home=operator).profile.rpc)
         succeeds(tmp_path / "buyer", "chain", "airdrop", "--cyx", "500")
-        assert "has no member list" in fails(operator, "network", "replace-invite")
+        assert "has no member list" in fails(operator, "network", "close", "--new-invite")
         succeeds(operator, "network", "backup", backup)
         stopped(network)
     succeeds(heir, "network", "restore", backup)
@@ -158,7 +158,7 @@ def test_a_member_is_removed_while_the_network_runs_and_returns_with_its_money(t
     [
         (("run",), "no network was created"),
         (("remove", "ann"), "no network was created"),
-        (("replace-invite",), "no network was created"),
+        (("close", "--new-invite"), "no network was created"),
         (("show",), "has joined no network"),
         (("join", "nothing.invite"), "invite: nothing.invite: No such file"),
         (("grant", "0"), "address: "),

@@ -60,6 +60,6 @@ def test_the_old_invite_admits_newcomers_until_it_is_replaced(founder, tmp_path)
     join = ("network", "join", str(tmp_path / "old.invite"))
     with founder.folder.locked(), founder.running():
         assert output(tmp_path / "ann", *join)["home_name"] == "ann"
-        assert output(founder.home, "network", "replace-invite")["homes"] == ["home", "ann"]
+        assert output(founder.home, "network", "close", "--new-invite")["homes"] == ["home", "ann"]
         assert "no longer accepts this invite" in in_process(tmp_path / "eve", *join).stderr
         assert output(tmp_path / "ben", "network", "join", str(founder.invite))["home_name"] == "ben"

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 from ....common.text import SILENCE_CAUSES
-from ....protocol.errors import LocalError, PeerUnreachable
+from ....protocol.errors import PeerUnreachable
 from ....protocol.limits import scripts as limits
 from ....protocol.limits.shared import REQUEST_TIMEOUT_S
 from ....protocol.messages.scripts import (
@@ -54,19 +52,6 @@ async def fetch_snapshot(data: DataService, worker: NodeId, job: JobId) -> Manif
     request = SnapshotRequest(job=job, number=data.wire.clock.unix_ms())
     snapshot = (await data.wire.ask(worker, SCRIPT_SNAPSHOT, request, Snapshot, within_s=SNAPSHOT_TIMEOUT_S)).message
     return read_manifest(await data.fetch(snapshot.manifest, (worker,), job=job, max_bytes=limits.MANIFEST_MAX_BYTES))
-
-
-async def check_serves_files(wire: Wire, worker: NodeId, job: JobId) -> None:
-    """Raise LocalError if the worker answers requests for a log, and none for files. Raises CyxError."""
-    with suppress(PeerUnreachable):
-        await wire.ask(worker, SCRIPT_FILE, FilePieceRequest(job, "-", 0), FilePiece)
-        return
-    await ask_output(wire, worker, job, 0)
-    try:  # It may have come online in between.
-        await wire.ask(worker, SCRIPT_FILE, FilePieceRequest(job, "-", 0), FilePiece)
-    except PeerUnreachable:
-        fix = "its owner can run cyxnode update; until then, cyxnode job checkpoint downloads all files"
-        raise LocalError("is on a node of release 0.7.0, which lacks this command", field="job_id", fix=fix) from None
 
 
 async def ask_listing(wire: Wire, worker: NodeId, job: JobId, patterns: tuple[str, ...]) -> Listing:

@@ -128,8 +128,8 @@ async def check_earlier_files(data: DataService, earlier: EarlierJob, *, may_lac
         fix = f"wait for its end, or stop it with cyxnode job cancel {earlier.name}"
         raise LocalError("has not ended, so its files are still changing", field="job_id", fix=fix)
     if result.left_out is UNSET:
-        fix = "its owner can run cyxnode update; for this job, copy its files into your folder, and use --include"
-        raise LocalError("ran on release 0.7.0, which cannot continue a job", field="job_id", fix=fix)
+        fix = "copy its files into your folder, and use --include"
+        raise LocalError("ran on release 0.7.0, whose results cannot be continued", field="job_id", fix=fix)
     _, is_lacking, lacking = result.exit.detail.partition(LACKS)
     if is_lacking and not may_lack_files:
         fix = "add --yes to continue with its other files"

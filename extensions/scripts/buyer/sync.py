@@ -28,7 +28,7 @@ from ....protocol.messages.scripts import ListedFile, Listing
 from ....protocol.units import JobId, NodeId
 from ....scheduler.wire.wire import Wire
 from .download import DISK_FIX, check_inside, set_modified_time
-from .output import ask_file_piece, ask_listing, check_serves_files
+from .output import ask_file_piece, ask_listing
 from .selection import DOWNLOAD_MARKER
 
 DEFAULT_PATTERNS = ("*tfevents*",)
@@ -55,13 +55,9 @@ class FolderSync:
     folder: Path
     patterns: tuple[str, ...]
     copied: dict[str, ListedFile] = field(default_factory=dict)  # the state of each file at its last copy
-    _is_worker_checked: bool = False
 
     async def update(self) -> Listing:
         """Copy what has changed since the last call, and return the worker's list. Raises CyxError."""
-        if not self._is_worker_checked:
-            await check_serves_files(self.wire, self.worker, self.job)
-            self._is_worker_checked = True
         listing = await ask_listing(self.wire, self.worker, self.job, self.patterns)
         files = [file for file in listing.files if file.path != DOWNLOAD_MARKER]
         with file_errors(self.folder, field="output", fix=DISK_FIX):

@@ -1,7 +1,7 @@
 """Lets `cyxnode up` change the hosts and the time limit of scripts while the node runs.
 
 At its start, the node writes its limits into a file. `up` rewrites that file, and the node reads it at each use. The
-file names the node's process, so `up` can tell a node that reads it from one of release 0.7.0.
+file names the node's process, so that `up` ignores one that a crash has left.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ EARLIER_FILES_GONE = "this node no longer has all files of the job to continue; 
 
 @dataclass(frozen=True, slots=True)
 class Upload:
-    """An order's folder. A buyer of release 0.7.0 sends no `details`."""
+    """An order's folder. A contract that began under release 0.7.0 has no `details`."""
 
     manifest: Manifest
     details: UploadDetails | None

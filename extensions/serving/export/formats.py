@@ -16,11 +16,10 @@ from .merged_folder import add_stop_tokens, update_config, write_weights
 from .merged_tokenizer import update_tokenizer
 from .merging import merge
 from .rounding import UpdateMeasurement
-from .templates import NoChatFormat, Template, end_tokens
+from .templates import Template, end_tokens
 
 UPDATE_KEPT_MIN = 0.95
 _DEFAULT_GGUF_TYPES = ("Q8_0", "F16", "F32")
-_BUILT_IN_TEMPLATE = "nodes older than 0.5 will apply llama.cpp's nearest built-in chat template, not the model's"
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,17 +73,8 @@ def write_gguf_file(adapter: Adapter, tokenizer: Any, path: Path, quantisation: 
     config.get_text_config().vocab_size = adapter.vocabulary_size or config.get_text_config().vocab_size
     config.save_pretrained(folder)
     tokenizer.save_pretrained(folder)
-    template = Template(tokenizer)
+    tokens = Template(tokenizer).chat_tokens()
     notes = []
-    try:
-        chat_format = template.chat_format()
-        if not template.is_servable(chat_format):
-            raise NoChatFormat("the model's template adds more tokens than a buyer pays for")
-    except NoChatFormat as reason:
-        chat_format = None
-        if tokenizer.chat_template:
-            notes.append(f"{_BUILT_IN_TEMPLATE}, because {reason}")
-    tokens = template.chat_tokens(chat_format)
     with _suggest_merged_on_error(adapter):
         check_convertible(folder, tokens)
     model = merge(adapter, path.with_name("scratch"))

@@ -16,7 +16,7 @@ from ..gguf.configuration import read_architecture
 from ..gguf.vocabulary import ChatTokens, check_vocabulary
 
 # With this, the check accepts special tokens beyond the embeddings, which an export leaves out.
-_ANY_TEMPLATE = ChatTokens(adds_bos=False, space_prefix=False, end_of_turn=None, used=frozenset(), chat_format="")
+_ANY_TEMPLATE = ChatTokens(adds_bos=False, space_prefix=False, end_of_turn=None, used=frozenset())
 
 
 class ServingLimits(AdapterChecks):

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from ....executor.limits import CHAT_FORMAT_KEY
 from ....protocol.causes import shortened
 from ....protocol.errors import LocalError
 from .architecture import unsupported
@@ -55,7 +54,6 @@ class ChatTokens:
     space_prefix: bool  # whether text after a special token gets a leading space
     end_of_turn: int | None
     used: frozenset[int]  # the token ids that the template emits
-    chat_format: str  # a ChatFormat as JSON; empty if the template has none
 
 
 class _AddedToken(msgspec.Struct, frozen=True):
@@ -171,7 +169,6 @@ def write_vocabulary(
         special.add_special_token |= {"bos": chat.adds_bos, "eos": False}
         if chat.end_of_turn is not None:
             special.special_token_ids["eot"] = chat.end_of_turn
-        writer.add_string(CHAT_FORMAT_KEY, chat.chat_format)  # the writer skips an empty string
     special.add_to_gguf(writer, quiet=True)
 
 

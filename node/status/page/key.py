@@ -20,6 +20,6 @@ def address_text(url: str, key: str, key_file: Path) -> str:
 
 
 def dashboard_line(url: str, key_file: str) -> str:
-    """Return the line with which a command names a node's dashboard. A node of an earlier release has no key file."""
+    """Return the line with which a command names a node's dashboard."""
     path = Path(key_file)
-    return f"dashboard {address_text(url, read_key(path.parent), path) if key_file else url}"
+    return f"dashboard {address_text(url, read_key(path.parent), path)}"

@@ -107,7 +107,7 @@ class ReceiptFormat(receipt7.ReceiptFormat):
             "evidence": evidence[-1] | {"earlier": evidence[:-1]},
             "verification": receipt5.VERIFIED if is_verified else receipt5.NOT_VERIFIED,
             "stages": entries,
-            "total": total | receipt5._total_report([entry["metrics"] for entry in entries]),
+            "total": total | receipt4._total_report([entry["metrics"] for entry in entries]),
             "version": self.version,
         }
 

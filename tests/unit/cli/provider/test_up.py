@@ -15,7 +15,6 @@ from cyxnode.cli.node.starting import StartLoop
 from cyxnode.client.network.funding import top_up
 from cyxnode.client.profile import identity
 from cyxnode.ledger.client.ledger import LedgerClient
-from cyxnode.ledger.identity_journal import open_node_journal
 from cyxnode.ledger.local_chain import serve_chain
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.node import provider
@@ -151,12 +150,13 @@ def test_the_stake_of_a_local_network_is_not_proposed_on_a_joined_one(up, home):
     [
         (None, (), "auto"),
         (None, ("--instructions", "avx2"), "avx2"),
-        ('[proposed]\nrate = "0.02"\n', (), "avx2"),
-        ('[proposed]\nrate = "0.02"\n', ("--reset",), "avx2"),
+        ('[proposed]\nrate = "0.02"\n', (), "auto"),
         ('[proposed]\ninstructions = "auto"\n', (), "auto"),
     ],
 )
-def test_only_a_new_node_gets_the_fastest_instruction_set(up, home, monkeypatch, saved_text, arguments, instructions):
+def test_a_node_gets_the_fastest_instruction_set_unless_one_is_chosen(
+    up, home, monkeypatch, saved_text, arguments, instructions
+):
     started_options = []
     monkeypatch.setattr(StartLoop, "run_node", lambda _, main: started_options.append(main.__self__.options))
     if saved_text is not None:
@@ -164,14 +164,6 @@ def test_only_a_new_node_gets_the_fastest_instruction_set(up, home, monkeypatch,
         (home / "node/up.toml").write_text(saved_text)
     up("--yes", "--faucet", *arguments)
     assert [options.instructions for options in started_options] == [instructions]
-
-
-def test_a_node_that_only_run_has_started_keeps_avx2(up, home, monkeypatch):
-    started_options = []
-    monkeypatch.setattr(StartLoop, "run_node", lambda _, main: started_options.append(main.__self__.options))
-    open_node_journal(home / "node/journal").close()
-    up("--yes", "--faucet")
-    assert [options.instructions for options in started_options] == ["avx2"]
 
 
 def test_a_new_invite_at_a_running_node_says_what_applies(up, monkeypatch):

@@ -59,7 +59,7 @@ def test_a_bad_host_changes_nothing(command, limits, host):
 
 
 @pytest.mark.parametrize("option", ["--script-host", "--add-script-host"])
-def test_a_node_of_release_0_7_is_said_to_need_a_restart(command, folder, option):
+def test_a_node_without_a_limits_file_is_said_to_need_a_restart(command, folder, option):
     error_text = command("up", option, "new.example").err
     assert "not applied" in error_text and option in error_text
     assert SavedChoices.load(folder).chosen["script_host"] == ["old.example"]

@@ -67,7 +67,6 @@ async def test_a_running_and_a_queued_script_and_their_dead_node(autojump_clock,
         assert WorkedJobs(peer.node)._new_row(running_job.contract).what == "buyer's script train.py"
         async with group.command() as (service, _):
             wire = service.party.wire
-            wire.script_peers.clear()  # A new command asks before it has heard the node's offer.
             reports = await ask_workers(service.presence, [job.log for job in jobs])
             report = reports[running_job.number]
             assert (report.state, report.progress) == (JobState.RUNNING, None)

@@ -209,7 +209,7 @@ def write_parrot(path, template, answer):
     model.get_input_embeddings().weight.fill_(1)
     model.lm_head.weight[tokenizer.convert_tokens_to_ids(answer)] = 1
     model.save_pretrained(folder)
-    write_gguf(folder, path, "F32", Template(tokenizer).chat_tokens(None))
+    write_gguf(folder, path, "F32", Template(tokenizer).chat_tokens())
     return tokenizer
 
 
