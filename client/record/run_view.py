@@ -144,9 +144,9 @@ def _followed_activity(job_log: JobLog, now_ms: int) -> JobActivity:
         if blocker.cause in DELAY_CAUSES and job_log.delay is not None:
             return with_blocker(delay_activity(job_log.delay, now_ms), replace(blocker, detail=job_log.delay.detail))
         activity = with_blocker(JobActivity(), blocker)
-        is_for_sale = blocker.cause is BlockerCause.CHAIN and job_log.phase in (JobPhase.DRAFT, JobPhase.QUEUED)
+        is_for_sale = blocker.cause is BlockerCause.CHAIN and job_log.phase in (JobPhase.DRAFT, JobPhase.ANNOUNCED)
         return replace(activity, state=JobState.SUBMITTED) if is_for_sale else activity
-    if job_log.phase in (JobPhase.DRAFT, JobPhase.QUEUED):
+    if job_log.phase in (JobPhase.DRAFT, JobPhase.ANNOUNCED):
         return JobActivity(JobState.SUBMITTED, "no provider has taken it yet")
     if job_log.phase is JobPhase.AWARDED:
         return JobActivity(

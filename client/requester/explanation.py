@@ -23,7 +23,7 @@ from ..record.blockers import QUEUE, WORDINGS
 from ..record.run_view import RunView, step_counts, stored_contract
 from ..record.states import DELAYS, JobState
 
-UNDECIDED = frozenset({JobPhase.DRAFT, JobPhase.QUEUED, JobPhase.AWARDED, JobPhase.UNSOLD})
+UNDECIDED = frozenset({JobPhase.DRAFT, JobPhase.ANNOUNCED, JobPhase.AWARDED, JobPhase.UNSOLD})
 """The phases without a worker, in which advice about the nodes' declines is useful."""
 NOTHING_LOST = "nothing was paid"
 INCONCLUSIVE = "inconclusive"  # an ending of contracts before release 0.4.0, which cost the jurors' fees
@@ -168,7 +168,7 @@ def _explain_running(job_log: JobLog, now_ms: int, shows_prices: bool) -> Explan
             return Explanation(
                 "the job was just submitted; the escrow balance and the chain are being checked", "the chain's answer"
             )
-        case JobPhase.QUEUED:
+        case JobPhase.ANNOUNCED:
             responses = (
                 counted(len(job_log.declines), "declined") if job_log.declines else "no node has answered so far"
             )

@@ -176,7 +176,7 @@ def _reason(job_log: JobLog, activity: JobActivity, *, is_detached: bool) -> str
         return job_log.last_problem[1]
     labels = Counter(decline_text(decline.reason_name).label for decline in job_log.declines.values())
     declines_text = ", ".join(counted(count, label) for label, count in labels.most_common())
-    return declines_text if job_log.phase is JobPhase.QUEUED else ""
+    return declines_text if job_log.phase is JobPhase.ANNOUNCED else ""
 
 
 def _result_uri(job_log: JobLog) -> str:

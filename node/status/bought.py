@@ -175,7 +175,7 @@ def waits_for(job_log: JobLog, *, running: bool) -> str:
     if not (running or traits(job_log.kind).is_interactive):  # Nobody can resume a conversation.
         return "you to resume it"
     explanation = explain(job_log, job_log.last_ms, running=running)
-    declines = "; ".join(map(str, explanation.causes)) if job_log.phase is JobPhase.QUEUED else ""
+    declines = "; ".join(map(str, explanation.causes)) if job_log.phase is JobPhase.ANNOUNCED else ""
     return f"{explanation.waits_for} ({declines})" if declines else explanation.waits_for
 
 

@@ -420,7 +420,7 @@ class JobSeller:
         self._clear_chain_blocker()
         if contract is None:
             self._void()
-        elif not job_log.ended and (job_log.bound is None or job_log.phase in (JobPhase.QUEUED, JobPhase.AWARDED)):
+        elif not job_log.ended and (job_log.bound is None or job_log.phase in (JobPhase.ANNOUNCED, JobPhase.AWARDED)):
             self._bind(contract)
         return contract
 

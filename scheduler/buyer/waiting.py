@@ -104,7 +104,7 @@ async def _wait_until_overdue(job: Job, purchases: Purchases, network: NetworkKi
     was_watching = -remaining_ms < 1_000 * PROVIDER_POLL_S  # Otherwise a silent worker may have run the job.
     while not ((job_log := job.log).ended or job_log.has_run):
         purchase = None if job_log.job is None else purchases.running.get(job_log.job)
-        if purchase is None and job_log.phase in (JobPhase.DRAFT, JobPhase.QUEUED, JobPhase.AWARDED):
+        if purchase is None and job_log.phase in (JobPhase.DRAFT, JobPhase.ANNOUNCED, JobPhase.AWARDED):
             hints = [decline.hint for decline in job_log.declines.values() if decline.hint]
             return "no provider has taken it" + (f", and one said: {hints[-1]}" if hints else "")
         if purchase is not None and network.queues(job_log.kind):

@@ -7,7 +7,7 @@ from enum import Enum, StrEnum
 
 class JobPhase(Enum):
     DRAFT = "draft"
-    QUEUED = "queued"  # announced, and waiting for a bid
+    ANNOUNCED = "queued"  # It waits for a bid. A job in a provider's queue is RUNNING, since it has a contract.
     AWARDED = "awarded"
     RUNNING = "running"
     CLAIMED = "claimed"
@@ -48,19 +48,19 @@ PHASE_OUTCOMES = {
     JobPhase.CANCELLED: Outcome.CANCELLED,
 }
 """The outcome that a final phase implies, unless the job's last stage names another."""
-_IN_AUCTION = {JobPhase.QUEUED, JobPhase.AWARDED}
+_IN_AUCTION = {JobPhase.ANNOUNCED, JobPhase.AWARDED}
 _UNDER_CONTRACT = {JobPhase.RUNNING, JobPhase.CLAIMED, JobPhase.CARRIED, JobPhase.OBJECTED}
 _OPEN = {JobPhase.DRAFT} | _IN_AUCTION | _UNDER_CONTRACT
 FINAL = frozenset(JobPhase) - _OPEN
 STAGES: dict[str, tuple[JobPhase, set[JobPhase]]] = {
-    "announced": (JobPhase.QUEUED, {JobPhase.DRAFT}),
+    "announced": (JobPhase.ANNOUNCED, {JobPhase.DRAFT}),
     "awarded": (JobPhase.AWARDED, _IN_AUCTION),
     "started": (JobPhase.RUNNING, _IN_AUCTION),
     "claimed": (JobPhase.CLAIMED, {JobPhase.RUNNING, JobPhase.CARRIED}),
     "carried": (JobPhase.CARRIED, {JobPhase.RUNNING, JobPhase.CLAIMED}),
     "objected": (JobPhase.OBJECTED, {JobPhase.CARRIED}),
     "checkpoint": (JobPhase.RUNNING, {JobPhase.CARRIED}),
-    "left": (JobPhase.QUEUED, _UNDER_CONTRACT),
+    "left": (JobPhase.ANNOUNCED, _UNDER_CONTRACT),
     "completed": (JobPhase.SETTLED, _UNDER_CONTRACT),
     "unsold": (JobPhase.UNSOLD, _IN_AUCTION),
     "failed": (JobPhase.FAILED, _OPEN),

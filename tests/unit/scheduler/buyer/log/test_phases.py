@@ -31,4 +31,4 @@ def test_a_started_job_can_end_in_any_phase(stage: str) -> None:
 
 
 def test_a_job_is_queued_again_when_its_worker_leaves() -> None:
-    assert phase_after(JobPhase.RUNNING, "left") is JobPhase.QUEUED
+    assert phase_after(JobPhase.RUNNING, "left") is JobPhase.ANNOUNCED
