@@ -16,7 +16,7 @@ from cyxnode.protocol.envelope.envelope import Signed
 from cyxnode.protocol.errors import ChainUnreachable
 from cyxnode.protocol.evidence.ranking import audit, ranked
 from cyxnode.protocol.messages.deal import OrderAnswer, OrderRequest
-from cyxnode.protocol.messages.trade import Award, Bid, NoBid, Reason
+from cyxnode.protocol.messages.trade import BUSY_REASONS, Award, Bid, NoBid, Reason
 from cyxnode.protocol.ports.compute import TrialResult
 from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.buyer.auction.effects import Sold, Unsold
@@ -381,7 +381,8 @@ async def test_a_node_whose_stake_is_in_an_open_claim_is_only_busy(autojump_cloc
         await seller.party.ledger.submit(Claim(outcome.contract.job, 1, UNITS, b"d" * 32))
         await trio.sleep(2)
         response = await seller.bidder.quote(JobId(bytes(32)), announce(2), sales.party.me)
-        assert isinstance(response, NoBid) and response.reason == Reason.BUSY and "stake is the limit" in response.hint
+        assert isinstance(response, NoBid) and response.reason == Reason.STAKE_IN_USE
+        assert response.reason in BUSY_REASONS and "stake is the limit" in response.hint
 
 
 async def test_a_winner_that_loses_the_chain_during_the_download_declines(autojump_clock, monkeypatch) -> None:

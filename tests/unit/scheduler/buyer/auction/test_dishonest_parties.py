@@ -34,7 +34,7 @@ from support.market.sale_world import ORDER, POOL, ModelData, World, announce, s
 
 def for_sale() -> Any:
     """Return a stub sale that serves its order but runs no auction."""
-    return SimpleNamespace(order=ORDER, admitted=set(), admit=lambda node: None)
+    return SimpleNamespace(order=ORDER, attached_blobs=(), admitted=set(), admit=lambda node: None)
 
 
 async def publish_as(party: Party, key: KeyPair, message: msgspec.Struct) -> bytes:
@@ -174,7 +174,7 @@ async def test_a_winner_does_not_start_if_conditions_changed_since_its_bid(
         sales = await market.buyer(balance=12 * CYX)
         buyer = sales.party
         offer = seller.bidder.offer
-        for number, reason in enumerate((Reason.PRICE, Reason.PURSE, None), start=1):
+        for number, reason in enumerate((Reason.BID_EXPIRED, Reason.PURSE, None), start=1):
             messages = await collect_messages(market, 20)
             job = job_id(buyer.me, number)
             sales.sales[job] = for_sale()
@@ -184,7 +184,7 @@ async def test_a_winner_does_not_start_if_conditions_changed_since_its_bid(
             raw = await publish_as(buyer, buyer.wire.key, announcement)
             await trio.sleep(2)
             bids = bids_in(messages)
-            if reason is Reason.PRICE:
+            if reason is Reason.BID_EXPIRED:
                 seller.bidder.offer = lambda *arguments: replace(offer(*arguments), rate_micro_per_s=10_001)
             elif reason is Reason.PURSE:
                 market.chain.program.purses[buyer.me].balance = 0

@@ -37,7 +37,7 @@ async def test_a_winner_gets_the_order_while_it_is_for_sale(autojump_clock: obje
         with pytest.raises(Refusal, match="no longer"):
             await ask(seller.party, outcome.award)
         admitted = list[NodeId]()
-        sales.sales[job] = cast(Sale, SimpleNamespace(order=ORDER, admit=admitted.append))
+        sales.sales[job] = cast(Sale, SimpleNamespace(order=ORDER, attached_blobs=(), admit=admitted.append))
         for party, award, why in (
             (thief, outcome.award, "is for another worker or"),
             (thief, b"", "invalid award"),
