@@ -1,4 +1,4 @@
-"""Names every rule that depends on the kind of network (docs/reference/network.md, Groups and markets).
+"""Says what kind of network this is, and names some of its rules (docs/reference/network.md, Groups and markets).
 
 A network with a member list and a faucet is a group: its members know each other, and its money is free. Every
 other network is a market, whose rules protect money from strangers. A few rules need only a list, or only a faucet.
@@ -10,7 +10,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from .errors import NetworkReplaced
-from .limits import deal as limits
 from .ports.members import PUBLIC, Members
 from .units import NodeId
 
@@ -45,30 +44,6 @@ class NetworkPolicy:
         """Whether price and track record choose the worker. Otherwise the earliest expected end does."""
         return not self.is_group
 
-    @property
-    def limits_speed(self) -> bool:
-        """Whether a worker must keep the speed of its bid and of its pool, and end each step within a time limit."""
-        return not self.is_group
-
-    @property
-    def shuns_peers(self) -> bool:
-        """Whether a peer's failure in one job bars it from others for a while."""
-        return not self.is_group
-
-    @property
-    def guards_worker(self) -> bool:
-        """Whether a worker rechecks its own steps, withholds unpaid weights, and lets a jury override a pause."""
-        return not self.is_group
-
-    @property
-    def retry_delays_s(self) -> tuple[float, ...]:
-        """The waits after a job's consecutive failures. The last one is repeated."""
-        return limits.GROUP_RETRY_DELAYS_S if self.is_group else limits.RETRY_DELAYS_S
-
-    def computes_ahead(self, *, is_payment_held_up: bool) -> bool:
-        """Return whether a worker goes on although an instalment is not claimed yet, and may never be paid."""
-        return self.is_group or (self.has_faucet and is_payment_held_up)
-
     def is_same_party(self, first: NodeId, second: NodeId) -> bool:
         """Return whether two keys count as one. In a group, all keys of a home do."""
         home = self.members.home_of(first) if self.is_group else None
@@ -101,27 +76,12 @@ class NetworkPolicy:
         """Whether an owner may allow a member's script jobs."""
         return self.members.has_list
 
-    @property
-    def refused_open_s(self) -> int:
-        """How long a refused claim stays open, so that its buyer can accept it."""
-        return limits.REFUSED_OPEN_S if self.members.has_list else 0
-
     # networks with a faucet -------------------------------------------------------------------------------------------
-
-    @property
-    def guards_deposits(self) -> bool:
-        """Whether an open claim's deposit is worth more than a quick shutdown or the rest of the job."""
-        return not (self.has_faucet or self.members.has_list)
 
     @property
     def cancels_by_notice(self) -> bool:
         """Whether a cancellation goes on the chain. Nothing else keeps a worker from claiming the whole price."""
         return not self.has_faucet
-
-    @property
-    def claim_repeats_max(self) -> int:
-        """How often a claim may be repeated for absent jurors. Each repeat costs a deposit."""
-        return limits.FAUCET_CLAIM_REPEATS_MAX if self.has_faucet else limits.CLAIM_REPEATS_MAX
 
     @property
     def chain_outage(self) -> str:

@@ -61,6 +61,7 @@ from .worker.bidding.throughput import Throughput
 from .worker.claims.cooldown import BuyerCooldown
 from .worker.claims.policy import WorkerPolicy
 from .worker.extension import InteractiveSelling, InteractiveWorker, KindContext, KindHost
+from .worker.network_kinds import worker_rules
 from .worker.queue.queue import JobQueue
 from .worker.queue_bids import QueueBidder, suitable_slots
 from .worker.queue_listing import QueueListing
@@ -109,7 +110,11 @@ class Node:
         self.settings = settings
         self.interactive = interactive
         self.preloader = Preloader(self._spare_ram_bytes)
-        self.juror = Juror(chain, records, compute, JudgingCapacity(compute), self.preloader, settings.rate_micro_per_s)
+        rules = worker_rules(party.policy)
+        jury_times = rules.claim_limits.jury_times
+        self.juror = Juror(
+            chain, records, compute, JudgingCapacity(compute), self.preloader, jury_times, settings.rate_micro_per_s
+        )
         stake_keeper = StakeKeeper(party.ledger, settings.stake_grows and faucet is not None, faucet)
         self.registrar = JurorRegistrar(
             chain, self.juror.capacity, data.store, settings.judges_least, lambda: self.presence.exchange.is_outdated
@@ -135,7 +140,6 @@ class Node:
             cost = settings.rate_micro_per_s if settings.cost_micro_per_s is None else settings.cost_micro_per_s
             self.quoter.rule_pricer = RulePricer(settings.price_rule, party.wire, cost, self.leaser.count_slots)
         cooldown = BuyerCooldown(party, settings.allowed_buyers)
-        self.quoter.cooldown_s = cooldown.remaining_s
         policy = WorkerPolicy(
             cooldown,
             stake_keeper.free,
@@ -154,18 +158,28 @@ class Node:
             interactive,
         )
         self.queued = QueuedContracts(
-            self.queue, party, self.leaser, settings.compute_mode, lambda award: queue_bidder.check_award(award)
+            self.queue,
+            party,
+            self.leaser,
+            settings.compute_mode,
+            rules.compute_limits,
+            lambda award: queue_bidder.check_award(award),
         )
-        self.worker: Worker = Worker(chain, records, compute, policy, self.queue, self.queued, self.leaser.observe)
+        self.worker: Worker = Worker(
+            chain, records, compute, policy, rules, self.queue, self.queued, self.leaser.observe
+        )
         self.listing = QueueListing(party.wire, self.queue, self.queued, self.worker.runs)
         self.sharing = SlotSharing(self.queue, self.listing)
         self.leaser.sharing_obstacle = self.sharing.obstacle
         queue_bidder = QueueBidder(party.wire, self.quoter, self.offers, self.queue, self.queued, self.listing)
         if party.policy.queues_jobs:
             self.bidder.queue = queue_bidder
+            self.sharing.may_slow_jobs = True
         if party.policy.is_group:
             self.quoter.ignored = defaultdict(NobodyIgnored)
             self.leaser.tolerated_slowdown = SLOWEST  # A slot need only be fast enough for a valid bid.
+        else:
+            self.quoter.cooldown_s = cooldown.remaining_s
         self.offers.queue_ends_at_ms = self.listing.ends_at_ms
         party.wire.serve(QUEUE, QueueRequest, self.listing.serve)
         open_jobs = ChainMap[JobId, Any](self.queued.jobs, self.worker.runs)
@@ -180,6 +194,7 @@ class Node:
             self.queued,
             open_jobs,
             settings.compute_mode,
+            rules.compute_limits,
         )
         self.listing.downloading_awards = self.market_jobs.downloads.awards
         known_peers = KnownPeers(party.journal, party.wire.clock, party.wire.genesis)

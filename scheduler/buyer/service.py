@@ -41,6 +41,7 @@ from .pricing import Pricing
 from .purchase.checkpoints import PaidWork, Save, fetch_paid_work
 from .purchase.link import ask_to_stop
 from .purchase.purchases import Purchases
+from .purchase.stopping import insist_on_notice, stop_by_request
 from .recorder import JobRecorder
 from .replacement import Successors
 from .request import JobRequest, JobResult, JobUpdate
@@ -210,7 +211,8 @@ async def open_requester(
         read_registry = partial(registered_nodes, party.ledger)
         presence = PresenceService(party.wire, party.randomness, bootstrap, None, read_registry, known_peers)
         await nursery.start(presence.run)
-        purchases = Purchases(chain, records, party.journal)
+        stop_without_notice = insist_on_notice if party.policy.cancels_by_notice else stop_by_request
+        purchases = Purchases(chain, records, party.journal, stop_without_notice, party.policy.queues_jobs)
         network = network_kind(party.policy)
         sales = Sales(
             party, MarketTopics(party), chain.send, network, release_mismatch=presence.exchange.release_mismatch

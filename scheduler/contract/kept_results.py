@@ -124,7 +124,7 @@ class KeptResults:
         party = self.records.chain.party
         record = self.records.get(job)
         is_ours = record is not None and record.worker == party.me
-        if record is None or not is_ours or not party.policy.is_same_party(signed.sender, NodeId(record.requester)):
+        if record is None or not is_ours or not self.records.is_same_party(signed.sender, NodeId(record.requester)):
             raise Refusal("this node has no such job of yours", peer=signed.sender)
         if record.script is not None and not record.script.result:
             raise Refusal("the script has not ended, or has never run", peer=signed.sender)

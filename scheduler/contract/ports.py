@@ -57,7 +57,10 @@ class Ports:
         party = Party(wire, self.ledger, self.journal, self.randomness, nursery, programs=self.programs)
         chain = await open_watcher(party, on_event)
         data = DataService(wire, self.store, HubFetcher(self.hubs))
-        return ContractStore(chain, self.journal, data, start_pruning)
+        records = ContractStore(chain, self.journal, data, start_pruning)
+        if wire.policy.is_group:
+            records.is_same_party = records.may_preview = wire.policy.is_same_party
+        return records
 
 
 async def registered_nodes(ledger: Ledger, pool: bytes) -> tuple[frozenset[NodeId], int]:

@@ -7,6 +7,7 @@ in a separate namespace, and `retention.py` and `kept_results.py` decide how lon
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -204,6 +205,9 @@ class ContractStore:
     journal: Journal
     data: DataService
     start_pruning: Callable[[ContractStore], None] = lambda records: None  # see `retention.py`
+    is_same_party: Callable[[NodeId, NodeId], bool] = operator.eq  # In a group, all keys of a home count as one.
+    may_preview: Callable[[NodeId, NodeId], bool] = lambda node, buyer: False
+    """Whether a key may fetch a buyer's newest result before it is paid."""
     expected_jurors: dict[JobId, set[NodeId]] = field(default_factory=dict)
     """The jurors that may fetch a job's order and frozen weights before its claim (`claims/prefetch.py`)."""
     snapshots: BoundedDict[JobId, frozenset[str]] = field(default_factory=lambda: BoundedDict(SNAPSHOTS_MAX))
@@ -498,7 +502,7 @@ class ContractStore:
         if record is not None and record.script is not None:  # No claim of a script can fail, so nothing is withheld.
             self._last_used_s[job] = trio.current_time()  # Its files are fetched after its account is released.
             is_output = cid in record.saved or cid in self.snapshots.get(job, ())
-            return is_output and self.chain.party.policy.is_same_party(node, NodeId(record.requester))
+            return is_output and self.is_same_party(node, NodeId(record.requester))
         if (newest_claim := self._claim_to_preview(record, node)) is not None and cid == newest_claim.claim.result:
             return True
         if record is None or not await self._is_participant(job, record, node):
@@ -521,8 +525,7 @@ class ContractStore:
 
     def _claim_to_preview(self, record: StoredContract | None, node: NodeId) -> StoredClaim | None:
         """Return the claim whose result the buyer's home may fetch in a group, without a payment or the chain."""
-        policy = self.chain.party.policy
-        if record is None or policy.guards_worker or not policy.is_same_party(node, NodeId(record.requester)):
+        if record is None or not self.may_preview(node, NodeId(record.requester)):
             return None
         return record.newest_claim
 

@@ -69,6 +69,11 @@ class ContractWatcher:
         return self.config.genesis, self.party.ledger.program
 
     @property
+    def outage(self) -> str:
+        """Says that the chain does not answer, and whose PC runs it if it is a private one."""
+        return self.party.policy.chain_outage
+
+    @property
     def slot_s(self) -> float:
         """The measured duration of a slot, in seconds."""
         return self.party.ledger.slot_ms / 1_000
@@ -117,8 +122,7 @@ class ContractWatcher:
                 is_replaced = isinstance(error, NetworkReplaced)
                 if job not in self._jobs_in_outage or (is_replaced and not self._jobs_in_outage[job]):
                     self._jobs_in_outage[job] = is_replaced
-                    outage = self.party.policy.chain_outage
-                    self.warn(job, f"{outage}: {error.cause if isinstance(error, NetworkReplaced) else error}")
+                    self.warn(job, f"{self.outage}: {error.cause if isinstance(error, NetworkReplaced) else error}")
                 await trio.sleep(delay_s)
             else:
                 self.is_unreachable = False

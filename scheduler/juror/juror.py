@@ -26,6 +26,7 @@ from ...protocol.ports.compute import Compute
 from ...protocol.ports.transport import Stream
 from ...protocol.units import JobId, NodeId, base58, format_cyx
 from ..contract.instalments import digest_of
+from ..contract.jury_times import JuryTimes
 from ..contract.records import ContractStore
 from ..contract.state_transfer import StateLookup, serve_states
 from ..contract.watcher import ContractWatcher, log
@@ -51,6 +52,7 @@ class Juror:
     compute: Compute
     capacity: JudgingCapacity
     preloader: Preloader
+    times: JuryTimes
     rate_micro_per_s: int = REFERENCE_MICRO_PER_S  # The price of one second on this node.
     verifications: dict[ClaimId, Verification] = field(default_factory=dict)
     _opinions: BoundedDict[ClaimId, tuple[Opinion, int]] = field(
@@ -153,7 +155,14 @@ class Juror:
                 raise Refusal("this juror has too many open verifications: ask other jurors")
             postponement = Postponement(self.capacity, contract.terms)
             verification = Verification(
-                self.records, self.compute, self._limiter, contract, summons, self.rate_micro_per_s, postponement
+                self.records,
+                self.compute,
+                self._limiter,
+                contract,
+                summons,
+                self.rate_micro_per_s,
+                postponement,
+                self.times,
             )
             self.verifications[claim_id] = verification
             self.chain.party.nursery.start_soon(supervised, contract.job, self._run, claim_id, verification)

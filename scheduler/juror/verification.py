@@ -39,8 +39,9 @@ from ...protocol.slots import device_text, main_slot
 from ...protocol.tree import STATE, Part, ShownState, part_hash
 from ...protocol.units import Buffer, JobId
 from ..contract import instalments
+from ..contract.jury_times import JuryTimes
 from ..contract.records import ContractStore, StoredClaim
-from ..contract.state_transfer import check_saved_blob, slowest_download_s
+from ..contract.state_transfer import check_saved_blob
 from ..data.service import ask_order, gather_order, keep_fetched
 from ..data.source import buyer_source, slow_source
 from ..wire.supervision import plain_nursery
@@ -69,6 +70,7 @@ class Verification:
     summons: Summons
     rate_micro_per_s: int  # The juror's rate, which converts the fee into compute time.
     postponement: Postponement
+    times: JuryTimes
     opinion: Opinion | None = None
     done: trio.Event = field(default_factory=trio.Event)
     states: ClaimStates | None = None
@@ -95,9 +97,7 @@ class Verification:
         terms = self.contract.terms
         chain = self.records.chain
         judging_s = terms.judging_slots * chain.slot_s
-        timeout_s = min(VERIFICATION_MAX_S, 2 * judging_s)
-        if chain.party.policy.waits_for_peers:
-            timeout_s = max(timeout_s, slowest_download_s(terms))
+        timeout_s = self.times.verification_s(terms, judging_s)
         finding = Finding(ClaimStatus.UNAVAILABLE, f"timeout: the claim was not provided within {timeout_s:.0f} s")
         chain.party.counts["verifications_started"] += 1
         slow_source.set(self.contract.worker)
@@ -144,12 +144,11 @@ class Verification:
     async def _fetch_weights(self, reservation: Hashable, instalment: ClaimedOrder) -> None:
         """Download the hub files under a time limit of their own, because a worker cannot speed up our line."""
         data = self.records.data
-        has_members = data.wire.policy.waits_for_peers
         peers = data.hub_peers((self.contract.worker, *self.contract.signers), self.job)
         timeout = self.postponement.timeout
         remaining_s = timeout.deadline - trio.current_time()
-        timeout.deadline += VERIFICATION_MAX_S if has_members else slowest_download_s(self.contract.terms)
-        await data.weights.fetch(reservation, instalment.hub_files, peers=peers, wait=has_members)
+        timeout.deadline += self.times.download_s(self.contract.terms)
+        await data.weights.fetch(reservation, instalment.hub_files, peers=peers, wait=self.times.waits_for_hub)
         timeout.deadline = trio.current_time() + remaining_s
 
     async def _judge(self, claim: ClaimFile, instalment: ClaimedOrder, judging_s: float) -> Finding:

@@ -27,13 +27,13 @@ times are simulated, and rounded to seconds.
     554 s                        Claim 3 is paid, and the contract is closed.
 
 The loop rests at 203 s because instalment 2 is not claimed yet, and would be worthless if claim 1 failed. In a group it
-would go on with instalment 3, as far as the disk allows (`NetworkPolicy.computes_ahead`). Serving the last claim takes
+would go on with instalment 3, as far as the disk allows (`claims/group_claims.py`). Serving the last claim takes
 longer, since nothing else needs the device: the jurors are served from memory for 30 s before the states are saved.
 
 The loop keeps no plan. An owner's pause, a jury that needs states, or a fault only ends the current step, and the loop
-then chooses again. An interrupted instalment resumes from its last checkpoint, and `training/faults.py` decides when
-and how a failed step is retried. Each choice follows from the chain and the stored record (`training/backlog.py`), so
-a restarted worker resumes in the same way.
+then chooses again. An interrupted instalment resumes from its last checkpoint, and `recovery.py` prepares the retry of
+a failed step. Each choice follows from the chain and the stored record (`training/backlog.py`), so a restarted
+worker resumes in the same way.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ import trio
 
 from ...protocol.contract.accounts import Contract
 from ...protocol.contract.money import first_claim_units
-from ...protocol.errors import ChainReset, CyxError, DiskFull, SlotLost
+from ...protocol.errors import ChainReset, CyxError
 from ...protocol.job_kinds import traits
 from ...protocol.limits import deal as limits
 from ...protocol.messages.queue import QueueEnding, QueueState
@@ -58,18 +58,19 @@ from ...protocol.units import format_cyx
 from ..contract.events import ending
 from ..contract.watcher import FollowedContract
 from ..wire.supervision import plain_nursery
-from .claims.claims import ClaimSender, ClaimStage, DeviceRequest
+from .claims.claims import ClaimStage, DeviceRequest
 from .claims.policy import WorkerPolicy
 from .claims.unpaid import UnpaidWork
+from .network_kinds import WorkerRules
 from .queue.queue import JobQueue
+from .recovery import Recovery
 from .training.backlog import Backlog, GiveUp, Instalment
 from .training.changes import Changes
 from .training.computation import Computation
-from .training.device_turn import DeviceTurn
-from .training.faults import Faults, is_device_error, is_fault
+from .training.faults import Faults
 from .training.metrics_log import MetricsLog
 from .training.progress import ProgressReporter
-from .training.runner import InstalmentRunner, NotReproduced, WorkPaused
+from .training.runner import InstalmentRunner, WorkPaused
 from .training.session import BeginWork, SessionHandle
 
 Step: TypeAlias = Instalment | DeviceRequest
@@ -98,6 +99,7 @@ class ContractRun:
         begin_work: BeginWork,
         queue: JobQueue,
         policy: WorkerPolicy,
+        rules: WorkerRules,
         why_paused: Callable[[str], str],
         on_computed: Callable[[int], None],
     ) -> None:
@@ -113,16 +115,28 @@ class ContractRun:
         self._backlog_limit = ""  # Why the loop last refrained from computing ahead.
         self.is_closing = False  # The worker has given up, so an acceptance comes too late.
         self.followed = FollowedContract(self._chain, contract, self._on_change)
-        self.backlog = Backlog(records, self.followed)
+        self.backlog = Backlog(records, self.followed, rules.claims_type.min_units(contract.terms))
         self.traits = traits(self.backlog.order.kind)
         mode = max(policy.compute_mode, records.of(self.job).mode if session is None else session.mode)
-        self.faults = Faults(self.job, ComputeMode.PLAIN if isinstance(self.backlog.order, AnswerOrder) else mode)
-        self.runner = InstalmentRunner(compute, begin_work, nursery, queue, self.followed, self.faults, session)
-        self.turn = DeviceTurn(contract, self.runner, queue, why_paused)
+        mode = ComputeMode.PLAIN if isinstance(self.backlog.order, AnswerOrder) else mode
+        self.faults = Faults(self.job, mode, rules.compute_limits.retry_delays_s)
+        memory_mb = rules.turn_type.memory_to_wait_for(contract.terms)
+        self.runner = InstalmentRunner(
+            compute, begin_work, nursery, queue, self.followed, self.faults, session, rules.compute_limits, memory_mb
+        )
+        self.turn = rules.turn_type(contract, self.runner, queue, why_paused)
         self.progress = ProgressReporter(self._chain, contract, self.backlog.order)
         self.unpaid = UnpaidWork(records, self.followed, self.backlog, self.progress, self._changes)
-        self.claims = ClaimSender(
-            records, self.followed, self.backlog, self.unpaid, self.runner, self.turn, policy, self._changes
+        self.claims = rules.claims_type(
+            records,
+            self.followed,
+            self.backlog,
+            self.unpaid,
+            self.runner,
+            self.turn,
+            policy,
+            rules.claim_limits,
+            self._changes,
         )
         self._computation = Computation(
             records,
@@ -135,7 +149,9 @@ class ContractRun:
             MetricsLog(self._party.journal, self.job),
             self.claims.plan_rechecks,
             on_computed,
+            rules.on_overrun,
         )
+        self._recovery = Recovery(self._computation, self.claims, self.stop)
         self._stored_units = max(self.backlog.claims(), default=contract.paid_units)
 
     @property
@@ -177,7 +193,7 @@ class ContractRun:
             obstacle = self._queue.obstacle(self._queue.tickets[self.job])
             return ContractStatus("paused" if obstacle else "queued", obstacle)
         if self._chain.is_unreachable:
-            return ContractStatus("paused", f"the computed work waits, because {self._party.policy.chain_outage}")
+            return ContractStatus("paused", f"the computed work waits, because {self._chain.outage}")
         return ContractStatus("verifying" if self.computed_units else "running")
 
     @property
@@ -186,7 +202,7 @@ class ContractRun:
 
         Jurors and the chain may stay away for hours, so they are waited for only if real money is at risk.
         """
-        if self.runner.has_session or (self.contract.claim is not None and self._party.policy.guards_deposits):
+        if self.runner.has_session or self.claims.risks_deposit:
             return True
         is_settling = self.contract.claim is not None or self.turn.is_handing_over
         is_held_up = self.unpaid.state != "working" or (self.turn.is_paused and self.turn.is_waiting)
@@ -194,7 +210,7 @@ class ContractRun:
 
     def stop(self, reason: str, *, immediately: bool = False) -> None:
         """Stop computing, claim the finished work, and close the contract."""
-        self._computation.stop(reason, immediately=immediately or self.traits.counts_seconds)
+        self._computation.stop(reason, immediately=immediately)
         self.update()
 
     def hand_over(self, reason: str) -> None:
@@ -290,7 +306,10 @@ class ContractRun:
                 await self._run_step(step)
             except (GiveUp, CyxError) as error:
                 await self.runner.close()
-                await self._recover(step, error, trio.current_time() - began_s)
+                if isinstance(step, Instalment):
+                    await self._recovery.after_instalment(step, error, trio.current_time() - began_s)
+                else:
+                    await self._recovery.after_claim(error)
             self.update()
 
     async def _wait_for_step(self) -> Step | None:
@@ -303,29 +322,21 @@ class ContractRun:
             return None
         has_fault = self.faults.error is not None
         is_claim = isinstance(step, DeviceRequest)
-        if self._is_script_ending:
+        if not self._computation.needs_slot:
             await trio.sleep_until(self.faults.retry_at_s)
-            return step  # Only its files are left to collect, which needs no slot.
+            return step
         is_optional = not is_claim and self.backlog.stop_reason and not self.turn.is_handing_over
         with trio.move_on_after(limits.STOPPED_TURN_WAIT_S if is_optional else math.inf):
-            if has_fault and (self._is_claim_urgent or not self.turn.is_paused):
+            if has_fault and (self.claims.is_urgent or not self.turn.is_paused):
                 await trio.sleep_until(self.faults.retry_at_s)
-            if self._is_claim_urgent:
+            if self.claims.is_urgent:
                 self.turn.take_out_of_turn()
             else:
                 gives_way = not (is_claim or self.backlog.has_unfinished) and self._queue.is_wanted(self.turn.slots)
                 await self.turn.take(for_claim=is_claim, queues_again=has_fault or gives_way)
             return step
-        self._drop_unfinished(self.backlog.stop_reason)
+        self._recovery.drop_unfinished(self.backlog.stop_reason)
         return None
-
-    @property
-    def _is_script_ending(self) -> bool:
-        """Whether this is a script that will not be started again, so that no pause concerns it any more."""
-        if not self.traits.counts_seconds or (script := self._queue.records.of(self.job).script) is None:
-            return False
-        has_crashed = script.is_running and not self.runner.has_session and not self.backlog.order.survives_pause
-        return bool(self.backlog.stop_reason) or script.exit is not None or has_crashed
 
     def _next_instalment(self) -> Instalment | None:
         """Return the instalment to compute now. One may always be computed while the one before it is verified."""
@@ -337,7 +348,7 @@ class ContractRun:
         is_all_work_claimed = unpaid_count <= claimed_count
         if is_all_work_claimed:
             return instalment
-        if not self._party.policy.computes_ahead(is_payment_held_up=self.claims.is_held_up):
+        if not self.claims.lets_work_run_ahead:
             return None
         limit = self.backlog.why_full(self._policy.checkpoints_bytes // max(1, len(self._queue.slots())))
         if limit and limit != self._backlog_limit:
@@ -353,8 +364,7 @@ class ContractRun:
         has_more_claims = len(self.backlog.claims()) > 1 and self.contract.claim is not None and not self.turn.is_paused
         if (has_more_work or has_more_claims) and not self.claims.is_held_up:
             await trio.sleep(limits.TURN_IDLE_S)
-        if self._party.policy.queues_jobs or not has_more_work:  # Otherwise a new job would make this one late.
-            self.turn.release()
+        self.turn.rest(has_more_work=has_more_work)
         await trio.sleep(limits.CONTRACT_READ_S[1] if has_more_work else math.inf)  # The disk may have room by then.
 
     async def _run_step(self, step: Step) -> None:
@@ -368,19 +378,13 @@ class ContractRun:
         finally:
             self._step = None
 
-    @property
-    def _is_claim_urgent(self) -> bool:
-        """Whether jurors need the device, so that neither a pause nor another job may keep it from them."""
-        is_in_turn = self.turn.holds_device and self.faults.error is None
-        return self.claims.stage is ClaimStage.DRAWN and (is_in_turn or self._party.policy.guards_worker)
-
     def _interrupt_if_due(self) -> None:
         """End the current step if the owner or a jury needs the device, or if nobody waits for the step any more."""
         if self.is_computing:
-            is_paused = self.turn.is_paused and not self._is_script_ending
+            is_paused = self.turn.is_paused and self._computation.needs_slot
             is_due = is_paused or self.claims.stage is ClaimStage.DRAWN or self.unpaid.state == "refused"
         else:
-            is_due = self._step is not self.claims.request or (self.turn.is_paused and not self._is_claim_urgent)
+            is_due = self._step is not self.claims.request or (self.turn.is_paused and not self.claims.is_urgent)
         if is_due:
             deadline = trio.current_time() + (limits.PAUSE_SAVE_S if self.runner.pause() else 0)
             self._step_scope.deadline = min(self._step_scope.deadline, deadline)
@@ -388,58 +392,3 @@ class ContractRun:
     async def _free_device(self) -> None:
         await self.runner.close()
         self.turn.release()
-
-    # faults -----------------------------------------------------------------------------------------------------------
-
-    async def _recover(self, step: Step, error: Exception, worked_s: float) -> None:
-        """Prepare the retry of a failed step. Work that cannot succeed is dropped, and the rest is still claimed."""
-        if isinstance(step, Instalment) and (self.faults.is_exhausted or not is_fault(error)):
-            return self._drop_unfinished(str(error))
-        earlier_mode = self.faults.mode
-        is_new_fault = self.faults.error is None
-        self.faults.record(error, self._party.policy)
-        self.turn.was_interrupted = True
-        if is_new_fault or not self.faults.shortage:
-            self._chain.warn(self.job, self.faults.reason)
-            self.progress.report_fault(self.faults.reason)
-        if is_device_error(error):
-            self.runner.reproducible_roots.clear()
-        if isinstance(step, DeviceRequest):
-            return await self._recover_claim(error)
-        if is_device_error(error) or earlier_mode < self.faults.mode == ComputeMode.PLAIN:
-            self.runner.discard_checkpoints(lambda done: done == step.done)
-        if self.faults.is_exhausted:
-            self.faults.error = None
-            self.backlog.has_unfinished = bool(self._computation.completed_units)
-            self.stop(str(error))
-        elif is_new_fault and isinstance(error, SlotLost):
-            self.faults.retry_at_s = 0.0
-            await self._wait_for_equal_slot(worked_s)
-
-    async def _recover_claim(self, error: Exception) -> None:
-        """Compute unclaimed work again if it cannot be replayed. On a market, an open claim has its judging time."""
-        if self.faults.is_exhausted and not self.faults.shortage:
-            with self._chain.unless_unreachable():
-                if not (self._party.policy.guards_worker and await self.claims.judging_left_s()):
-                    self.claims.abandon(str(error))
-                    self.faults.record_progress()  # The job goes on if its buyer accepts the claim.
-        is_lost = isinstance(error, NotReproduced) or (is_device_error(error) and self.faults.mode is ComputeMode.PLAIN)
-        if is_lost and self.contract.claim is None and not self.backlog.stop_reason:
-            with suppress(DiskFull):
-                self.backlog.drop_unpaid()
-                self.runner.discard_checkpoints(lambda done: True)
-                self.claims.request = None
-
-    def _drop_unfinished(self, reason: str) -> None:
-        self.backlog.has_unfinished = False
-        self.stop(reason)
-
-    async def _wait_for_equal_slot(self, worked_s: float) -> None:
-        """Wait for hardware that can use the checkpoints, but no longer than a restart on other hardware would cost."""
-        began_s = trio.current_time()
-        while not self.backlog.stop_reason:
-            slots = [slot for slot in self._queue.slots() if not slot.failure]
-            is_over = trio.current_time() - began_s >= min(limits.SLOT_WAIT_S, worked_s if slots else math.inf)
-            if is_over or any(slot.reproduces(self.runner.placement.fingerprint) for slot in slots):
-                return
-            await trio.sleep(limits.PROGRESS_MIN_INTERVAL_S)

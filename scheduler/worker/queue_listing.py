@@ -44,11 +44,11 @@ class QueueListing:
         """Answer a member's request for the queue, or a buyer's for one of its own jobs."""
         members = self.wire.members
         if signed.message.job is None:
-            if not (self.wire.policy.queues_jobs and members.admits(signed.sender)):
+            if not (members.has_list and members.admits(signed.sender)):
                 raise Refusal("only the members of a private network can list a queue", peer=signed.sender)
             return self.report()
         entry = self.entry_of(JobId(signed.message.job))
-        if entry is None or not self.wire.policy.is_same_party(signed.sender, NodeId(entry.buyer)):
+        if entry is None or not self.queue.records.is_same_party(signed.sender, NodeId(entry.buyer)):
             return self._list(())
         return self._list((entry,))
 

@@ -29,6 +29,7 @@ class SlotSharing:
 
     queue: JobQueue
     listing: QueueListing
+    may_slow_jobs: bool = False  # A stranger would replace a worker that a conversation makes late.
     model_fits: Callable[[bytes, int | None], bool] = lambda pool, later_job_mb: True
 
     def demand(self, slot_name: str) -> JobDemand:
@@ -65,7 +66,7 @@ class SlotSharing:
         orders = [run.progress.order for run in runs]
         has_other_model = any(isinstance(order, AnswerOrder) and model_pool(order.model) != pool for order in orders)
         has_script = any(run.traits.counts_seconds for run in runs)  # Nothing tells how much memory it will take.
-        if not self.queue.policy.waits_for_peers or has_other_model or has_script:
+        if not self.may_slow_jobs or has_other_model or has_script:
             cause = f"another job is using the {device}"
         elif not self.model_fits(pool, None):
             work = "a training" if traits(orders[0].kind).has_weights else "another job"

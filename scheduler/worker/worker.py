@@ -27,10 +27,10 @@ from ..wire.supervision import plain_nursery, supervised
 from .awards.evictions import EVICTED, remember_eviction
 from .awards.queued_contracts import QueuedContracts
 from .claims.policy import WorkerPolicy
-from .claims.prefetch import request_prefetches
 from .claims.unpaid import prune_unpaid_records, read_unpaid_record
 from .contract_run import NOTICE, ContractRun
 from .extension import RESTART_FIX, KindService, StopRequest
+from .network_kinds import WorkerRules
 from .queue.queue import JobQueue
 from .training.drawn_states import discard_drawn_states
 from .training.faults import when_disk_has_room
@@ -58,6 +58,7 @@ class Worker:
     records: ContractStore
     compute: Compute
     policy: WorkerPolicy
+    rules: WorkerRules
     queue: JobQueue
     queued: QueuedContracts
     computed: Callable[[JobId, int], None]
@@ -127,7 +128,7 @@ class Worker:
             turn.is_frozen = any(name in frozen for name in turn.slots)
             turn.was_interrupted |= turn.is_frozen
             is_newly_paused = not turn.pause_reason and any(name in paused for name in turn.slots)
-            can_move = not self.queue.policy.queues_jobs and run.progress.is_buyer_following and not self.is_sleeping
+            can_move = turn.can_hand_over and run.progress.is_buyer_following and not self.is_sleeping
             must_end = run.backlog.stop_reason or not run.backlog.order.survives_pause
             if is_newly_paused and turn.holds_device and (can_move or must_end):
                 run.hand_over(_ending_by_pause(run, PAUSED))
@@ -253,11 +254,12 @@ class Worker:
                     self._begin_work,
                     self.queue,
                     self.policy,
+                    self.rules,
                     self._why_paused,
                     on_computed,
                 )
                 self.records.data.weights.watch_jury(job, partial(self._waits_for_jurors, job))
-                nursery.start_soon(supervised, job, request_prefetches, self.records, contract)
+                nursery.start_soon(supervised, job, self.rules.prefetch, self.records, contract)
                 self._apply_earlier_events(run)
                 await run.run()
                 nursery.cancel_scope.cancel()
@@ -270,8 +272,7 @@ class Worker:
     def _apply_earlier_events(self, run: ContractRun) -> None:
         """Tell a resumed contract what happened before. A stopped session returns the steps of its checkpoint."""
         ending = self.queue.store.ending(run.job)
-        if run.contract.claim is not None and self.queue.policy.guards_worker:
-            run.turn.take_out_of_turn()
+        run.claims.resume()
         if ending is not None and ending.ending == "evicted":
             run.hand_over(ending.reason)
         elif ending is not None or run.contract.notice_slot:
@@ -281,8 +282,7 @@ class Worker:
         """Keep a closed contract's result for its buyer, and let its inputs expire."""
         run.backlog.drop_superseded()
         self.records.open(run.job, run.contract.requester, run.contract.worker)
-        if self.queue.policy.guards_worker:
-            self.records.drop_unpaid_outputs(run.contract)
+        run.claims.drop_unpaid_outputs()
         self.records.kept.keep_paid(run.contract)
         self.records.release_inputs(lambda job: job == run.job)
 
@@ -316,7 +316,7 @@ class Worker:
         entry = self.queued.jobs.get(job)
         record = self.records.get(job) if self.records.holds_inputs(job) else None
         buyer = entry.award.requester if entry else record and NodeId(record.requester)
-        if not (buyer and self.queue.policy.is_same_party(signed.sender, buyer)):
+        if not (buyer and self.records.is_same_party(signed.sender, buyer)):
             raise Refusal("this node is not the worker of this buyer's contract", peer=signed.sender)
         self.queue.record_ending(job, buyer, "cancelled", CANCELLED)
         self.queued.close(job, "cancelled", CANCELLED)

@@ -26,8 +26,7 @@ from cyxnode.scheduler.buyer.replacement import Replacement
 from cyxnode.scheduler.juror import turns
 from cyxnode.scheduler.juror.verification import Verification
 from cyxnode.scheduler.worker.awards import trial
-from cyxnode.scheduler.worker.claims import quorum, signatures
-from cyxnode.scheduler.worker.training import backlog
+from cyxnode.scheduler.worker.claims import claims, quorum, signatures
 from cyxnode.simulation import run
 from cyxnode.simulation.cheaters.bidders import Liar
 from cyxnode.simulation.cheaters.recruiting import CHEATS
@@ -252,7 +251,7 @@ def test_a_buyer_cannot_close_a_contract_while_a_claim_is_verified(monkeypatch):
 @pytest.mark.parametrize(
     ("cheat", "guard"),
     [
-        ("canceller", (backlog, "break_even_units", lambda terms: 1)),
+        ("canceller", (claims, "break_even_units", lambda terms: 1)),
         ("saboteur", (hash_chain, "_check_claim", lambda *_: _refuse())),
     ],
     ids=["canceller", "saboteur"],

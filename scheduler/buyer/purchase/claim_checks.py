@@ -19,7 +19,6 @@ from ....protocol.order import TrainOrder, decode_order
 from ....protocol.units import NodeId
 from ...contract import instalments
 from ...contract.records import ContractStore
-from ...contract.watcher import ContractWatcher
 from ..log.checks import ClaimCheck, read_checks, write_check
 from .checkpoints import PaidWork
 
@@ -53,9 +52,9 @@ def record_draw(records: ContractStore, contract: Contract) -> None:
         write_check(records.chain.party.journal, contract.job, claim.digest, check)
 
 
-def name_jury(chain: ContractWatcher, contract: Contract, claim: ApprovedClaim) -> Basis:
+def name_jury(records: ContractStore, contract: Contract, claim: ApprovedClaim) -> Basis:
     """Return whether a claim was approved by independent jurors, or only within its worker's home."""
-    is_workers = partial(chain.party.policy.is_same_party, contract.worker)
+    is_workers = partial(records.is_same_party, contract.worker)
     jurors = [NodeId(approval.juror) for approval in claim.approvals] or contract.signers
     if not (jurors and all(map(is_workers, jurors))):
         return "jurors"

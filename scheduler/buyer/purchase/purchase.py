@@ -8,7 +8,7 @@ can resume after any absence.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 
@@ -38,7 +38,7 @@ from .claim_checks import name_jury, record_draw, record_payments
 from .link import WorkerLink
 from .saved_states import KeepCheckpoint, prefetch_saved
 from .status import WorkerStatus
-from .stopping import stopping_event
+from .stopping import insist_on_notice, stopping_event
 
 log = structlog.get_logger()
 
@@ -53,6 +53,7 @@ class PurchaseOptions:
     payment_blocker: Blocker | None = None
     on_status: Callable[[WorkerStatus], None] = lambda status: None
     is_cancelled: Callable[[], bool] = lambda: False  # Whether the job is to stop: see `log/stops.py`.
+    stop_without_notice: Callable[[WorkerLink], Awaitable[bool]] = insist_on_notice  # Returns whether it has.
 
 
 class Purchase:
@@ -101,12 +102,9 @@ class Purchase:
         return self.work if self._is_delivered else None
 
     async def cancel(self) -> None:
-        """Stop a cancelled job, and return once the worker has confirmed that or the notice is on the chain.
-
-        A notice allows just one more claim, so with free money only a silent worker gets one.
-        """
+        """Stop a cancelled job, and return once the worker has confirmed that or the notice is on the chain."""
         self.notice_cause = self.notice_cause or "cancelled"
-        if not self.chain.party.policy.cancels_by_notice and await self.link.redial() and await self.link.ask_to_stop():
+        if await self._options.stop_without_notice(self.link):
             self.followed.hint()
         else:
             await self.give_notice("cancelled")
@@ -258,7 +256,7 @@ class Purchase:
             if (work := await self._fetch(contract.result)) is not None:
                 self.work = work
                 record_payments(self._records, work)
-                payments = work.payments(partial(name_jury, self.chain, work.contract))
+                payments = work.payments(partial(name_jury, self._records, work.contract))
                 self.chain.emit(self.job, Reached("fetched", work.claim.result, paid=payments))
                 if work.is_last:
                     return work

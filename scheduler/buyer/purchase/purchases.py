@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field, replace
 
 import trio
 
@@ -22,7 +23,9 @@ from ...contract.watcher import ContractWatcher
 from ...wire.protocols import PROGRESS, UPDATE
 from ...wire.supervision import supervised
 from .checkpoints import Save
+from .link import WorkerLink
 from .purchase import Purchase, PurchaseOptions
+from .stopping import insist_on_notice
 
 FOR_SALE = b"for-sale/"  # journal keys of orders that may be started at any moment, by job
 NO_OPTIONS = PurchaseOptions()
@@ -35,6 +38,8 @@ class Purchases:
     chain: ContractWatcher
     records: ContractStore
     journal: Journal
+    stop_without_notice: Callable[[WorkerLink], Awaitable[bool]] = insist_on_notice
+    voids_awards: bool = False  # An award for a place in a queue can stay valid for hours, so it is not waited for.
     running: dict[JobId, Purchase] = field(default_factory=dict)
 
     def start(self) -> None:
@@ -61,6 +66,7 @@ class Purchases:
         if (earlier := self.running.get(contract.job)) is not None:
             earlier.scope.cancel()
         self.keep(contract)
+        options = replace(options, stop_without_notice=self.stop_without_notice)
         purchase = self.running[contract.job] = Purchase(self.records, contract, save, options)
         self.chain.party.nursery.start_soon(self._run, purchase)
         return purchase
@@ -93,8 +99,7 @@ class Purchases:
                 return await chain.ask(ledger.former_contract, job, job=job)
             if slot > terms.last_slot + VOID_SLOTS:
                 return None
-            # An award for a place in a queue can stay valid for hours.
-            if chain.party.policy.queues_jobs and await chain.send(job, CancelAwards(terms.number)):
+            if self.voids_awards and await chain.send(job, CancelAwards(terms.number)):
                 return None
             await trio.sleep(CONTRACT_READ_S[0])
 

@@ -1,6 +1,8 @@
-"""Tells a buyer what the worker of a cancelled job will still compute, and what that costs."""
+"""The two ways to stop the worker of a cancelled job, and what its buyer is told of the remaining work."""
 
 from __future__ import annotations
+
+import trio
 
 from ....protocol.contract.accounts import Terms
 from ....protocol.contract.money import earned
@@ -11,8 +13,20 @@ from ....protocol.units import format_cyx
 from ...contract.events import Reached
 from ...contract.stage_facts import StageFacts
 from ..log.phases import CANCELLING
+from .link import WorkerLink
 
 UNCONFIRMED = "the worker may finish its current instalment, which is then paid"
+
+
+async def insist_on_notice(link: WorkerLink) -> bool:
+    """Return False. With real money, only a notice on the chain keeps a worker from claiming the whole price."""
+    await trio.lowlevel.checkpoint()
+    return False
+
+
+async def stop_by_request(link: WorkerLink) -> bool:
+    """Return whether the worker confirms a stop. With free money that is better, as a notice allows only one claim."""
+    return await link.redial() and await link.ask_to_stop()
 
 
 def stopping_event(answer: Stopping | None, order: ClaimedOrder, terms: Terms) -> Reached:

@@ -20,6 +20,7 @@ from ....protocol.order import decode_order
 from ....protocol.ports.hub import HubFailed
 from ..bidding.quoting import Unfit
 from ..training.faults import Faults
+from ..training.limits import ComputeLimits
 
 
 @dataclass(slots=True)
@@ -28,6 +29,7 @@ class AwardedJob:
 
     award: AwardAudit
     faults: Faults
+    limits: ComputeLimits
     is_queued: bool
     awarded_at_ms: int = 0  # By the bidder's clock.
     state: Literal["uploading", "downloading", "ready"] = "uploading"

@@ -50,6 +50,7 @@ from ..bidding.leaser import SlotLeaser
 from ..bidding.quoter import Quoter
 from ..bidding.quoting import Unfit
 from ..training.faults import Faults
+from ..training.limits import ComputeLimits
 from ..training.session import SessionHandle
 from .awarded_job import AwardedJob
 from .market_jobs import MarketJobs
@@ -78,6 +79,7 @@ class AwardHandler:
     queued: QueuedContracts | None = None
     open_jobs: Container[JobId] = ()  # Their awards may be repeated after a restart.
     compute_mode: ComputeMode = ComputeMode.TUNED  # The mode of each job's first trial.
+    compute_limits: ComputeLimits = field(default_factory=ComputeLimits)
     _handled_awards: BoundedDict[tuple[JobId, int | None], None] = field(
         default_factory=lambda: BoundedDict(2 * JOBS_HEARD_MAX)
     )
@@ -133,9 +135,9 @@ class AwardHandler:
         self._handled_awards[attempt] = self._handled_awards[job, None] = None
         if not traits(audited.announce.kind).is_interactive and precision_of(audited.announce.pool):
             self.leaser.compute.prepare()  # PyTorch loads while the order downloads.
-        faults = Faults(job, self.compute_mode)
+        faults = Faults(job, self.compute_mode, self.compute_limits.retry_delays_s)
         is_queued = audited.bid.queue is not None or pool_traits(audited.announce.pool).needs_queue
-        awarded_job = AwardedJob(audited, faults, is_queued, self.bidder.now_ms())
+        awarded_job = AwardedJob(audited, faults, self.compute_limits, is_queued, self.bidder.now_ms())
         party.nursery.start_soon(supervised, job, self.serve, awarded_job)
 
     async def serve(self, job: AwardedJob) -> None:

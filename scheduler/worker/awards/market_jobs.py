@@ -104,7 +104,7 @@ class MarketJobs:
         """Repeat a trial after a device error, but without a wait, since the buyer has other bids."""
         if job.faults.mode is ComputeMode.PLAIN or not (is_device_error(error) and precision_of(job.award.terms.pool)):
             raise error
-        job.faults.record(error, self.party.policy)
+        job.faults.record(error)
 
     def confirm_trial(self, job: AwardedJob) -> None:
         """Raise Unfit if the node has stopped taking jobs meanwhile."""

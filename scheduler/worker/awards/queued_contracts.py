@@ -38,6 +38,7 @@ from ..queue.queue import JobQueue, working_disk_mb
 from ..queue.queue_store import StoredJob
 from ..queue.turn_order import Ticket
 from ..training.faults import Faults
+from ..training.limits import ComputeLimits
 from .awarded_job import AwardedJob
 from .order_fetch import fetch_order
 
@@ -53,11 +54,13 @@ class QueuedContracts:
         party: Party,
         leaser: SlotLeaser,
         compute_mode: ComputeMode,
+        compute_limits: ComputeLimits,
         check_award: Callable[[AwardAudit], Awaitable[None]],
     ) -> None:
         self._queue = queue
         self._leaser = leaser
         self._compute_mode = compute_mode
+        self._compute_limits = compute_limits
         self._check_award = check_award
         self._records = queue.records
         self._chain = queue.records.chain
@@ -139,7 +142,8 @@ class QueuedContracts:
             except CyxError as error:  # For example, the award belongs to another network.
                 self._chain.warn(job, f"a queued job cannot be restored: {error}")
                 continue
-            entry = AwardedJob(award, Faults(job, self._compute_mode), is_queued=True, state="downloading")
+            faults = Faults(job, self._compute_mode, self._compute_limits.retry_delays_s)
+            entry = AwardedJob(award, faults, self._compute_limits, is_queued=True, state="downloading")
             ticket = self._add(entry)
             ticket.arrival = stored_job.arrival
             ticket.had_turn = stored_job.had_turn
@@ -247,14 +251,13 @@ class QueuedContracts:
 
     async def wait_to_retry(self, entry: AwardedJob, error: CyxError) -> None:
         """Wait for the next trial after a failed one, or raise `error` if there will be none."""
-        policy = self._party.policy
         unfit, ending = entry.classify(error)
         if ending == "order":
             raise error
-        if unfit.reason == Reason.SLOW and not policy.limits_speed:
+        if unfit.reason == Reason.SLOW and not entry.limits.limits_speed:
             entry.timeouts += 1
             return self._chain.warn(entry.award.job, f"the trial is repeated with more time: {error}")
-        entry.faults.record(error, policy)
+        entry.faults.record(error)
         if entry.faults.is_exhausted:
             raise error
         await trio.sleep_until(entry.faults.retry_at_s)

@@ -37,9 +37,10 @@ async def run_trial(
         _check_still_served(leaser, award)
         confirm(job)
         return None
-    policy = leaser.wire.policy
     placement = Placement(leaser.active_leases[award.job].slots)
-    order = replace(order, placement=placement, has_jury=bool(award.terms.min_jury), limits_speed=policy.limits_speed)
+    order = replace(
+        order, placement=placement, has_jury=bool(award.terms.min_jury), limits_speed=job.limits.limits_speed
+    )
     # After `attempt_ms` the buyer also awards the next bid, if there is one. Our award stays valid for longer.
     bid_without_wait = msgspec.structs.replace(award.bid, starts_in_ms=min(award.bid.starts_in_ms, SETUP_MAX_MS))
     timeout_s = max(attempt_ms(award.announce, bid_without_wait) / 1_000, UNSOLD_AFTER_S) * 2**job.timeouts
@@ -47,9 +48,9 @@ async def run_trial(
     with trio.move_on_after(timeout_s) as timeout:
         handle = await open_session(nursery, leaser.compute.work, order)
         try:
-            attempt = await handle.session.attempt(runs if policy.guards_worker else min(1, runs))
+            attempt = await handle.session.attempt(min(runs, job.limits.perturbed_runs_max))
             timeout.deadline = math.inf
-            _check_attempt(leaser, award, attempt)
+            _check_attempt(leaser, job, attempt)
             await trio.lowlevel.checkpoint_if_cancelled()
             confirm(job)
         except BaseException:
@@ -65,7 +66,8 @@ def _check_still_served(leaser: SlotLeaser, award: AwardAudit) -> None:
         raise Unfit(Reason.DRAINING, "this node no longer serves the model")
 
 
-def _check_attempt(leaser: SlotLeaser, award: AwardAudit, attempt: TrialResult) -> None:
+def _check_attempt(leaser: SlotLeaser, job: AwardedJob, attempt: TrialResult) -> None:
+    award = job.award
     _check_still_served(leaser, award)
     group = leaser.group_of(award.job)
     if problem := objection(award.announce, attempt):
@@ -78,5 +80,5 @@ def _check_attempt(leaser: SlotLeaser, award: AwardAudit, attempt: TrialResult) 
         work_mflop = attempt.computed_mflop or attempt.work_mflop
         leaser.throughput_of(group[0]).observe_job(award.announce, 1, attempt.unit_ms, work_mflop)
     problem = too_slow(award.announce, award.bid, attempt, serial_slowdown(group))
-    if problem and leaser.wire.policy.limits_speed:
+    if problem and job.limits.limits_speed:
         raise Unfit(Reason.SLOW, problem)

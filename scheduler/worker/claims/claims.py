@@ -29,13 +29,14 @@ For example, an instalment is worth 30 CYX, a juror's fee is 0.5 CYX, and a juro
 A claim can also end in these ways:
 
 - Too many jurors stay absent beyond the judging time. The worker repeats the claim for a new jury, which costs the
-  deposit. After `NetworkPolicy.claim_repeats_max` repeats, it gives up and the contract is closed. It never repeats
+  deposit. After `ClaimLimits.repeats_max` repeats, it gives up and the contract is closed. It never repeats
   a claim that any juror has rejected.
 - So many jurors reject it that no majority is left. A new jury would check the same units, so there is no repeat. The
   contract is closed. On a network with a member list, the buyer first has a day to accept the claim.
 - The buyer accepts the instalment, at any stage. Its signature pays without jurors or the device.
 
-A contract without a jury needs no stage after CHECKING, since its `Claim` pays immediately.
+A contract without a jury needs no stage after CHECKING, since its `Claim` pays immediately. `group_claims.py` has
+what differs in a group.
 
 A worker sends a claim before it restores the claim's states, if this process has computed them. A juror on the same GPU
 leaves the registry while the model is loaded, so the opposite order would never get a jury. After a restart or a device
@@ -53,10 +54,10 @@ import trio
 from msgspec.structs import replace
 
 from ....protocol.causes import shortened
-from ....protocol.contract.accounts import Contract
+from ....protocol.contract.accounts import Contract, Terms
 from ....protocol.contract.draw import approvals_needed, can_seat
 from ....protocol.contract.instructions import Accept, Claim, Close, Instruction, Judge, Seat
-from ....protocol.contract.money import claim_price, may_claim
+from ....protocol.contract.money import break_even_units, claim_price, may_claim
 from ....protocol.errors import DiskFull, LocalError
 from ....protocol.limits import deal as limits
 from ....protocol.limits.verification import DRAWN_SAVED_AFTER_S, DRAWN_SAVED_DELAYS_MAX
@@ -71,7 +72,7 @@ from ..training.device_turn import DeviceTurn
 from ..training.runner import InstalmentRunner
 from ..training.self_checks import RecheckPlan, plan_rechecks, recheck
 from .evidence import ClaimEvidence
-from .policy import WorkerPolicy
+from .policy import ClaimLimits, WorkerPolicy
 from .readiness import funding, registered_jurors, why_no_jury
 from .signatures import SignatureCollector
 from .unpaid import ClaimRefusal, UnpaidWork
@@ -108,6 +109,7 @@ class ClaimSender:
         runner: InstalmentRunner,
         turn: DeviceTurn,
         policy: WorkerPolicy,
+        claim_limits: ClaimLimits,
         changes: Changes,
     ) -> None:
         self.job = followed.contract.job
@@ -120,6 +122,7 @@ class ClaimSender:
         self._runner = runner
         self._turn = turn
         self._policy = policy
+        self._limits = claim_limits
         self._changes = changes
         self.is_audit = policy.is_audit(records.of(self.job).order)
         self.stage = ClaimStage.IDLE
@@ -129,6 +132,11 @@ class ClaimSender:
         self.evidence: ClaimEvidence | None = None  # The evidence that jurors may currently fetch.
         self.opinions: tuple[bytes, ...] = ()  # The jurors' signed opinions on the last failed claim.
 
+    @staticmethod
+    def min_units(terms: Terms) -> int:
+        """Return the units of the shortest claim that is worth making. A shorter one would not pay its jurors."""
+        return break_even_units(terms)
+
     @property
     def contract(self) -> Contract:
         return self._followed.contract
@@ -136,6 +144,30 @@ class ClaimSender:
     @property
     def is_held_up(self) -> bool:
         return self._unpaid.state != "working" or self._chain.is_unreachable
+
+    @property
+    def lets_work_run_ahead(self) -> bool:
+        """Whether the loop goes on although an instalment is not claimed yet, and may never be paid."""
+        return self._limits.computes_while_held_up and self.is_held_up
+
+    @property
+    def is_urgent(self) -> bool:
+        """Whether jurors need the device, so that neither a pause nor another job may keep it from them."""
+        return self.stage is ClaimStage.DRAWN
+
+    @property
+    def risks_deposit(self) -> bool:
+        """Whether the node would lose real money if it left now."""
+        return self.contract.claim is not None and self._limits.guards_deposit
+
+    def resume(self) -> None:
+        """Take the device for a claim that was open before a restart, since its judging time is running."""
+        if self.contract.claim is not None:
+            self._turn.take_out_of_turn()
+
+    def drop_unpaid_outputs(self) -> None:
+        """Delete what a closed contract has computed without being paid."""
+        self._records.drop_unpaid_outputs(self.contract)
 
     def is_about_to_ask(self) -> bool:
         """Return whether the loop should keep the device as it is, because a request may come within seconds."""
@@ -155,15 +187,16 @@ class ClaimSender:
             self._enter(request.next_stage)
 
     def abandon(self, reason: str) -> None:
-        """Give up having a claim verified. In a group, an open one counts as refused, so its buyer can accept it."""
-        if self._party.policy.guards_worker or self.contract.claim is None:
-            raise GiveUp(reason)
-        self._note_refusal(reason, ())
-        self._verification.cancel()
+        """Give up having a claim verified."""
+        raise GiveUp(reason)
+
+    async def may_still_succeed(self) -> bool:
+        """Return whether a claim whose states cannot be rebuilt is worth more attempts, to save its deposit."""
+        return bool(await self._judging_left_s())
 
     def plan_rechecks(self, units: int) -> RecheckPlan:
         """Return how many units the worker rechecks itself. An audit has none, since its claim is meant to fail."""
-        if self.is_audit or not self._party.policy.guards_worker:
+        if self.is_audit:
             return RecheckPlan()
         return plan_rechecks(self.contract.terms, units, self._chain.config, self._chain.slot_s)
 
@@ -263,12 +296,15 @@ class ClaimSender:
 
         Otherwise they are restored after the draw, since a juror on the same GPU leaves while the model is loaded.
         """
-        if stored_claim.claim.root not in self._runner.reproducible_roots or not self._party.policy.queues_jobs:
+        if stored_claim.claim.root not in self._runner.reproducible_roots or not self._turn.is_exclusive:
             await self._runner.restore(self._backlog.next_to_claim(), stored_claim)
 
     async def _check(self, number: int, units: int, *, needs_jury: bool) -> list[Instruction] | None:
         """Return the instructions that must precede a claim. If it has to wait, say why, and return None later."""
-        stake_instructions, obstacle = await funding(self._chain, self.contract, units, self._policy.free_stake)
+        free_stake = self._policy.free_stake
+        stake_instructions, obstacle = await funding(
+            self._chain, self.contract, units, free_stake, self._limits.stake_fix
+        )
         state: PaymentState = "no funds" if obstacle else "no jurors"
         if needs_jury and not obstacle:
             obstacle = await why_no_jury(self._chain, self.contract, self._policy.is_live)
@@ -351,7 +387,13 @@ class ClaimSender:
         if self.evidence is None:
             return "the worker's own recheck failed"
         collector = SignatureCollector(
-            self._chain, contract, stored_claim, evidence.probes, self._on_jury_change, asks_all=self.is_audit
+            self._chain,
+            contract,
+            stored_claim,
+            evidence.probes,
+            self._on_jury_change,
+            self._limits.jury_times,
+            asks_all=self.is_audit,
         )
         approvals = await collector.collect(self._is_judging_over, evidence.is_available)
         self.opinions = () if approvals else collector.envelopes
@@ -405,7 +447,7 @@ class ClaimSender:
             raise GiveUp(refusal.reason)
         paid_claim = self._backlog.paid_claim()
         repeats = self.contract.claims - (0 if paid_claim is None else paid_claim.number) - 1
-        if repeats >= self._party.policy.claim_repeats_max or not may_claim(self.contract):
+        if repeats >= self._limits.repeats_max or not may_claim(self.contract):
             raise GiveUp(failure)
         self._chain.warn(self.job, f"repeating the claim for a new jury: {failure}")
         await self._send(stored_claim)
@@ -415,7 +457,7 @@ class ClaimSender:
         clock = self._party.wire.clock
         if not refusal.closes_at_ms:
             self._policy.cooldown.begin(self.contract.requester)
-            refusal = replace(refusal, closes_at_ms=clock.unix_ms() + 1_000 * self._party.policy.refused_open_s)
+            refusal = replace(refusal, closes_at_ms=clock.unix_ms() + 1_000 * self._limits.refused_open_s)
             self._unpaid.set_refusal(refusal)
         self.opinions = refusal.opinions
         log.warning("claim refused", job=base58(self.job), peer=base58(self.contract.requester), cause=refusal.reason)
@@ -443,7 +485,7 @@ class ClaimSender:
             reason = shortened(f"{reason}; worker's device: {device}")
             self._unpaid.set_refusal(ClaimRefusal(claim.digest, reason, device, opinions))
 
-    async def judging_left_s(self) -> float:
+    async def _judging_left_s(self) -> float:
         slot = await self._chain.slot(self.job)
         claim = self.contract.claim
         deadline_slot = 0 if claim is None else claim.slot + self.contract.terms.judging_slots
@@ -475,7 +517,7 @@ class ClaimSender:
         if self._turn.is_paused or (self.evidence is not None and not self.evidence.is_available()):
             return False
         return (
-            not await self.judging_left_s()
+            not await self._judging_left_s()
             and may_claim(self.contract)
             and not await why_no_jury(self._chain, self.contract, self._policy.is_live)
         )
@@ -489,7 +531,7 @@ class ClaimSender:
             stored_claim = self._backlog.find(claim.digest)
             self._records.hold(self.job, replace(stored_claim, number=claim.number, approvals=approvals))
         except LocalError as error:  # The buyer gets them from the signers.
-            if not (is_last or self._party.policy.guards_deposits):
+            if not (is_last or self._limits.guards_deposit):
                 raise
             self._chain.warn(self.job, f"closing after this claim: {error}")
             is_last = True

@@ -43,7 +43,7 @@ class BuyerCooldown:
 
     def remaining_s(self, buyer: NodeId) -> int:
         """Return the seconds for which the buyer's verified jobs are still declined, or 0."""
-        if buyer in self._allowed or not self._until_ms or not self._party.policy.shuns_peers:
+        if buyer in self._allowed or not self._until_ms:
             return 0
         until_ms = max(self._until_ms.get(key, 0) for key in self._keys_of_home(buyer))
         return max(0, until_ms - self._party.wire.clock.unix_ms()) // 1_000

@@ -16,6 +16,10 @@ from ...wire.protocols import PREFETCH
 from .readiness import registered_jurors
 
 
+async def request_no_prefetches(records: ContractStore, contract: Contract) -> None:
+    """Ask nobody, since a stranger downloads nothing before it is drawn."""
+
+
 async def request_prefetches(records: ContractStore, contract: Contract) -> None:
     """Send the requests until cancelled, so that a juror that was busy or has restarted also gets one.
 
@@ -23,7 +27,7 @@ async def request_prefetches(records: ContractStore, contract: Contract) -> None
     """
     wire = records.chain.party.wire
     job = contract.job
-    if not (wire.policy.downloads_on_request and contract.terms.min_jury and records.of(job).frozen_weights):
+    if not (contract.terms.min_jury and records.of(job).frozen_weights):
         return
     request = wire.seal(PrefetchRequest(job=job))
     try:

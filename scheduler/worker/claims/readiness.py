@@ -33,11 +33,11 @@ async def registered_jurors(chain: ContractWatcher, contract: Contract) -> set[N
 
 
 async def funding(
-    chain: ContractWatcher, contract: Contract, units: int, free_stake: FreeStake
+    chain: ContractWatcher, contract: Contract, units: int, free_stake: FreeStake, fix: str
 ) -> tuple[list[Instruction], str]:
     """Return the instructions that must precede a claim, and the reason if the node cannot afford the claim.
 
-    Earnings are staked to replace lost deposits.
+    Earnings are staked to replace lost deposits. `fix` is the advice for a stake that is too small.
     """
     ledger = chain.party.ledger
     me = chain.party.me
@@ -52,8 +52,5 @@ async def funding(
     if purse is None or (needed and shortfall > purse.balance):
         if await chain.ask(free_stake, needed, job=job):
             return [], ""
-        fix = "raise --stake"
-        if chain.party.policy.has_faucet:
-            fix += ", or wait until the network's faucet gives more"
         return [], f"the deposit needs {format_cyx(shortfall)} CYX more of free stake (fix: {fix})"
     return [Stake(shortfall)] if needed and shortfall > 0 else [], ""

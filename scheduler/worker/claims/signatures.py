@@ -16,14 +16,14 @@ from ....protocol.contract.statements import approval_message
 from ....protocol.envelope.envelope import Signed
 from ....protocol.envelope.identity import verify
 from ....protocol.errors import CyxError, RemoteError
-from ....protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S, POSTPONED_MAX_S, VERIFICATION_MAX_S
+from ....protocol.limits.deal import JUROR_BACKOFF_S, JUROR_SILENT_S
 from ....protocol.limits.trade import REFERENCE_MICRO_PER_S
 from ....protocol.messages.deal import Approval, JurorKeepalive, Opinion, Summons
 from ....protocol.messages.fields import Message
 from ....protocol.probe import probe_matches
 from ....protocol.units import NodeId, base58
+from ...contract.jury_times import JuryTimes
 from ...contract.records import StoredClaim
-from ...contract.state_transfer import slowest_download_s
 from ...contract.watcher import ContractWatcher
 from ...wire.protocols import SUMMONS
 from ...wire.supervision import plain_nursery
@@ -48,6 +48,7 @@ class SignatureCollector:
         stored_claim: StoredClaim,
         probes: Callable[[], Awaitable[Sequence[bytes]]],
         on_change: Callable[[SignatureCollector], None],
+        times: JuryTimes,
         *,
         asks_all: bool = False,
     ) -> None:
@@ -57,17 +58,14 @@ class SignatureCollector:
         self._claim = contract.claim
         self._probes = probes
         self._on_change = on_change
-        postponed_max_s = POSTPONED_MAX_S if chain.party.policy.waits_for_peers else 0.0
-        self._postponed_until_s = trio.current_time() + postponed_max_s
+        self._postponed_until_s = trio.current_time() + times.postponed_max_s
         self._summons = Summons(contract.job, contract.claim.number, stored_claim.file, stored_claim.history or UNSET)
         # Before the first approval, summoning more jurors would not help: they would only share our uplink.
         slow_s = contract.terms.judging_slots * chain.slot_s
         paid_s = min(slow_s / 2, PAID_TIME_FACTOR * contract.terms.fee / REFERENCE_MICRO_PER_S)
         self._tracker = QuorumTracker(contract.claim.jury, slow_s, paid_s, asks_all, contract.terms.quorum)
         # Late jurors may still be downloading. A new jury would cost a deposit, and would have to download too.
-        self._max_wait_s = (
-            VERIFICATION_MAX_S if chain.party.policy.waits_for_peers else slowest_download_s(contract.terms)
-        )
+        self._max_wait_s = times.download_s(contract.terms)
         self._changed = trio.Event()
         self.opinions: dict[NodeId, Signed[Opinion]] = {}
         self.absent = set[NodeId]()  # The jurors that did not respond to their latest summons, or postponed it.

@@ -16,7 +16,6 @@ from ....protocol.limits import trade as limits
 from ....protocol.limits.conversation import RESPONSE_GRACE_S
 from ....protocol.messages.queue import QueueEnding
 from ....protocol.messages.trade import Announce
-from ....protocol.network_policy import NetworkPolicy
 from ....protocol.slots import DeviceSlot
 from ....protocol.units import JobId, NodeId, base58
 from ...contract.records import ContractStore
@@ -62,10 +61,6 @@ class JobQueue:
         self.store = QueueStore(party.journal, party.wire.clock)
         self.leases.on_release = self.dispatch
 
-    @property
-    def policy(self) -> NetworkPolicy:
-        return self.records.chain.party.policy
-
     def is_wanted(self, names: Sequence[str]) -> bool:
         """Return whether a claim or a verification waits for these slots, which takes minutes and not hours."""
         slots = [slot for slot in self.slots() if slot.name in names]
@@ -102,7 +97,7 @@ class JobQueue:
         while job not in self.leases.by_job:
             if job not in self.tickets:
                 self.tickets[job] = self.new_ticket(job, NodeId(self.records.of(job).requester), None)
-                self.tickets[job].memory_mb = memory_mb if self.policy.queues_jobs else 0
+                self.tickets[job].memory_mb = memory_mb
                 self.tickets[job].is_brief = is_brief
             event = self._waiters.setdefault(job, trio.Event())
             try:

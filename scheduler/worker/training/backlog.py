@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ....protocol.contract.accounts import NO_DIGEST
 from ....protocol.contract.footprint import disk_mb
-from ....protocol.contract.money import break_even_units, next_claim_units
+from ....protocol.contract.money import next_claim_units
 from ....protocol.early_stopping import Plateau
 from ....protocol.errors import LocalError
 from ....protocol.job_kinds import traits
@@ -53,14 +53,13 @@ class Instalment:
 class Backlog:
     """The instalments of one contract. The worker's loop adds them, and payments remove them."""
 
-    def __init__(self, records: ContractStore, followed: FollowedContract) -> None:
+    def __init__(self, records: ContractStore, followed: FollowedContract, min_units: int) -> None:
         self._records = records
         self._followed = followed
-        self._job = followed.contract.job
-        self.order = instalments.claimed_order(decode_order(records.of(self._job).order))
-        # A shorter claim would not pay its jurors. In a group, the chain takes the rest from the worker's free stake.
-        self.min_units = break_even_units(followed.contract.terms) if records.chain.party.policy.guards_worker else 1
-        self.plateau: Plateau | UnsetType = records.of(self._job).plateau or UNSET  # what `patience` has counted
+        self.job = followed.contract.job
+        self.order = instalments.claimed_order(decode_order(records.of(self.job).order))
+        self.min_units = min_units  # The shortest claim that is worth making.
+        self.plateau: Plateau | UnsetType = records.of(self.job).plateau or UNSET  # what `patience` has counted
         if self.plateau is UNSET and isinstance(self.order, TrainOrder):
             self.plateau = self.order.plateau
         self.first_units = 0  # If not 0, instalments begin with this length and grow with the stake.
@@ -72,13 +71,13 @@ class Backlog:
         contract = self._followed.contract
         units = contract.paid_units
         claims = {}
-        for stored_claim in self._records.of(self._job).claims_after(contract.result):
+        for stored_claim in self._records.of(self.job).claims_after(contract.result):
             units += stored_claim.claim.charged
             claims[units] = stored_claim
         return claims
 
     def find(self, digest: bytes) -> StoredClaim:
-        if (stored_claim := self._records.of(self._job).find(digest)) is None:
+        if (stored_claim := self._records.of(self.job).find(digest)) is None:
             raise GiveUp("this node has no record of its own claim")
         return stored_claim
 
@@ -95,12 +94,12 @@ class Backlog:
         if plateau != self.plateau:
             self.plateau = plateau
             with suppress(LocalError):  # A full disk must not end the work.
-                self._records.update(self._job, plateau=plateau)
+                self._records.update(self.job, plateau=plateau)
 
     @property
     def has_stopped_early(self) -> bool:
         """Whether `patience` has ended the job, and its last claim is paid."""
-        paid_claim = self._records.of(self._job).find(self._followed.contract.result)
+        paid_claim = self._records.of(self.job).find(self._followed.contract.result)
         return paid_claim is not None and instalments.stops_early(
             self.order, paid_claim.total_units, paid_claim.claim.plateau
         )
@@ -124,7 +123,7 @@ class Backlog:
         if self.first_units and previous is not None:
             units = next_claim_units(terms, previous.claim.units, self._records.chain.config)
         units = order.units if isinstance(order, AnswerOrder) else min(order.units, units)
-        return Instalment(self._job, done, order, units, previous)
+        return Instalment(self.job, done, order, units, previous)
 
     def why_full(self, checkpoints_bytes: int) -> str:
         """Return why no instalment can be added to the unpaid ones, or an empty string.
@@ -135,7 +134,7 @@ class Backlog:
         claims = [stored_claim.claim for stored_claim in self.claims().values()]
         if len(claims) >= UNPAID_MAX:
             return f"{len(claims)} instalments wait for their payment"
-        data = self._records.data_for(self._records.of(self._job))
+        data = self._records.data_for(self._records.of(self.job))
         kind = self.order.kind
         newest = claims[-1]
         state_bytes = data.blobs.size(newest.state or newest.result) or 0
@@ -153,7 +152,7 @@ class Backlog:
         if (paid_claim := self.paid_claim()) is None or stored_claim.history:
             return stored_claim
         contract = self._followed.contract
-        store = self._records.data_of(self._job, contract.requester).blobs
+        store = self._records.data_of(self.job, contract.requester).blobs
         blob = (paid_claim.history and await store.view(paid_claim.history)) or b""
         earlier = instalments.read_history(blob, paid_claim.claim.previous or NO_DIGEST)
         approvals = tuple(approval for approval in paid_claim.approvals if approval.juror in contract.signers)
@@ -161,23 +160,23 @@ class Backlog:
         if len(history) > HISTORY_MAX_BYTES:
             raise GiveUp("the contract has too many claims")
         stored_claim = replace(stored_claim, history=await store.put(history, until_ms=self._records.kept_until_ms()))
-        self._records.hold(self._job, stored_claim)
+        self._records.hold(self.job, stored_claim)
         return stored_claim
 
     def drop_superseded(self) -> None:
         """Delete what the last payment has made obsolete. The newest claim stays even if a restore has cut it off."""
         contract = self._followed.contract
         if contract.claim is None:
-            discard_drawn_states(self._records.chain.party.journal, self._records.data.store, self._job)
-        kept_claims = contract.claim, self._records.of(self._job).newest_claim
-        self._records.drop_superseded(self._job, contract.result, *(claim.digest for claim in kept_claims if claim))
+            discard_drawn_states(self._records.chain.party.journal, self._records.data.store, self.job)
+        kept_claims = contract.claim, self._records.of(self.job).newest_claim
+        self._records.drop_superseded(self.job, contract.result, *(claim.digest for claim in kept_claims if claim))
 
     def drop_unpaid(self) -> None:
         """Forget all unpaid instalments, so that they are computed again."""
-        record = self._records.of(self._job)
+        record = self._records.of(self.job)
         unpaid_claims = self.claims().values()
         unpaid_cids = {cid for stored_claim in unpaid_claims for cid in stored_claim.claim.saved}
         claims = tuple(stored_claim for stored_claim in record.claims if stored_claim not in unpaid_claims)
         self._records.update(
-            self._job, claims=claims, saved=tuple(cid for cid in record.saved if cid not in unpaid_cids)
+            self.job, claims=claims, saved=tuple(cid for cid in record.saved if cid not in unpaid_cids)
         )

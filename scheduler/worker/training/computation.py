@@ -47,6 +47,7 @@ class Computation:
     metrics_log: MetricsLog
     plan_rechecks: Callable[[int], RecheckPlan]
     on_computed: Callable[[int], None]
+    on_overrun: Callable[[Computation, str], None]
     activity: str = LOADING  # What the job does instead of steps.
     completed_units: int = 0  # The most units of the unfinished instalment that a session has reported.
     is_overdue: bool = False  # Whether the next step takes so long that the process may have frozen.
@@ -57,10 +58,20 @@ class Computation:
     def __post_init__(self) -> None:
         self._meter = WorkMeter(self.runner.slots)
 
+    @property
+    def needs_slot(self) -> bool:
+        """False once only the files of a script are left to collect, which no pause concerns."""
+        is_script = traits(self.backlog.order.kind).counts_seconds
+        if not is_script or (script := self.records.of(self.backlog.job).script) is None:
+            return True
+        has_crashed = script.is_running and not self.runner.has_session and not self.backlog.order.survives_pause
+        return not (self.backlog.stop_reason or script.exit is not None or has_crashed)
+
     def stop(self, reason: str, *, immediately: bool = False) -> None:
         """Begin no further instalment, and end this one: `immediately`, or once it has the `Backlog.min_units`."""
         self.backlog.stop_reason = self.backlog.stop_reason or reason
-        if immediately or self.completed_units >= self.backlog.min_units:
+        is_paid_by_time = traits(self.backlog.order.kind).counts_seconds
+        if immediately or is_paid_by_time or self.completed_units >= self.backlog.min_units:
             self.runner.stop()
 
     async def compute(self, instalment: Instalment) -> None:
@@ -75,8 +86,7 @@ class Computation:
         total = instalment.done + done.units
         if done.ended or total == self.backlog.order.units:
             self.on_computed(0 if instalment.done or self.turn.was_interrupted else done.units)
-            if not chain.party.policy.queues_jobs:  # A new job's bid allows for this session's memory.
-                self.turn.release()
+            self.turn.end_computing()
         if not done.units:
             raise GiveUp(done.ended)
         report = self._meter.report(self.backlog.order, done, self.progress.final_micro(done, total))
@@ -101,7 +111,7 @@ class Computation:
             async with plain_nursery() as nursery:
                 nursery.start_soon(self._meter.run)
                 if traits(instalment.order.kind).has_steady_steps:
-                    nursery.start_soon(self._stop_at_overrun, instalment)
+                    nursery.start_soon(self._watch_for_overrun, instalment)
                     nursery.start_soon(self._fail_at_stall, instalment)
                 done = await self.runner.work(instalment, partial(self._report, instalment))
                 nursery.cancel_scope.cancel()
@@ -153,7 +163,7 @@ class Computation:
         self._stall_patience *= STALL_BACKOFF  # A step that really takes this long must be able to end.
         raise Stalled(f"the job's process has made no new step for {waited_s:.0f} s")
 
-    async def _stop_at_overrun(self, instalment: Instalment) -> None:
+    async def _watch_for_overrun(self, instalment: Instalment) -> None:
         def reached() -> int:
             return 0 if self._is_held_up else max(0, self.progress.reached() - instalment.done)
 
@@ -164,7 +174,12 @@ class Computation:
         cause = await wait_for_overrun(
             unit_s, instalment.units, reached, self.progress.evaluated_units, has_long_steps=is_stream
         )
-        if chain.party.policy.waits_for_peers:  # The cause may be a game, and closing would strand a detached job.
-            return chain.warn(instalment.job, f"{cause}; `cyxnode evict` would end the job")
-        chain.warn(instalment.job, f"stopping early: {cause}")
+        self.on_overrun(self, cause)
+
+    def stop_for_overrun(self, cause: str) -> None:
+        self.records.chain.warn(self.backlog.job, f"stopping early: {cause}")
         self.stop(cause, immediately=True)
+
+    def warn_of_overrun(self, cause: str) -> None:
+        """Leave the decision to the owner. The cause may be a game, and closing would strand a detached job."""
+        self.records.chain.warn(self.backlog.job, f"{cause}; `cyxnode evict` would end the job")

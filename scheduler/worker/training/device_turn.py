@@ -1,10 +1,14 @@
-"""Takes a contract's slots from the queue, and gives them back."""
+"""Takes a contract's slots, and gives them back.
+
+Without a queue (`DeviceTurn`), a node bids for a new job as soon as it has computed the last one, whose claims then
+share the device. With a queue (`QueuedTurn`), each job has the device to itself, and waits for it like any other.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from ....protocol.contract.accounts import Contract
+from ....protocol.contract.accounts import Contract, Terms
 from ..queue.queue import JobQueue
 from .runner import InstalmentRunner
 
@@ -12,11 +16,18 @@ from .runner import InstalmentRunner
 class DeviceTurn:
     """One contract's hold on its slots. `why_paused` returns why the owner has paused a slot, or an empty string."""
 
+    is_exclusive = False  # Whether no other job can begin beside a claim.
+    can_hand_over = True  # Whether a pause ends the contract if its buyer is there to sell the rest.
+
+    @staticmethod
+    def memory_to_wait_for(terms: Terms) -> int:
+        """Return the free memory without which the contract does not get its slots, in MB."""
+        return 0
+
     def __init__(
         self, contract: Contract, runner: InstalmentRunner, queue: JobQueue, why_paused: Callable[[str], str]
     ) -> None:
         self._job = contract.job
-        self._memory_mb = contract.terms.memory_mb
         self._runner = runner
         self._queue = queue
         self._leases = queue.leases
@@ -58,27 +69,69 @@ class DeviceTurn:
         return bool(self._leases.conversations(self.slots))
 
     async def take(self, *, for_claim: bool, queues_again: bool) -> None:
-        """Wait until the contract may use the device. Where jobs are not queued, a claim shares it with another job.
-
-        With `queues_again`, slots that it holds go to jurors and earlier jobs first, and their memory is checked anew.
-        """
-        queues_jobs = self._queue.policy.queues_jobs
+        """Wait until the contract may use the device. `queues_again` is for a `QueuedTurn`."""
         if self.is_handing_over and self.pause_reason:
-            return self.take_out_of_turn()
-        if self.is_paused or (queues_again and queues_jobs):
-            await self._runner.close()
-            self._leases.by_job.pop(self._job, None)  # Releasing it would let a new job pass this one.
-        if self.is_paused or not (self._job in self._leases.by_job or (for_claim and not queues_jobs)):
-            self.was_interrupted = True
-            await self._queue.wait_for_turn(self._job, self._memory_mb, is_brief=for_claim or self.is_handing_over)
+            return
+        if self.is_paused:
+            await self._step_aside()
+        if self.is_paused or not (for_claim or self._job in self._leases.by_job):
+            await self._wait(for_claim=for_claim)
 
     def take_out_of_turn(self) -> None:
-        """Lease the contract's slots even if they are paused, so that no other job starts beside its session."""
-        names = self._runner.place().slots
-        is_taken = any(self._leases.has_job(slot) for slot in self._queue.slots() if slot.name in names)
-        if self._queue.policy.queues_jobs and not is_taken:
-            self._queue.take_now(self._job)
+        """Use the contract's slots even if they are paused."""
+
+    def end_computing(self) -> None:
+        """Let the next job begin, whose bid allows for this session's memory."""
+        self.release()
+
+    def rest(self, *, has_more_work: bool) -> None:
+        """Free the slots, unless a new job would make this one late."""
+        if not has_more_work:
+            self.release()
 
     def release(self) -> None:
         self.was_interrupted = True
         self._leases.release(self._job)
+
+    async def _step_aside(self) -> None:
+        await self._runner.close()
+        self._leases.by_job.pop(self._job, None)  # Releasing it would let a new job pass this one.
+
+    async def _wait(self, *, for_claim: bool) -> None:
+        self.was_interrupted = True
+        await self._runner.wait_for_turn(is_brief=for_claim or self.is_handing_over)
+
+
+class QueuedTurn(DeviceTurn):
+    """A contract's hold on its slots at a node that queues jobs."""
+
+    is_exclusive = True
+    can_hand_over = False
+
+    @staticmethod
+    def memory_to_wait_for(terms: Terms) -> int:
+        return terms.memory_mb
+
+    async def take(self, *, for_claim: bool, queues_again: bool) -> None:
+        """Wait until the contract holds the device.
+
+        With `queues_again`, slots that it holds go to jurors and earlier jobs first, and their memory is checked anew.
+        """
+        if self.is_handing_over and self.pause_reason:
+            return self.take_out_of_turn()
+        if self.is_paused or queues_again:
+            await self._step_aside()
+        if self.is_paused or self._job not in self._leases.by_job:
+            await self._wait(for_claim=for_claim)
+
+    def take_out_of_turn(self) -> None:
+        """Lease the contract's slots even if they are paused, so that no other job starts beside its session."""
+        names = self._runner.place().slots
+        if not any(self._leases.has_job(slot) for slot in self._queue.slots() if slot.name in names):
+            self._queue.take_now(self._job)
+
+    def end_computing(self) -> None:
+        """Keep the slots for the claim."""
+
+    def rest(self, *, has_more_work: bool) -> None:
+        self.release()

@@ -32,7 +32,6 @@ from ....protocol.errors import (
     TransientError,
 )
 from ....protocol.limits.deal import FAILURES_MAX, SHORTAGE_BACKOFF_S
-from ....protocol.network_policy import NetworkPolicy
 from ....protocol.ports.compute import ComputeMode
 from ....protocol.units import JobId, base58
 from ...contract.watcher import backoff, log
@@ -64,8 +63,9 @@ async def when_disk_has_room(write: Callable[[], None]) -> None:
 class Faults:
     """One job's compute mode and recent failures. `error` is the fault that the job has not overcome yet."""
 
-    def __init__(self, job: JobId, mode: ComputeMode) -> None:
+    def __init__(self, job: JobId, mode: ComputeMode, retry_delays_s: tuple[float, ...]) -> None:
         self._job = job
+        self._retry_delays_s = retry_delays_s
         self.mode = mode
         self.error: Exception | None = None
         self.reason = ""
@@ -86,7 +86,7 @@ class Faults:
     def is_exhausted(self) -> bool:
         return self._failed_modes.count(ComputeMode.PLAIN) >= FAILURES_MAX
 
-    def record(self, error: Exception, policy: NetworkPolicy) -> None:
+    def record(self, error: Exception) -> None:
         """Choose the time and the mode of the next attempt, and tell the node's owner."""
         was_short = bool(self.shortage)
         if isinstance(error, DiskFull | DeviceBusy):
@@ -94,7 +94,7 @@ class Faults:
             remedy = "waiting for disk space" if isinstance(error, DiskFull) else "waiting for free memory"
         else:
             self._failed_modes.append(self.mode)
-            delay_s = policy.retry_delays_s[: len(self._failed_modes)][-1]
+            delay_s = self._retry_delays_s[: len(self._failed_modes)][-1]
             remedy = "every attempt has failed" if self.is_exhausted else "trying again"
             has_mode_failed = is_device_error(error) or self._failed_modes.count(self.mode) >= FAILURES_MAX
             if has_mode_failed and self.mode < ComputeMode.PLAIN:

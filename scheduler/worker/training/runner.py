@@ -19,6 +19,7 @@ from ...data.service import gather_order
 from ..queue.queue import JobQueue
 from .backlog import Instalment
 from .faults import Faults, is_device_error
+from .limits import ComputeLimits
 from .session import BeginWork, SessionHandle, open_session
 
 T = TypeVar("T")
@@ -48,6 +49,8 @@ class InstalmentRunner:
         followed: FollowedContract,
         faults: Faults,
         handle: SessionHandle | None,
+        compute_limits: ComputeLimits,
+        turn_memory_mb: int,
     ) -> None:
         self.compute = compute
         self._begin_work = begin_work
@@ -57,6 +60,8 @@ class InstalmentRunner:
         self._followed = followed
         self._job = followed.contract.job
         self._faults = faults
+        self._compute_limits = compute_limits
+        self._turn_memory_mb = turn_memory_mb
         self.handle = handle
         self.placement = self.place()  # The latest session's slots.
         self.stopped = False
@@ -93,6 +98,13 @@ class InstalmentRunner:
     def has_session(self) -> bool:
         """Whether a session is open, or is being opened or closed."""
         return self.handle is not None or self._session_lock.locked()
+
+    @property
+    def has_fault(self) -> bool:
+        return self._faults.error is not None
+
+    async def wait_for_turn(self, *, is_brief: bool = False) -> None:
+        await self._queue.wait_for_turn(self._job, self._turn_memory_mb, is_brief=is_brief)
 
     def pause(self) -> bool:
         """Make a running `work` save a checkpoint and raise WorkPaused. Return whether one is running."""
@@ -183,7 +195,9 @@ class InstalmentRunner:
                 result = await data.view(claim.result, (), job=self._job, max_bytes=claim.result_bytes)
                 order = replace(order, claimed_result=bytes(result))
             self.placement = self.place()
-            order = replace(order, has_jury=bool(contract.terms.min_jury), limits_speed=self._queue.policy.limits_speed)
+            order = replace(
+                order, has_jury=bool(contract.terms.min_jury), limits_speed=self._compute_limits.limits_speed
+            )
             order = replace(order, job=instalment.checkpoints, placement=self.placement, mode=mode)
             self.handle = await open_session(self._nursery, self._begin_work, order)
 
@@ -193,7 +207,7 @@ class InstalmentRunner:
         while weights.progress(self._job) is not None:
             self._queue.leases.release(self._job)
             await weights.fetch(self._job, self._records.of(self._job).hub_files)
-            await self._queue.wait_for_turn(self._job, self._followed.contract.terms.memory_mb)
+            await self.wait_for_turn()
 
     async def _close(self) -> None:
         handle = self.handle

@@ -33,6 +33,7 @@ from cyxnode.protocol.members.member_list import Home, MemberList
 from cyxnode.protocol.members.roster import Roster
 from cyxnode.protocol.order import decode_order, encode_order, order_hash
 from cyxnode.protocol.ports.compute import Order
+from cyxnode.protocol.ports.members import PUBLIC, Members
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 from cyxnode.scheduler.buyer.leaving import Leaving
 from cyxnode.scheduler.buyer.purchase.checkpoints import PaidWork, holders
@@ -86,6 +87,7 @@ class Machine:
     journal: MemoryJournal = field(default_factory=MemoryJournal)
     store: BlobStore = field(default_factory=lambda: BlobStore(MemoryStorage(), DISK_BYTES, VirtualClock()))
     events: list[Any] = field(default_factory=list)
+    members: Members = PUBLIC
     scope: trio.CancelScope | None = None  # while its process runs
     node: Node = field(init=False)
     purchases: Purchases = field(init=False)
@@ -225,7 +227,14 @@ class DealWorld:
         transport = MemoryTransport(self.network, machine.me)
         randomness = SeededRandomness(random.Random(name))
         ports = Ports(
-            machine.key, transport, machine.ledger, machine.store, machine.journal, VirtualClock(), randomness
+            machine.key,
+            transport,
+            machine.ledger,
+            machine.store,
+            machine.journal,
+            VirtualClock(),
+            randomness,
+            members=machine.members,
         )
         with trio.CancelScope() as machine.scope:
             async with transport.run(), trio.open_nursery() as nursery:
@@ -310,21 +319,17 @@ class DealWorld:
         return tuple(purse.balance + purse.stake - 1_000 * CYX - STAKE for purse in purses)
 
 
-def make_private(world: DealWorld, *, has_faucet: bool = True) -> None:
-    """Give the worker the rules of a group, or of a market with a member list, also after a restart."""
+async def make_private(world: DealWorld, *, has_faucet: bool = True) -> None:
+    """Restart the worker with the rules of a group, or of a market with a member list."""
     founder = world["juror0"]
-    roster = Roster(founder.node.chain.config.genesis, founder.me, signing_key=founder.key)
+    roster = Roster(founder.node.chain.config.genesis, founder.me, signing_key=founder.key, has_faucet=has_faucet)
     home = Home(name="buyer", key=bytes(32), keys=(world["buyer"].me, SECOND_BUYER_KEY))
     others = [Home(name=name, key=machine.me) for name, machine in world.machines.items() if name != "buyer"]
     roster.publish(MemberList(closed=True, homes=(home, *others)))
 
-    def configure(node: Node) -> None:
-        if node.party.me == world["worker"].me:
-            node.party.wire.members = roster
-            node.party.wire.has_faucet = has_faucet
-
-    world.configure = configure
-    configure(world["worker"].node)
+    world["worker"].members = roster
+    world.kill("worker")
+    await world.restart("worker", after_s=0)
 
 
 def deposit_of(price: int) -> int:

@@ -8,7 +8,7 @@ from cyxnode.protocol.contract.money import break_even_units, earned
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.protocol.evidence.verification import VERIFIED
 from cyxnode.protocol.units import format_cyx
-from cyxnode.scheduler.worker.training import backlog
+from cyxnode.scheduler.worker.claims import claims
 from support.market.group_world import until
 from support.market.node_world import sample_request
 from support.market.session_world import open_session_world
@@ -21,7 +21,7 @@ COVERING_STEPS = 1_000
 @pytest.fixture(autouse=True)
 def large_fees(monkeypatch):
     """Give the job the fees of a language model, which only a good part of its steps covers."""
-    monkeypatch.setattr(backlog, "break_even_units", lambda terms: COVERING_STEPS)
+    monkeypatch.setattr(claims, "break_even_units", lambda terms: COVERING_STEPS)
 
 
 async def cancel_after_first_steps(scene):

@@ -59,7 +59,7 @@ async def test_an_evicted_job_is_paid_for_its_steps_and_does_not_come_back(autoj
 
 async def test_a_job_can_be_evicted_before_a_restarted_node_has_resumed_it(autojump_clock):
     async with open_deals(1) as world:
-        make_private(world)
+        await make_private(world)
         deal = await world.start(follow=False, instalments=2, min_jury=0, fee=0)
         await trio.sleep(25)
         world.kill("worker")

@@ -58,7 +58,7 @@ async def test_it_outlasts_months_a_restart_and_a_full_disk_but_a_jurors_copy_do
 @pytest.mark.parametrize("way", ["discard", "evict the job", "evict the buyer", "evict the home", "remove the home"])
 async def test_a_released_result_is_only_cached_also_after_a_restart(autojump_clock, skip_ms, way):
     async with open_deals() as world:
-        make_private(world)
+        await make_private(world)
         deal = await finished_deal(world)
         worker = world["worker"]
         assert survives_a_full_disk(worker, deal.weights())

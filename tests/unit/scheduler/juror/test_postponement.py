@@ -10,8 +10,8 @@ from cyxnode.protocol.contract.instructions import Claim
 from cyxnode.protocol.contract.pools import ProgramPool
 from cyxnode.protocol.errors import DeviceBusy
 from cyxnode.protocol.limits import deal as limits
-from cyxnode.protocol.ports.members import PublicNetwork
 from cyxnode.scheduler.juror.capacity import JudgingCapacity
+from cyxnode.scheduler.worker.network_kinds import MEMBER_MARKET
 from support.market.deal_world import HOUR, PAY, UNITS, open_deals
 
 
@@ -39,10 +39,6 @@ class GamingPc(SimulatedCompute):
             self.processes -= 1
 
 
-class MemberList(PublicNetwork):
-    has_list = True
-
-
 def pause(juror, is_taken):
     slots = {"gpu0": "paused"} if is_taken else {}
     juror.node.pause(slots, slots)
@@ -57,7 +53,7 @@ def run_own_job(juror, is_taken):
 
 
 async def start_judging(world):
-    world["worker"].node.party.wire.members = MemberList()
+    world["worker"].node.worker.rules = MEMBER_MARKET
     deal = await world.start(min_jury=1, follow=False, judging_slots=2_000)
     await trio.sleep(UNITS + 30)
     assert world["juror0"].compute.processes == 1
@@ -83,7 +79,7 @@ async def test_a_claim_waits_beyond_its_judging_time_for_a_taken_gpu(autojump_cl
 
 
 async def test_a_juror_cannot_postpone_a_claim_for_ever(autojump_clock, monkeypatch):
-    monkeypatch.setattr("cyxnode.scheduler.worker.claims.signatures.POSTPONED_MAX_S", HOUR / 2)
+    monkeypatch.setattr("cyxnode.scheduler.contract.jury_times.MemberJuryTimes.postponed_max_s", HOUR / 2)
     async with open_deals(2, GamingPc) as world:
         deal = await start_judging(world)
         pause(world["juror0"], True)

@@ -15,12 +15,19 @@ from cyxnode.protocol.order import decode_order, encode_order
 from cyxnode.protocol.ports.compute import Order
 from cyxnode.scheduler.data.source import NotFetched
 from cyxnode.scheduler.wire.protocols import PREFETCH
+from cyxnode.scheduler.worker.network_kinds import MEMBER_MARKET
 from cyxnode.simulation.world.clock import VirtualClock
 from support.harness.page_cache import evict, resident_bytes
 from support.hubs.slow_hub import AllMembers, SlowHub
 from support.market.deal_world import HOUR, UNITS, open_deals, sample_order
 
 UPLOADED_WEIGHTS = b"frozen weights"
+
+
+def apply_member_rules(node):
+    node.party.wire.members = AllMembers()
+    node.worker.rules = MEMBER_MARKET
+    node.juror.times = MEMBER_MARKET.claim_limits.jury_times
 
 
 @asynccontextmanager
@@ -32,7 +39,7 @@ async def training(jurors=1, *, has_members=True, uses_hub=True, chunk_s=1.0, ju
     def configure(node):
         node.data.hub.hubs = [hub] if uses_hub else []
         if has_members:
-            node.party.wire.members = AllMembers()
+            apply_member_rules(node)
 
     async with open_deals(jurors) as world:
         world.configure = configure
@@ -132,7 +139,7 @@ async def test_two_nodes_that_verify_each_other_finish_with_room_for_one_model_e
             node = world[name].node
             file = hub.add()
             node.data.hub.hubs = [hub]
-            node.party.wire.members = AllMembers()
+            apply_member_rules(node)
             node.data.store._inventory.quota_bytes = file.size * 3 // 2
             order = sample_order()
             order = Order(encode_order(replace(decode_order(order.encoded), hub=(file,))), order.blobs)

@@ -37,7 +37,7 @@ def slow_juror():
 
 async def start_private(world, order=None, has_faucet=False, **terms):
     """Start a contract on a network with a member list, whose buyer is away."""
-    make_private(world, has_faucet=has_faucet)
+    await make_private(world, has_faucet=has_faucet)
     return await world.start(order, follow=False, **terms)
 
 
@@ -73,8 +73,8 @@ async def test_a_pause_at_any_moment_frees_the_device_and_changes_no_result(auto
 async def test_paused_time_is_neither_compute_time_nor_throughput(autojump_clock):
     async with open_deals(1) as world:
         observed_units = []
-        world["worker"].node.worker.computed = lambda job, units: observed_units.append(units)
         deal = await start_private(world, **NO_JURY)
+        world["worker"].node.worker.computed = lambda job, units: observed_units.append(units)
         await trio.sleep(12)
         pause(world)
         await trio.sleep(300)
@@ -233,8 +233,8 @@ async def test_a_paused_job_and_its_result_each_survive_30_days(autojump_clock, 
 @pytest.mark.parametrize("state", ["computing", "paused", "no jurors", "absent jury", "refused"])
 async def test_down_keeps_a_members_contract_and_does_not_wait_for_it(autojump_clock, state):
     async with open_deals() as world:
-        node = world["worker"].node
         deal = await start_private(world)
+        node = world["worker"].node
         if state == "refused":
             for name in world.jurors:
                 world[name].compute.says = fixed_verdict(ClaimStatus.INVALID)

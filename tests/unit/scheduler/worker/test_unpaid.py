@@ -61,7 +61,7 @@ async def start_without_jurors(world, *, after_seat=False, wait_s=120):
 
 
 async def start_refused(world, **network):
-    make_private(world, **network)
+    await make_private(world, **network)
     set_verdicts(world, ClaimStatus.INVALID)
     deal = await world.start(instalments=3, follow=False)
     await trio.sleep(60)
@@ -75,7 +75,7 @@ async def start_refused(world, **network):
 async def test_only_with_a_faucet_does_the_worker_compute_on_without_jurors(autojump_clock, is_private, after_seat):
     async with open_deals() as world:
         if is_private:
-            make_private(world)
+            await make_private(world)
         deal = await start_without_jurors(world, after_seat=after_seat, wait_s=25)
         await restart_worker(world)
         await trio.sleep(120)
@@ -92,7 +92,7 @@ async def test_only_with_a_faucet_does_the_worker_compute_on_without_jurors(auto
 
 async def test_when_jurors_return_the_worker_claims_before_its_next_instalment(autojump_clock):
     async with open_deals() as world:
-        make_private(world)
+        await make_private(world)
         world["worker"].compute.unit_s = 20
         deal = await world.start(instalments=3, unit_s=20)
         world.kill(*world.jurors)
@@ -110,7 +110,7 @@ async def test_when_jurors_return_the_worker_claims_before_its_next_instalment(a
 @pytest.mark.parametrize("limit", ["the disk has no room", "--max-disk", "1 instalments wait"])
 async def test_the_backlog_is_bounded(autojump_clock, monkeypatch, limit):
     async with open_deals() as world:
-        make_private(world)
+        await make_private(world)
         worker = world["worker"]
         if limit == "--max-disk":
             worker.node.worker.policy.checkpoints_bytes = 10**6
@@ -132,7 +132,7 @@ async def test_accepted_instalments_are_paid_without_buyer_or_jurors_after_a_res
         raise TransactionUnknown("signature", "no confirmation")
 
     async with open_deals() as world:
-        make_private(world)
+        await make_private(world)
         deal = await start_without_jurors(world, after_seat=after_seat)
         transactions = []
         ledger = world["worker"].ledger
@@ -152,7 +152,7 @@ async def test_accepted_instalments_are_paid_without_buyer_or_jurors_after_a_res
 
 async def test_jurors_verify_the_instalments_after_accepted_ones(autojump_clock):
     async with open_deals() as world:
-        make_private(world)
+        await make_private(world)
         deal = await start_without_jurors(world)
         await accept(deal, 6, 12)
         await world.restart(*world.jurors)
@@ -287,7 +287,7 @@ async def test_jurors_that_never_return_are_replaced_and_the_steps_stay(autojump
         program.config = replace(program.config, waits=replace(program.config.waits, check_in=300))
         await world.add("juror0")
         if is_private:
-            make_private(world)
+            await make_private(world)
         deal = await world.start(min_jury=1, judging_slots=500, follow=False)
         claims = set()
         for number in range(limits.CLAIM_REPEATS_MAX + 1):
