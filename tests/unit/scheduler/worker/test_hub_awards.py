@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from types import SimpleNamespace
 
 import msgspec
@@ -43,7 +44,7 @@ async def seller_with_hub(market, hub, buyer, **settings):
     data = seller.awards.market_jobs.data = DataService(wire, memory_store(10**8, wire.clock), HubFetcher([hub]))
     await data.of_buyer(buyer.party.me).blobs.put(TRAIN, until_ms=2**50)
     queue = SimpleNamespace(
-        records=SimpleNamespace(data=data, chain=SimpleNamespace(party=seller.party)),
+        records=SimpleNamespace(data=data, chain=SimpleNamespace(party=seller.party), is_same_party=operator.eq),
         store=SimpleNamespace(ending={}.get),
         slots=tuple,
         why_paused=str,
