@@ -32,6 +32,7 @@ from ..protocol.units import JobId, NodeId, base58
 from .buyer.bookkeeper import Bookkeeper
 from .contract.funding import fill_purse, keep_sol
 from .contract.ignore_list import NobodyIgnored
+from .contract.kept_results import KeptResults
 from .contract.market import MarketTopics
 from .contract.ports import Ports, registered_nodes
 from .contract.record_keys import INTERACTIVE_PREFIX
@@ -106,6 +107,7 @@ class Node:
         self.data = data
         self.party = party
         self.records = records
+        self.kept_results = KeptResults(records)
         self.compute = compute
         self.settings = settings
         self.interactive = interactive
@@ -204,7 +206,7 @@ class Node:
         )
         self.presence.activity = lambda: (self.offers.activity(), len(self.queued.jobs))
         self._selling = dict[bytes, trio.CancelScope]()
-        for service in (data, records, self.worker, self.juror):
+        for service in (data, records, self.kept_results, self.worker, self.juror):
             service.start()
         self.kind_context = KindContext(
             party, records, lambda: self.compute.slots, self.worker.end_for_owner, self.worker.stop_request

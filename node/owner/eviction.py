@@ -39,13 +39,13 @@ class EvictionAnswer(msgspec.Struct, frozen=True):
 def evict_by_prefix(node: Node, prefix: str) -> EvictionAnswer:
     """Evict the job whose id begins with `prefix`, unless there are several. An ended job loses its kept result."""
     open_jobs = {*node.records.open_jobs(), *node.worker.runs, *node.queued.jobs}
-    kept_jobs = [result.job for result in node.records.kept.results()]
+    kept_jobs = [result.job for result in node.kept_results.results()]
     jobs = [job for job in sorted({*open_jobs, *kept_jobs}) if prefix and base58(job).startswith(prefix)]
     matches = tuple(map(base58, jobs))
     if len(jobs) != 1:
         return EvictionAnswer(matches)
     if jobs[0] not in open_jobs:
-        node.records.kept.release(jobs[0])
+        node.kept_results.release(jobs[0])
         return EvictionAnswer(matches, has_begun=True, has_ended=True)
     run = node.worker.runs.get(jobs[0])
     is_script = run is not None and run.traits.runs_buyers_code
@@ -59,14 +59,14 @@ def evict_results_of(node: Node, buyer: str) -> EvictionAnswer:
     The answer names the jobs. It names none if several keys have the prefix.
     """
     home_of = node.party.wire.members.home_of
-    kept = node.records.kept.results()
+    kept = node.kept_results.results()
     results = [result for result in kept if home_of(result.buyer) == buyer]
     if not results:
         results = [result for result in kept if buyer and base58(result.buyer).startswith(buyer)]
         if len({result.buyer for result in results}) > 1:
             return EvictionAnswer(())
     for result in results:
-        node.records.kept.release(result.job)
+        node.kept_results.release(result.job)
     return EvictionAnswer(tuple(base58(result.job) for result in results), has_begun=True, has_ended=True)
 
 

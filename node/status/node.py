@@ -60,7 +60,7 @@ async def registered_jurors(node: Node) -> set[NodeId] | None:
 
 
 def kept_results_report(node: Node) -> KeptResultsReport:
-    results = node.records.kept.results()
+    results = node.kept_results.results()
     rows = tuple(
         KeptResultRow(
             job_id=base58(result.job),

@@ -12,31 +12,20 @@ Only the node's owner, by `cyxnode evict`, and the removal of the buyer's home e
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
-from contextlib import suppress
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from collections.abc import Collection
+from dataclasses import dataclass
 
 import msgspec
 
 from ...protocol import stored
 from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.envelope.envelope import Signed
-from ...protocol.errors import DamagedRecord, Refusal
+from ...protocol.errors import Refusal
 from ...protocol.messages.scripts import FilesReceived
 from ...protocol.scripts import read_script_result
 from ...protocol.units import JobId, NodeId
-
-if TYPE_CHECKING:
-    from .records import ContractStore, StoredContract
-
-PREFIX = b"undelivered/"
-
-
-class _Undelivered(msgspec.Struct, frozen=True):
-    """The journal's entry for a kept result: the blobs that its buyer has yet to fetch."""
-
-    cids: tuple[str, ...]
+from ..wire.protocols import FILES_RECEIVED
+from .records import UNDELIVERED, ContractStore, StoredContract, Undelivered
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,49 +35,32 @@ class KeptResult:
     size_bytes: int
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class KeptResults:
-    """The results that this worker keeps for their buyers. Each of the `listeners` is called after a release."""
+    """The results that this worker keeps for their buyers. All state is in `records`."""
 
     records: ContractStore
-    listeners: list[Callable[[JobId], None]] = field(default_factory=list)
 
-    def restore_pins(self) -> None:
-        for job, record, cids in self._entries():
-            self.records.data_for(record).blobs.pin(PREFIX + job, cids)
+    def start(self) -> None:
+        self.records.chain.party.wire.serve(FILES_RECEIVED, FilesReceived, self._handle_received)
 
     def is_kept(self, job: JobId) -> bool:
-        return bool(self.records.journal.get(PREFIX + job))
+        return bool(self.records.journal.get(UNDELIVERED + job))
 
     def results(self) -> list[KeptResult]:
         """Return the kept results, the largest first."""
         results = []
-        for job, record, cids in self._entries():
+        for job, record, cids in self.records.undelivered():
             blobs = self.records.data_for(record).blobs
             results.append(KeptResult(job, NodeId(record.requester), sum(blobs.size(cid) or 0 for cid in cids)))
         return sorted(results, key=lambda result: -result.size_bytes)
-
-    def kept_among(self, buyer: bytes, cids: frozenset[str]) -> set[str]:
-        """Return those of a buyer's blobs that belong to a kept result. Identical jobs share their blobs."""
-        entries = self._entries(lambda kept_cids: not cids.isdisjoint(kept_cids))
-        return {cid for _, record, kept_cids in entries if record.requester == buyer for cid in kept_cids}
-
-    def _entries(
-        self, is_wanted: Callable[[tuple[str, ...]], bool] = bool
-    ) -> Iterator[tuple[JobId, StoredContract, tuple[str, ...]]]:
-        for key, value in list(self.records.journal.items(PREFIX)):
-            job = JobId(key.removeprefix(PREFIX))
-            with suppress(DamagedRecord):
-                cids = stored.decode(value, _Undelivered, "a kept result").cids
-                if is_wanted(cids) and (record := self.records.get(job)) is not None:
-                    yield job, record, cids
 
     # keeping ----------------------------------------------------------------------------------------------------------
 
     def keep(self, job: JobId, record: StoredContract, cids: Collection[str]) -> None:
         """Keep these blobs of a job, in place of its earlier ones. Raises DiskFull."""
-        self.records.journal.put(PREFIX + job, stored.encode(_Undelivered(tuple(cids))) if cids else b"")
-        self.records.data_for(record).blobs.pin(PREFIX + job, cids)
+        self.records.journal.put(UNDELIVERED + job, stored.encode(Undelivered(tuple(cids))) if cids else b"")
+        self.records.data_for(record).blobs.pin(UNDELIVERED + job, cids)
         self.records.mark_result_handled(job)
 
     def keep_paid(self, contract: Contract) -> None:
@@ -117,7 +89,7 @@ class KeptResults:
 
     # releasing --------------------------------------------------------------------------------------------------------
 
-    async def handle_received(self, signed: Signed[FilesReceived]) -> None:
+    async def _handle_received(self, signed: Signed[FilesReceived]) -> None:
         """Release what the buyer has downloaded or given up."""
         message = signed.message
         job = JobId(message.job)
@@ -145,7 +117,7 @@ class KeptResults:
         return (script.result, *checkpoint_cids) if is_needed else ()
 
     def release(self, job: JobId, remainder: Collection[str] = ()) -> None:
-        """Let a result's blobs give way to others, except for the `remainder`."""
+        """Let a result's blobs give way to others, except for the `remainder`, and tell the listeners."""
         if not self.is_kept(job) or (record := self.records.get(job)) is None:
             return
         blobs = self.records.data_for(record).blobs
@@ -155,7 +127,7 @@ class KeptResults:
             blobs.spare(cid, self.records.kept_until_ms())
             blobs.expire(cid, now_ms)
         self.keep(job, record, remainder)
-        for listener in self.listeners:
+        for listener in self.records.release_listeners:
             listener(job)
 
     def release_if_buyer_removed(self, job: JobId, buyer: NodeId) -> None:

@@ -39,16 +39,14 @@ from ...protocol.messages.deal import (
     OrderAnswer,
     OrderRequest,
 )
-from ...protocol.messages.scripts import FilesReceived
 from ...protocol.order import TrainOrder, decode_order
 from ...protocol.ports.compute import ComputeMode
 from ...protocol.ports.machine import Blobs, Journal
 from ...protocol.tree import PartHashes
 from ...protocol.units import Buffer, JobId, NodeId, base58
 from ..data.service import DataService
-from ..wire.protocols import CLAIM_FILE, COMPUTED, FILES_RECEIVED, JUDGED_ORDER
+from ..wire.protocols import CLAIM_FILE, COMPUTED, JUDGED_ORDER
 from .instalments import digest_of, read_claim
-from .kept_results import KeptResults
 from .record_keys import CONTRACTS_PREFIX
 from .stored_script import StoredScript
 from .watcher import ContractWatcher, log
@@ -56,6 +54,7 @@ from .watcher import ContractWatcher, log
 PREFIX = CONTRACTS_PREFIX
 _DAMAGED = b"damaged/"
 HOLDS_INPUTS = b"inputs/"  # Marks the jobs whose inputs this worker has not released yet.
+UNDELIVERED = b"undelivered/"  # The results that this worker keeps for their buyers.
 IN_USE_S = 5 * 86_400.0
 """How long a record counts as in use after an access, in running time."""
 
@@ -89,6 +88,12 @@ class StoredClaim(msgspec.Struct, frozen=True, kw_only=True):
     def blobs(self) -> tuple[str, ...]:
         claim = self.claim
         return tuple(cid for cid in (claim.result, claim.state, self.history) if cid)
+
+
+class Undelivered(msgspec.Struct, frozen=True):
+    """The blobs of a kept result that its buyer has yet to fetch."""
+
+    cids: tuple[str, ...]
 
 
 class StoredState(msgspec.Struct, frozen=True):
@@ -216,10 +221,7 @@ class ContractStore:
     _needed_blobs: BoundedDict[JobId, frozenset[str]] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
     _delivered: BoundedDict[tuple[JobId, str], None] = field(default_factory=lambda: BoundedDict(CONTRACTS_KNOWN_MAX))
     """The outputs that were not in the store before their own job delivered them."""
-    kept: KeptResults = field(init=False)
-
-    def __post_init__(self) -> None:
-        self.kept = KeptResults(self)
+    release_listeners: list[Callable[[JobId], None]] = field(default_factory=list)  # see `KeptResults.release`
 
     def start(self) -> None:
         """Start serving orders, claims and blobs, including those stored before a restart."""
@@ -231,7 +233,6 @@ class ContractStore:
         wire = self.chain.party.wire
         wire.serve(JUDGED_ORDER, OrderRequest, self._serve_order)
         wire.serve(CLAIM_FILE, ClaimRequest, self._serve_claim)
-        wire.serve(FILES_RECEIVED, FilesReceived, self.kept.handle_received)
         wire.serve(COMPUTED, ComputedRequest, self._serve_computed)
 
     def _reserve_weights(self) -> None:
@@ -250,7 +251,19 @@ class ContractStore:
             with suppress(DamagedRecord, RemoteError):  # The contract's own task reports a damaged record.
                 if (record := self.get(job)) is not None:
                     self.data_for(record).blobs.pin(job, record.needed_blobs)
-        self.kept.restore_pins()
+        for job, record, cids in self.undelivered():
+            self.data_for(record).blobs.pin(UNDELIVERED + job, cids)
+
+    def undelivered(
+        self, among: frozenset[str] | None = None
+    ) -> Iterator[tuple[JobId, StoredContract, tuple[str, ...]]]:
+        """Yield each kept result's job, record and blobs, or only those with a blob `among` the given ones."""
+        for key, value in list(self.journal.items(UNDELIVERED)):
+            job = JobId(key.removeprefix(UNDELIVERED))
+            with suppress(DamagedRecord):
+                cids = stored.decode(value, Undelivered, "a kept result").cids
+                if (among is None or not among.isdisjoint(cids)) and (record := self.get(job)) is not None:
+                    yield job, record, cids
 
     def kept_until_ms(self) -> int:
         """Return the expiry time for data that is stored now, one week ahead."""
@@ -335,7 +348,9 @@ class ContractStore:
 
     def _drop_unneeded(self, record: StoredContract) -> None:
         blobs = self.data_for(record).blobs
-        for cid in record.needed_blobs - self.kept.kept_among(record.requester, record.needed_blobs):
+        kept_results = self.undelivered(among=record.needed_blobs)
+        kept_cids = {cid for _, other, cids in kept_results if other.requester == record.requester for cid in cids}
+        for cid in record.needed_blobs - kept_cids:
             if not any(other.requester == record.requester for _, other in self._recent_users(cid)):
                 blobs.drop(cid)
 

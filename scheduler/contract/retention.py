@@ -20,6 +20,7 @@ from ...protocol.limits.deal import UNFETCHED_KEPT_MS
 from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId
 from ..wire.supervision import supervised
+from .kept_results import KeptResults
 from .records import PREFIX, ContractStore, StoredContract
 from .watcher import NO_JOB
 
@@ -74,7 +75,7 @@ async def _prune(records: ContractStore) -> None:
                 try:
                     record = records.decode(job, value)
                     if record.worker == me and not records.holds_inputs(job):
-                        await records.kept.review(job, record)
+                        await KeptResults(records).review(job, record)
                     if await _has_expired(records, job, record) and _delete(journal, job, value):
                         _stop_caching(records, record)
                 except (DamagedRecord, RemoteError) as error:
@@ -104,7 +105,12 @@ async def _has_expired(records: ContractStore, job: JobId, record: StoredContrac
     is_buyer = record.requester == chain.party.me
     if is_buyer and not record.closed:
         return record.until_ms + UNFETCHED_KEPT_MS < now_ms
-    if record.until_ms >= now_ms or records.is_in_use(job) or records.holds_inputs(job) or records.kept.is_kept(job):
+    if (
+        record.until_ms >= now_ms
+        or records.is_in_use(job)
+        or records.holds_inputs(job)
+        or KeptResults(records).is_kept(job)
+    ):
         return False
     if record.worker == chain.party.me and (contract := await chain.recent(job)) and not contract.closed:
         records.hold_inputs(job)

@@ -18,6 +18,7 @@ from ...protocol.messages.deal import AcceptRequest, Cancel, Stopping, Unpaid, U
 from ...protocol.order import decode_order
 from ...protocol.ports.compute import Compute, Order, WorkSession
 from ...protocol.units import JobId, JobKind, NodeId, base58
+from ..contract.kept_results import KeptResults
 from ..contract.records import ContractStore
 from ..contract.state_transfer import StateLookup, serve_states
 from ..contract.watcher import NO_JOB, ContractWatcher, FollowedContract, log
@@ -283,7 +284,7 @@ class Worker:
         run.backlog.drop_superseded()
         self.records.open(run.job, run.contract.requester, run.contract.worker)
         run.claims.drop_unpaid_outputs()
-        self.records.kept.keep_paid(run.contract)
+        KeptResults(self.records).keep_paid(run.contract)
         self.records.release_inputs(lambda job: job == run.job)
 
     def shortage(self) -> str:

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from ....common.text import size_text
 from ....protocol.units import JobId, NodeId, base58
+from ....scheduler.contract.kept_results import KeptResults
 from ....scheduler.contract.records import ContractStore
 from ..ports import ScriptSandbox
 
@@ -21,13 +22,17 @@ class KeptFolders:
     records: ContractStore
     sandbox: ScriptSandbox
 
+    @property
+    def kept(self) -> KeptResults:
+        return KeptResults(self.records)
+
     def is_needed(self, job: JobId) -> bool:
         """Return whether a job's folder holds work that is in no result, or will do so."""
         record = self.records.get(job)
         if record is None or (script := record.script) is None:
             return False
         if script.result:
-            return script.keeps_folder and self.records.kept.is_kept(job)
+            return script.keeps_folder and self.kept.is_kept(job)
         return bool(script.starts) or self.records.holds_inputs(job)
 
     def discard(self, job: JobId) -> None:
@@ -39,8 +44,8 @@ class KeptFolders:
         """Say which results leave no such room in the store or for a script's folder, or return an empty string."""
         if not self._crowding_results(needed_bytes, folder_bytes):
             return ""
-        for result in self.records.kept.results():
-            self.records.kept.release_if_buyer_removed(result.job, result.buyer)
+        for result in self.kept.results():
+            self.kept.release_if_buyer_removed(result.job, result.buyer)
         if not (sizes := self._crowding_results(needed_bytes, folder_bytes)):
             return ""
         job = max(sizes, key=sizes.__getitem__)
@@ -53,7 +58,7 @@ class KeptFolders:
 
     def _crowding_results(self, needed_bytes: int, folder_bytes: int) -> dict[JobId, int]:
         """Return the sizes of the kept results, or of their kept folders, if these take the room."""
-        sizes = {result.job: result.size_bytes for result in self.records.kept.results()}
+        sizes = {result.job: result.size_bytes for result in self.kept.results()}
         if self.records.data.store.room() >= needed_bytes:
             return self.sandbox.crowding_folders(list(filter(self.is_needed, sizes)), folder_bytes)
         return sizes

@@ -65,7 +65,7 @@ class ScriptService:
 
     def start(self) -> None:
         """Begin to serve, and deal with the folders of the jobs that ended before a restart."""
-        self.records.kept.listeners.append(self.folders.discard)
+        self.records.release_listeners.append(self.folders.discard)
         self._output.start()
         FileServer(self.party, self.records, self.sandbox, self.folders).start()
         for job in self.records.open_jobs():

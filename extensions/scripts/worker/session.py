@@ -239,7 +239,7 @@ class ScriptSession:
         )
         cid = await blobs.put_result([codec.encode(result)], until_ms=until_ms)
         record = self.records.of(self.job)
-        self.records.kept.keep(self.job, record, (cid, *result.blobs))
+        self.folders.kept.keep(self.job, record, (cid, *result.blobs))
         parties = NodeId(record.requester), NodeId(record.worker)
         script = replace(stored, result=cid, keeps_folder=bool(collected.lacking))
         self.records.open(self.job, *parties, saved=(cid, *result.blobs), script=script)

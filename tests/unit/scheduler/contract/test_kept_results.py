@@ -14,7 +14,7 @@ from cyxnode.protocol.errors import Refusal
 from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.result_release import release_result
-from cyxnode.scheduler.contract import kept_results
+from cyxnode.scheduler.contract.records import UNDELIVERED
 from cyxnode.scheduler.contract.retention import RECORDS
 from support.market.deal_world import DISK_BYTES, make_private, open_deals
 from support.market.group_world import open_group, until
@@ -44,7 +44,7 @@ async def test_it_outlasts_months_a_restart_and_a_full_disk_but_a_jurors_copy_do
         if is_from_0_8:
             record = replace(worker.node.records.of(deal.job), is_result_handled=False)
             worker.journal.put(RECORDS + deal.job, stored.encode(record))
-            worker.journal.put(kept_results.PREFIX + deal.job, b"")
+            worker.journal.put(UNDELIVERED + deal.job, b"")
         skip_ms(100 * DAY_MS)
         await reboot(world, "worker")
         assert survives_a_full_disk(worker, deal.weights())
@@ -103,7 +103,7 @@ async def test_only_its_buyer_can_release_a_result_and_only_at_the_end(autojump_
         await trio.sleep(5)
         with pytest.raises(Refusal, match="no such job of yours"):
             await release(world, deal, "juror0")
-        assert world["worker"].node.records.kept.is_kept(deal.job)
+        assert world["worker"].node.kept_results.is_kept(deal.job)
 
 
 async def test_unpaid_work_is_not_kept(autojump_clock):
@@ -111,7 +111,7 @@ async def test_unpaid_work_is_not_kept(autojump_clock):
         for name in world.jurors:
             world[name].compute.says = fixed_verdict(ClaimStatus.INVALID)
         assert not (await finished_deal(world)).contract.paid_units
-        assert not world["worker"].node.records.kept.results()
+        assert not world["worker"].node.kept_results.results()
 
 
 async def test_a_later_job_with_the_same_intermediate_result_does_not_delete_it(autojump_clock):
