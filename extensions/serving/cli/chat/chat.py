@@ -56,7 +56,7 @@ class ChatOptions(BuyerOptions):
     def task(self, prompt: str, turns: tuple[Turn, ...] = (), images: tuple[Image, ...] = ()) -> InferTask:
         """Return the inference task for `prompt`, with the earlier `turns` and the sampling options."""
         sampling = {"top_k": self.top_k, "num_predict": self.num_predict or PREDICT_MAX, "seed": self.seed}
-        task = make_task((prompt,), system=self.system, temperature=self.temperature, **sampling)
+        task = make_task((prompt,), system=self.system, temperature=self.temperature, stop=(), **sampling)
         task = structs.replace(task, thinking=UNSET if self.think is None else self.think)
         task = task.with_dialogue((*turns, Turn("user", prompt, images=images or UNSET)))
         check_task(task)
