@@ -320,16 +320,19 @@ class Pricing:
         is_program = isinstance(request.order, SlotOrder)
         if quote.price_limit and (quote.going_price or not is_program):
             return quote
-        if quote.price_limit and not request.terms.max_cost and len(self.prices(request)) >= FIRST_ASKED:
-            return self.quoted(quote)  # A budget needs only the going price, and the auction finds the other nodes.
+
+        def knows_enough() -> bool:
+            """A budget needs only the going price, and the auction finds the other nodes."""
+            return bool(quote.price_limit) and not request.terms.max_cost and len(self.prices(request)) >= FIRST_ASKED
+
         exchange = self.presence.exchange
         execution_class = FLOAT32 if is_program else b""
         for attempt in range(PRICE_POLLS + 1):
             if attempt:  # A survey follows every wait, so that a node that appears meanwhile is not called unfit.
                 await trio.sleep(PRICE_POLL_S)
             # A buyer receives no heartbeats, so without a recent survey most nodes look dead.
-            if not self.prices(request) or not exchange.is_fresh(execution_class):
-                await exchange.survey(execution_class)
+            if not (self.prices(request) and (exchange.is_fresh(execution_class) or knows_enough())):
+                await exchange.survey(execution_class, knows_enough)
             if self.prices(request):
                 return self.quoted(quote)
             too_large = self.shortfall(request)

@@ -8,7 +8,7 @@ seen. Authors whose liveness this node tracks become members, and all others are
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 import msgspec
@@ -232,8 +232,11 @@ class PeerExchange:
                 self.presence.wire.transport.learn(node, offer.addresses)
             self.candidates[node] = offer.execution_class
 
-    async def survey(self, execution_class: bytes = b"") -> None:
-        """Refresh the list of a pool's nodes by querying some of its members, and bootstrap nodes if few are known."""
+    async def survey(self, execution_class: bytes = b"", until: Callable[[], bool] = lambda: False) -> None:
+        """Refresh the list of a pool's nodes by querying some of its members, and bootstrap nodes if few are known.
+
+        The slower members are not waited for once `until` returns True.
+        """
         # Briefly joining the pool's topic is no alternative: a peer that leaves a topic is kept out of its mesh for a
         # while (docs/adr/0008).
         connected = self.presence.wire.transport.connected()
@@ -242,9 +245,15 @@ class PeerExchange:
         nodes = self.rotated(sorted(alive.keys() | (connected - self.bootstrap_nodes)))
         targets = sorted(nodes, key=lambda node: (node not in alive, node not in connected))[:SURVEY_NODES]
         self._surveyed_at_s[execution_class] = trio.current_time()
+
+        async def ask(node: NodeId, scope: trio.CancelScope) -> None:
+            if await self.ask(node, execution_class, PROBE_TIMEOUT_S) and until():
+                scope.cancel()
+
         with trio.move_on_after(PROBE_TIMEOUT_S):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self.ask_all, targets, execution_class)
+                for node in targets:
+                    nursery.start_soon(ask, node, nursery.cancel_scope)
                 if not execution_class or len(targets) < SURVEY_NODES:
                     # This runs concurrently, so that a dead bootstrap node cannot delay the other responses.
                     await self.join_bootstrap_nodes()

@@ -90,7 +90,7 @@ def test_only_a_job_with_a_budget_and_many_known_nodes_needs_no_fresh_survey(nod
 class NodesFoundBySurvey(Nodes):
     """A presence service that is empty until a survey finds one node."""
 
-    async def survey(self, execution_class: bytes) -> None:
+    async def survey(self, execution_class: bytes, until: object) -> None:
         await trio.lowlevel.checkpoint()
         self.rates = (20_000,)
 
