@@ -120,7 +120,7 @@ class JobRun:
         """
         terms = quote.request.terms
         self._is_at_terminal = terms.waits_for_provider and not terms.wait_s
-        async with enforce_deadline(terms, self.job, self.purchases, self.sales.network):
+        async with enforce_deadline(terms, self.job, self.purchases, self.pricing.network):
             self._place(quote, results, is_resumable=quote.request.task is None)
             if quote.request.task is not None:
                 return await self._as_interactive().run()
@@ -139,7 +139,7 @@ class JobRun:
             return await self._live(await self.seller.find_started())
         self._adopt(plan)
         contract = None if plan.after == self.job.log.job else await self.seller.find_started()
-        async with enforce_deadline(plan.request.terms, self.job, self.purchases, self.sales.network):
+        async with enforce_deadline(plan.request.terms, self.job, self.purchases, self.pricing.network):
             return await self._live(contract)
 
     async def _live(self, contract: Contract | None, *, detach: bool = False) -> JobResult:

@@ -102,7 +102,7 @@ class JobSeller:
 
     async def _attempt(self) -> Contract | Unsold | _Retry:
         job = self.job
-        network = self.sales.network
+        network = self.pricing.network
         try:
             quote = job.quote
             with job.unless_stopped():
@@ -148,16 +148,16 @@ class JobSeller:
     def _is_patient(self) -> bool:
         """Whether the job waits for providers that are busy or away. One that a worker has left does not."""
         job = self.job
-        return job.is_resumable and not job.plan.cause and self.sales.network.is_patient(job.request.terms)
+        return job.is_resumable and not job.plan.cause and self.pricing.network.is_patient(job.request.terms)
 
     @property
     def _waits_for_chain(self) -> bool:
         job = self.job
-        return (job.is_resumable and job.log.was_awarded) or self.sales.network.is_patient(job.request.terms)
+        return (job.is_resumable and job.log.was_awarded) or self.pricing.network.is_patient(job.request.terms)
 
     @property
     def _can_queue(self) -> bool:
-        return self.sales.network.queues(self.job.request.kind)
+        return self.pricing.network.queues(self.job.request.kind)
 
     async def _missing_provider(self) -> Blocker | None:
         try:
@@ -311,7 +311,7 @@ class JobSeller:
             except CyxError as error:
                 if is_outage(error):
                     self._has_met_outage = True
-                    recorder.set_blocker(self.sales.network.chain_blocker())
+                    recorder.set_blocker(self.pricing.network.chain_blocker())
             else:
                 self._clear_chain_blocker()
                 if self._is_patient and self.sale is not None and (blocker := await self._auction_blocker(self.sale)):

@@ -104,7 +104,6 @@ class OpenMarket:
         return lowest_cost
 
     def after_failures(self, sellers: Sellers, nodes: frozenset[NodeId]) -> tuple[Sellers, frozenset[NodeId]]:
-        """Return an auction's sellers and the nodes that it ignores, given the nodes that have failed other jobs."""
         return sellers, nodes - sellers.last
 
     def suspects(self, worker: NodeId) -> bool:

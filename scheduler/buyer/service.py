@@ -215,7 +215,7 @@ async def open_requester(
         purchases = Purchases(chain, records, party.journal, stop_without_notice, party.policy.queues_jobs)
         network = network_kind(party.policy)
         sales = Sales(
-            party, MarketTopics(party), chain.send, network, release_mismatch=presence.exchange.release_mismatch
+            party, MarketTopics(party), network, chain.send, release_mismatch=presence.exchange.release_mismatch
         )
         records.data.on_sent = sales.record_upload
         presence.connections.is_waiting_for_nodes = sales.is_unanswered

@@ -44,13 +44,13 @@ from ...contract.watcher import backoff
 from ...wire.party import Party
 from ...wire.protocols import ORDER, SCRIPT_CREDENTIALS, STARTED
 from ...wire.supervision import plain_nursery, supervised
-from ..network_kinds import NetworkKind, OpenMarket
 from ..queues import ask_queue
 from .auction import Auction
 from .bids import BidBook
 from .declines import QUEUEING_REASONS, Declines
 from .effects import PublishAnnounce, PublishAward, ReadPurse, ReopenBidding, Sold, Unsold, VoidAwards
 from .patience import JobPatience
+from .rules import AuctionRules
 from .sellers import ANYBODY, Sellers
 
 NUMBER_KEY = b"sale/number"
@@ -65,9 +65,9 @@ class Sales:
 
     party: Party
     market: MarketTopics
+    rules: AuctionRules
     send: Callable[[JobId, Instruction], Awaitable[bool]] | None = None
     """Sends a transaction and returns whether it was confirmed. Without it, awards are left to expire."""
-    network: NetworkKind = field(default_factory=OpenMarket)
     sales: dict[JobId, Sale] = field(default_factory=dict)
     ignored: IgnoreList = field(default_factory=IgnoreList)  # Workers that recently timed out or failed.
     release_mismatch: Callable[[], tuple[str, str] | None] | None = None
@@ -220,7 +220,7 @@ class Sale:
 
     async def _new_auction(self) -> Auction:
         ledger = self.party.ledger
-        network = self.sales.network
+        rules = self.sales.rules
         slot = await ledger.slot()
         registry = await ledger.roll(self.announce.pool)
         config = await ledger.config()
@@ -235,12 +235,12 @@ class Sale:
             announce,
             config,
             self.sellers,
-            winner_rule=network.winner_rule(announce),
-            may_queue=network.queues(announce.kind),
+            winner_rule=rules.winner_rule(announce),
+            may_queue=rules.queues(announce.kind),
             backlogs_ms=self.backlogs_ms,
             opened_ms=self._now_ms(),
         )
-        bidding = network.bidding(announce, self.sellers, registry, invited_nodes - self.judge_only_nodes)
+        bidding = rules.bidding(announce, self.sellers, registry, invited_nodes - self.judge_only_nodes)
         return Auction(bidders, bidding, self.patience, slot, Declines(invited_nodes))
 
     async def _wait_for_start_report(self, worker: NodeId) -> None:
@@ -327,7 +327,7 @@ class Sale:
             bidders = auction.bidders
             sellers = self.sellers.among(self.party.wire.members, bidders.bids)
             failed_nodes = self.sales.ignored.nodes(self._now_ms())
-            bidders.sellers, bidders.shunned = self.sales.network.after_failures(sellers, failed_nodes)
+            bidders.sellers, bidders.shunned = self.sales.rules.after_failures(sellers, failed_nodes)
             for effect in auction.advance(self._now_ms()):
                 match effect:
                     case PublishAnnounce(repetition):

@@ -31,6 +31,7 @@ from cyxnode.protocol.ports.ledger import Ledger
 from cyxnode.protocol.slots import DeviceSlot
 from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.buyer.auction.sale import Sale, Sales
+from cyxnode.scheduler.buyer.network_kinds import OpenMarket
 from cyxnode.scheduler.buyer.quote import Quote
 from cyxnode.scheduler.buyer.request import JobRequest
 from cyxnode.scheduler.contract.events import JobEvent
@@ -227,7 +228,7 @@ class World:
         party = await self.party()
         if balance:
             self.chain.fund(party.me, balance=balance)
-        sales = Sales(party, MarketTopics(party))
+        sales = Sales(party, MarketTopics(party), OpenMarket())
         sales.start()
         return sales
 

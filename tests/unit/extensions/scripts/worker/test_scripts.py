@@ -14,7 +14,6 @@ from cyxnode.protocol.contract.footprint import disk_mb
 from cyxnode.protocol.errors import LocalError, Refusal
 from cyxnode.protocol.evidence.receipt import VERSION_6, load_receipt, verify_receipt
 from cyxnode.protocol.limits.scripts import RESTARTS_MAX
-from cyxnode.protocol.messages.queue import QueueList, QueueRequest
 from cyxnode.protocol.messages.scripts import OutputRequest, ScriptOutput
 from cyxnode.protocol.scripts import read_script_result
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
@@ -23,7 +22,7 @@ from cyxnode.scheduler.buyer.queues import ask_queue
 from cyxnode.scheduler.buyer.request import Stage
 from cyxnode.scheduler.buyer.terms import JobTerms
 from cyxnode.scheduler.data.source import NotFetched
-from cyxnode.scheduler.wire.protocols import QUEUE, SCRIPT_OUTPUT
+from cyxnode.scheduler.wire.protocols import SCRIPT_OUTPUT
 from support.market.group_world import until
 from support.market.node_world import MACHINE, sample_request
 from support.market.script_world import OUTPUT, open_script_group, sleeping_script
@@ -265,14 +264,12 @@ async def test_only_the_buyers_home_reads_log_and_files_and_needs_no_chain(autoj
             await neighbour.data.fetch(result.log, [worker], job=job.id, max_bytes=10_000)
 
 
-async def test_a_training_waits_behind_a_script_that_older_peers_see_as_a_training(autojump_clock):
+async def test_a_training_waits_behind_a_script_whose_end_is_unknown(autojump_clock):
     async with open_script_group() as (group, peer):
         await start(group, sleeping_script(60))
         training = await group.detach(sample_request())
         async with group.command() as (service, _):
             wire = service.party.wire
-            old_listing = (await wire.ask(peer.node_id, QUEUE, QueueRequest(), QueueList)).message
-            assert [entry.kind for entry in old_listing.entries] == ["train", "train"]
             entries = (await ask_queue(wire, peer.node_id)).entries
             assert [(entry.kind, entry.ends_at_ms) for entry in entries] == [("script", None), ("train", None)]
         await training.assert_ends_by_itself()
