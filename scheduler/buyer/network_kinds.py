@@ -26,7 +26,7 @@ from ...protocol.messages.presence import Capability
 from ...protocol.messages.trade import Announce
 from ...protocol.network_policy import NetworkPolicy
 from ...protocol.order import SlotOrder
-from ...protocol.units import JobKind, NodeId
+from ...protocol.units import NodeId
 from ..peers.service import PresenceService
 from ..wire.party import Party
 from .auction.bidding import Bidding, OpenBidding, QueueBidding
@@ -86,7 +86,7 @@ class OpenMarket:
 
     # the auction
 
-    def queues(self, kind: JobKind) -> bool:
+    def queues(self, kind: str) -> bool:
         """Return whether a job may wait at a busy node. Strangers could take any number of turns, as keys are free."""
         return False
 
@@ -126,7 +126,7 @@ class MemberMarket(OpenMarket):
     def waits_for_worker(self, worker: NodeId) -> bool:
         return self.policy.members.admits(worker)
 
-    def queues(self, kind: JobKind) -> bool:
+    def queues(self, kind: str) -> bool:
         return traits(kind).is_queued
 
     def bidding(

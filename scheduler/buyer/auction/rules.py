@@ -6,14 +6,14 @@ from typing import Protocol
 
 from ....protocol.contract.accounts import JurorRegistry
 from ....protocol.messages.trade import Announce
-from ....protocol.units import JobKind, NodeId
+from ....protocol.units import NodeId
 from .bidding import Bidding
 from .bids import WinnerRule
 from .sellers import Sellers
 
 
 class AuctionRules(Protocol):
-    def queues(self, kind: JobKind) -> bool:
+    def queues(self, kind: str) -> bool:
         """Return whether bids for a place in a queue count."""
 
     def bidding(
