@@ -29,10 +29,10 @@ In the stored result, the bursts among 20 providers have the most traffic per jo
 worst price with liars. Its six seeds cannot decide a difference of 3 %, and no larger pool is measured under load. In
 the idle market, liars do not change the price.
 
-The wait misses its target in the three markets without load, by 0.1 to 0.5 s. There, the award takes 1.7 to 2.0 s,
-mostly for the bidding, and a distant worker then needs four round trips to fetch the order and the data. The simulator
-charges one round trip for a new connection, where libp2p needs almost five. With liars, most of the wait is for keys
-that fetch the order and never start.
+Without load, the bidding takes about a second of the wait. In a burst, a buyer then loses a round trip for each winner
+that another buyer has taken first. The jobs' data is small enough to travel with the order, and each larger blob would
+add three round trips. The simulator charges one round trip for a new connection, where libp2p needs almost five. With
+liars, most of the wait is for keys that fetch the order and never start.
 """
 
 from __future__ import annotations
