@@ -273,6 +273,7 @@ def _amounts(sums: Mapping[str, int], undated: int = 0) -> Amounts:
         judging_micro_cyx=judging,
         undated_micro_cyx=undated,
         lost_micro_cyx=sums.get("slashed", 0),
+        slashed_micro_cyx=sums.get("slashed", 0),
         shares_micro_cyx=sums.get("shares", 0),
         fee_lamports=sums.get("fee_lamports", 0),
         refund_lamports=sums.get("refund_lamports", 0),

@@ -39,6 +39,7 @@ class Amounts(Struct, frozen=True):
     judging_micro_cyx: int = 0
     undated_micro_cyx: int = 0  # work and inference that only the program's lifetime counter knows of
     lost_micro_cyx: int = 0  # deposits, jurors' fees above a claim's price, and the slashing of earlier releases
+    slashed_micro_cyx: int = 0  # the former name of `lost_micro_cyx`
     shares_micro_cyx: int = 0  # the part of the prices that went to jurors and the treasury
     fee_lamports: int = 0  # transaction fees
     refund_lamports: int = 0  # what buyers paid towards those fees, up to release 0.4.0

@@ -111,7 +111,7 @@ async def test_earnings_less_losses_equal_the_change_on_the_chain(tmp_path):
         assert earnings.complete and not earnings.caveat
     worker = found[WORKER].lifetime
     assert (worker.work_micro_cyx, worker.shares_micro_cyx) == (5_400_000, 600_000 + FEE)
-    assert worker.lost_micro_cyx == 2 * deposit + 3 * FEE + FEE // 100
+    assert worker.lost_micro_cyx == worker.slashed_micro_cyx == 2 * deposit + 3 * FEE + FEE // 100
     left = (await town.worker.wallet(WORKER.node_id)).lamports
     assert worker.fee_lamports - fees == lamports - left > 0 and worker.refund_lamports == 0
     assert sum(found[key].lifetime.judging_micro_cyx for key in JURORS) == 3 * 4 * FEE
