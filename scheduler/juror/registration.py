@@ -49,8 +49,8 @@ class JurorRegistrar:
     pools: dict[bytes, trio.CancelScope] = field(default_factory=dict)
     retired: bool = False  # the node shuts down, and registers no more
     refusals: dict[bytes, str] = field(default_factory=dict)  # why the chain has rejected a registration, by pool
-    _routine: dict[bytes, float] = field(default_factory=dict)
-    """The short registrations that are renewed together, each with the time of its last renewal."""
+    _routine: dict[bytes, tuple[int, float]] = field(default_factory=dict)
+    """The short registrations that are renewed together, each with its memory and the time of its last renewal."""
     _routine_lock: trio.Lock = field(default_factory=trio.Lock)
     _is_paused: bool = False
     _changed: trio.Event = field(default_factory=trio.Event)
@@ -149,42 +149,50 @@ class JurorRegistrar:
                         lifetime_slots = await self._lifetime_slots(pool, registration) or lifetime_slots
                         delay_s = renewal_plan(lifetime_slots)[0] * self.chain.slot_s
                         if memory_mb and not is_paused and lifetime_slots <= limits.SHORT_REGISTRATION_SLOTS:
-                            await self._renew_routinely(pool, max(1.0, delay_s))
+                            await self._renew_routinely(pool, memory_mb, max(1.0, delay_s))
                             delay_s = renewal_plan(lifetime_slots)[1]
-                await self._wait_for_change(pool, capacity_mb, is_paused, max(1.0, delay_s))
+                await self._wait_for_change(partial(self.memory_mb, pool), capacity_mb, is_paused, max(1.0, delay_s))
 
     def _note_refusal(self, pool: bytes, error: ChainRejected) -> None:
         if str(error) not in self.refusals.values():
             log.warning("the chain refuses this node as a juror", cause=str(error))
         self.refusals[pool] = str(error)
 
-    async def _renew_routinely(self, pool: bytes, interval_s: float) -> None:
+    async def _renew_routinely(self, pool: bytes, memory_mb: int, interval_s: float) -> None:
         """Renew a short registration until the node can no longer verify, it pauses, or a transaction fails.
 
         These renewals are much of an idle node's traffic. So the pool that is due first takes the others along, and a
         change of memory only brings the next renewal forward.
         """
-        self._routine[pool] = trio.current_time()
+        self._routine[pool] = memory_mb, trio.current_time()
         try:
             while True:
-                renewed_at_s = self._routine[pool]
+                _, renewed_at_s = self._routine[pool]
                 remaining_s = max(0.0, renewed_at_s + interval_s - trio.current_time())
-                await self._wait_for_change(pool, self.memory_mb(pool), False, remaining_s)
+                await self._wait_for_change(
+                    partial(self._memory_to_renew, pool), self._routine[pool][0], False, remaining_s
+                )
                 async with self._routine_lock:
                     if self._is_paused or not self.memory_mb(pool):
                         return
-                    if self._routine[pool] == renewed_at_s and not await self._renew_oldest():
+                    if self._routine[pool][1] == renewed_at_s and not await self._renew_oldest():
                         return
         finally:
             del self._routine[pool]
 
     async def _renew_oldest(self) -> bool:
-        pools = sorted(self._routine, key=self._routine.__getitem__)[: limits.CHECK_INS_MAX]
-        if not await self.chain.send(NO_JOB, *(CheckIn(pool, self.memory_mb(pool)) for pool in pools)):
+        pools = sorted(self._routine, key=lambda pool: self._routine[pool][1])[: limits.CHECK_INS_MAX]
+        memory_mb = {pool: self._memory_to_renew(pool) for pool in pools}
+        if not await self.chain.send(NO_JOB, *(CheckIn(pool, memory_mb[pool]) for pool in pools)):
             return False
         for pool in self._routine.keys() & pools:
-            self._routine[pool] = trio.current_time()
+            self._routine[pool] = memory_mb[pool], trio.current_time()
         return True
+
+    def _memory_to_renew(self, pool: bytes) -> int:
+        registered_mb, _ = self._routine[pool]
+        memory_mb = self.memory_mb(pool)
+        return memory_mb if is_worth_updating(registered_mb, memory_mb) else registered_mb
 
     async def _lifetime_slots(self, pool: bytes, previous: Registration | None) -> int:
         """Return how long the registration that replaced `previous` lasts, or 0 if the chain shows none.
@@ -194,7 +202,9 @@ class JurorRegistrar:
         _, slot, registration = await self._read(pool)
         return 0 if registration is None or registration == previous else registration.until - slot
 
-    async def _wait_for_change(self, pool: bytes, capacity_mb: int, is_paused: bool, timeout_s: float) -> None:
+    async def _wait_for_change(
+        self, read_mb: Callable[[], int], capacity_mb: int, is_paused: bool, timeout_s: float
+    ) -> None:
         """Wait until the node's capacity or paused state changes, for at most `timeout_s`.
 
         The wall clock is checked too, because the monotonic clock stops while the machine is suspended.
@@ -202,6 +212,6 @@ class JurorRegistrar:
         clock = self.chain.party.wire.clock
         until_ms = clock.unix_ms() + round(1_000 * timeout_s)
         with trio.move_on_after(timeout_s):
-            while (self.memory_mb(pool), self._is_paused) == (capacity_mb, is_paused) and clock.unix_ms() < until_ms:
+            while (read_mb(), self._is_paused) == (capacity_mb, is_paused) and clock.unix_ms() < until_ms:
                 with trio.move_on_after(limits.CAPABILITY_CHECK_S):
                     await self._changed.wait()

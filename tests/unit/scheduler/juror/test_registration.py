@@ -148,6 +148,9 @@ async def test_a_change_of_memory_travels_with_a_short_registrations_renewal(aut
         await trio.sleep(31)
         assert sent == [[1_234, 1_234]]
         assert [place.memory_mb for place in (await ledger.roll(FLOAT32)).places] == [1_234]
+        monkeypatch.setattr(JudgingCapacity, "memory_mb", lambda *_: 1_240)
+        await trio.sleep(120)
+        assert sent == [[1_234, 1_234]] * 4, "a small rise causes no renewal of its own"
 
 
 @pytest.mark.parametrize("is_private", [False, True])
