@@ -25,7 +25,7 @@ def expected_outputs(release):
     """Return what each check gave with the release, after the accepted changes.
 
     A change has its reason in `why`. `now` has new values by their path, and `first` a new entry at the head of a list
-    of fixed length.
+    of fixed length. `ignored` has the paths of values that are gone, or that differ at each run.
     """
     stages = json.loads((release / "checks.json").read_text())["stages"]
     expected = {check["what"]: check["gives"] for stage in stages for check in stage}
@@ -33,9 +33,15 @@ def expected_outputs(release):
         if "first" in change:
             expected[what] = [change["first"], *expected[what][:-1]]
         for path, value in change.get("now", {}).items():
-            *parents, key = (int(part) if part.isdigit() else part for part in path.split("."))
+            *parents, key = _parts(path)
             reduce(getitem, parents, expected[what])[key] = value
+        for *parents, key in map(_parts, change.get("ignored", ())):
+            del reduce(getitem, parents, expected[what])[key]
     return expected
+
+
+def _parts(path):
+    return [int(part) if part.isdigit() else part for part in path.split(".")]
 
 
 def lost_values(recorded, today, path="", *, exact=False):
