@@ -26,7 +26,7 @@ def synchronise(tmp_path, monkeypatch):
 
     monkeypatch.setattr(sync, "ask_listing", ask_listing)
     monkeypatch.setattr(sync, "ask_file_piece", ask_file_piece)
-    folder_sync = sync.FolderSync(None, bytes(32), JOB, tmp_path, sync.DEFAULT_PATTERNS, _is_worker_checked=True)
+    folder_sync = sync.FolderSync(None, bytes(32), JOB, tmp_path, sync.DEFAULT_PATTERNS)
 
     async def update(content, modified_ns=None, *, is_final=False):
         versions.append(content)
