@@ -73,7 +73,7 @@ async def submit(network: DemoNetwork, buyer: str, jobs: list[Job], count: int) 
             process = await trio.run_process(command, capture_stdout=True, stderr=log, check=False)
         job = json.loads(process.stdout) if process.stdout.strip() else {"outcome": f"exit code {process.returncode}"}
         jobs.append(job | job_overhead(job.get("timeline_ms", {})))
-        report_progress(f"{buyer:10} {job['status']:10} overhead {jobs[-1].get('overhead_ms', '-')} ms")
+        report_progress(f"{buyer:10} {job['outcome']!s:10} overhead {jobs[-1].get('overhead_ms', '-')} ms")
 
 
 async def started_contracts(rpc: FaucetRpc, buyer: KeyPair) -> list[bytes]:

@@ -12,7 +12,7 @@ import os
 import re
 import sys
 import threading
-from bisect import bisect_left, insort
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
@@ -263,9 +263,8 @@ class MemoryJournal:
     def items(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records under `prefix` in key order. The keys are fixed when iteration starts."""
         first = bisect_left(self._keys, prefix)
-        for key in self._keys[first:]:
-            if not key.startswith(prefix):
-                return
+        end = bisect_right(self._keys, prefix, first, key=lambda key: key[: len(prefix)])
+        for key in self._keys[first:end]:
             yield key, self._values[key]
 
     def exclusive(self) -> AbstractContextManager[object]:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import suppress
 from pathlib import Path
 
 import filelock
 
+from ..common.flock import is_flocked
 from ..protocol.errors import LocalError
 
 PROBE_WAIT_S = 0.01  # long enough to outlast another process's `held_by_another`
@@ -51,6 +53,8 @@ class FileLock:
         """Return whether another owner holds the lock. This takes it for an instant, so an `acquire` can fail."""
         if self.held or not self.path.exists():
             return False
+        if sys.platform != "win32":
+            return is_flocked(self.path)
         with suppress(LocalError):  # such as on a read-only disk, where nobody else can hold it either
             if not self.acquire(PROBE_WAIT_S):
                 return True

@@ -7,6 +7,7 @@ import shutil
 import sys
 from pathlib import Path
 
+from ...common.flock import is_flocked
 from ...common.installer import InstallError, shell_line
 
 # What any release puts into a home, besides the folders of identities.
@@ -60,24 +61,10 @@ def confirm_purge(home: Path, *, confirmed: bool) -> None:
 
 def delete_home(home: Path) -> None:
     """Delete a home, unless a script or another installation is using it."""
-    if any(_is_locked(path) for pattern in ("*/*.lock", "*/run/*.lock") for path in home.glob(pattern)):
+    if any(is_flocked(path) for pattern in ("*/*.lock", "*/run/*.lock") for path in home.glob(pattern)):
         raise InstallError(f"--purge: another program is using {home}", fix="stop it, then run this again")
     shutil.rmtree(home.resolve())
     home.unlink(missing_ok=True)  # It may have been a link to the folder.
-
-
-def _is_locked(path: Path) -> bool:
-    """Return whether a program holds a lock of `ledger/locks.py`, whose library may be missing here."""
-    if sys.platform == "win32":
-        return False  # Windows refuses to delete a file that is in use.
-    import fcntl
-
-    try:
-        with path.open("rb") as file:
-            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except OSError as error:
-        return isinstance(error, BlockingIOError)
-    return False
 
 
 def _is_key(path: Path) -> bool:

@@ -100,6 +100,8 @@ def read_plan(journal: Journal, number: int) -> JobPlan | None:
     for kind in (Quote, JobRequest, OrderSize, JobTerms):
         types |= get_type_hints(kind, include_extras=True)
     record = stored.decode(value, _PlanRecord, description)
+    if "is_script" in record.settings:  # the name of this term up to release 0.8.0
+        record.settings["is_unattended"] = record.settings["is_script"]
     settings = {
         name: stored.decode(bytes(raw), types[name], description)
         for name, raw in record.settings.items()

@@ -19,7 +19,7 @@ from support.harness.patience import HANG_S
 REAL_FILES = (
     "install.py cli/__init__.py cli/installation/*.py common/desktop_entry.py common/files.py common/hints.py "
     "common/installer.py common/systemd.py common/wsl.py ledger/locks.py protocol/causes.py protocol/errors.py "
-    "protocol/limits/*.py"
+    "protocol/limits/*.py common/flock.py"
 )
 # A unit is running while its file is in ~/running, which may hold its process id.
 # Each stop and start is logged with the version on disk.

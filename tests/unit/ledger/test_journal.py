@@ -121,10 +121,10 @@ def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
 
 
 def damage(folder: Path, pattern: str) -> None:
-    """Flip bits of a record in the middle of the first file that matches."""
+    """Flip bits of a value in the middle of the first matching file. LevelDB takes a damaged length for a torn end."""
     path = sorted(folder.glob(pattern))[0]
     raw = bytearray(path.read_bytes())
-    middle = len(raw) // 2 + 60
+    middle = raw.index(bytes(100), len(raw) // 2)
     raw[middle : middle + 16] = bytes(byte ^ 0xFF for byte in raw[middle : middle + 16])
     path.write_bytes(bytes(raw))
 

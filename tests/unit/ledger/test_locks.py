@@ -43,3 +43,11 @@ def test_a_lock_stays_held_without_its_object_and_keeps_its_content(tmp_path):
 def test_a_missing_folder_is_named(tmp_path):
     with pytest.raises(LocalError, match=f"data dir: {tmp_path}/gone"):
         FileLock(tmp_path / "gone" / "a").acquire()
+
+
+def test_a_probe_does_not_take_another_probe_for_a_holder(tmp_path):
+    fcntl = pytest.importorskip("fcntl")
+    (tmp_path / "a").touch()
+    with (tmp_path / "a").open("rb") as probe:
+        fcntl.flock(probe, fcntl.LOCK_SH)
+        assert not FileLock(tmp_path / "a").held_by_another()

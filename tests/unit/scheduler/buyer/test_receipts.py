@@ -187,7 +187,7 @@ def test_a_new_contract_carries_the_stages_of_release_85a2388e(monkeypatch):
     rest = decode_order(bytes.fromhex(staged["stages"][-1]["order"]))
     receipt = buyer.log.receipt(buyer.paid(awarded(rest, key=key).paid()))
     assert verify_receipt(receipt) and not buyer.troubles
-    assert (receipt["version"], receipt["total"]["units"]) == (5, staged["total"]["units"])
+    assert (receipt["version"], receipt["total"]["units"]) == (8, staged["total"]["units"])
     assert [one["chained"] for one in receipt["stages"]] == [True, False]
     old = open_receipt(contract_receipts(receipt)[0])
     assert old == open_receipt(contract_receipts(staged)[0])

@@ -92,9 +92,9 @@ def test_a_gpu_bids_small_steps_at_the_speed_of_its_kernel_launches_and_learns_n
 def test_a_gpu_bids_the_launches_that_experts_leave_to_the_host_and_a_cpu_does_not():
     job = {"units": 100, "work_mflop": 50_000_000, "pool": BF16}
     assert answer(GPU, **job).work_ms == 10_000
-    bid = answer(GPU, tokens=20_000, **job)
+    bid = answer(GPU, host_launches=20_000, **job)
     assert (bid.work_ms, bid.price) == (40_000, 16 * CYX)
-    assert answer(CPU, tokens=20_000, **job) == answer(CPU, **job)
+    assert answer(CPU, host_launches=20_000, **job) == answer(CPU, **job)
 
 
 def test_in_a_large_pool_no_bid_may_take_as_long_as_a_cpu_would():
