@@ -179,7 +179,7 @@ class EarningsSync:
 
     def _add(self, booking: Booking, transaction: PastTransaction, movement: Movement) -> None:
         booking.add("moved", movement.purse + movement.stake)
-        booking.add("slashed", max(0, -movement.earned))
+        booking.add("slashed", movement.lost)
         contract = movement.contract
         gained = max(0, movement.earned)
         if contract is None or contract.requester == self.owner:
@@ -192,7 +192,7 @@ class EarningsSync:
             booking.amounts["refund_lamports"] = max(0, after - before)
             if movement.price:
                 booking.add("inference" if _is_inference(contract) else "work", gained)
-                booking.add("shares", movement.price - gained)
+                booking.add("shares", movement.price - movement.earned)
             else:
                 booking.add("slashed", -gained)  # an upgrade has returned a penalty
         booking.jobs.append(_job_change(contract, self.owner, movement, 1_000 * booking.unix_s))

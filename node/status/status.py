@@ -38,9 +38,9 @@ class Amounts(Struct, frozen=True):
     inference_micro_cyx: int = 0  # served tokens
     judging_micro_cyx: int = 0
     undated_micro_cyx: int = 0  # work and inference that only the program's lifetime counter knows of
-    lost_micro_cyx: int = 0  # deposits, jurors' fees above a claim's price, and the slashing of earlier releases
+    lost_micro_cyx: int = 0  # deposits, and the slashing of earlier releases
     slashed_micro_cyx: int = 0  # the former name of `lost_micro_cyx`
-    shares_micro_cyx: int = 0  # the part of the prices that went to jurors and the treasury
+    shares_micro_cyx: int = 0  # what its claims paid to jurors and the treasury, also from the stake above their price
     fee_lamports: int = 0  # transaction fees
     refund_lamports: int = 0  # what buyers paid towards those fees, up to release 0.4.0
 

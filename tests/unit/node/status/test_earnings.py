@@ -79,7 +79,7 @@ def _no_lag(monkeypatch):
     monkeypatch.setattr("cyxnode.node.status.earnings.HISTORY_LAG_S", -(10**9))  # the chain's clock is not this one's
 
 
-async def test_earnings_less_losses_equal_the_change_on_the_chain(tmp_path):
+async def test_earnings_less_losses_and_excess_fees_equal_the_change_on_the_chain(tmp_path):
     market = await Market().open(tmp_path)
     town = market.town
     before = {key: await market.total_funds(key) for key in KEYS}
@@ -107,11 +107,12 @@ async def test_earnings_less_losses_equal_the_change_on_the_chain(tmp_path):
     found = {key: await market.earnings(key) for key in (WORKER, *JURORS)}  # the jurors were down meanwhile
     for key, earnings in found.items():
         sums = earnings.lifetime
-        assert sums.earned_micro_cyx - sums.lost_micro_cyx == await market.total_funds(key) - before[key]
+        excess_fees = 3 * FEE + FEE // 100 if key is WORKER else 0  # They are among its shares, and are no penalty.
+        assert sums.earned_micro_cyx - sums.lost_micro_cyx - excess_fees == await market.total_funds(key) - before[key]
         assert earnings.complete and not earnings.caveat
     worker = found[WORKER].lifetime
-    assert (worker.work_micro_cyx, worker.shares_micro_cyx) == (5_400_000, 600_000 + FEE)
-    assert worker.lost_micro_cyx == worker.slashed_micro_cyx == 2 * deposit + 3 * FEE + FEE // 100
+    assert (worker.work_micro_cyx, worker.shares_micro_cyx) == (5_400_000, 600_000 + 4 * FEE + FEE // 100)
+    assert worker.lost_micro_cyx == worker.slashed_micro_cyx == 2 * deposit
     left = (await town.worker.wallet(WORKER.node_id)).lamports
     assert worker.fee_lamports - fees == lamports - left > 0 and worker.refund_lamports == 0
     assert sum(found[key].lifetime.judging_micro_cyx for key in JURORS) == 3 * 4 * FEE
