@@ -269,7 +269,7 @@ class Driver:
             outcome, reason = self._round_outcome(index, results)  # It may have been cancelled meanwhile.
             if outcome is not Outcome.COMPLETED:
                 break
-            if stops_after(patience or UNSET, plateau, event.step):
+            if not is_last and stops_after(patience or UNSET, plateau, event.step):
                 outcome, reason = Outcome.STOPPED_EARLY, str(plateau)
                 break
         # Read jobs with locked funds again, because refunds may have arrived since.

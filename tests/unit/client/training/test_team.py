@@ -265,6 +265,13 @@ def test_patience_stops_the_rounds_early() -> None:
     assert result.outcome == "stopped early"
 
 
+def test_patience_that_runs_out_in_the_last_round_stops_nothing() -> None:
+    stubborn = Market()
+    stubborn.result = lambda job: Result(job, Outcome.COMPLETED, "", 0, _trained(stubborn.wishes[0]), (), None)  # type: ignore[method-assign]
+    result, jobs, _, _ = run(team_of(nodes=1, patience=1, rounds=2), stubborn)
+    assert (len(jobs), result.outcome) == (2, "completed")
+
+
 @pytest.mark.parametrize(
     ("nodes", "rounds", "field"), [(0, None, "nodes"), (2.0, None, "nodes"), (2, 3, "rounds"), (2, 0, "rounds")]
 )
