@@ -22,6 +22,7 @@ from .limits.shared import MICRO
 from .loss_curve import metric_text
 
 Step = Annotated[int, Meta(ge=0, le=STEPS_MAX)]
+MISCOUNTED = "the worker's claim counts evaluations that were not scheduled"
 
 
 class Plateau(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -186,6 +186,27 @@ class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
         """Return whether `patience` ends the job after `step`, although more steps are ordered."""
         return step < self.steps and stops_after(self.patience, plateau, step)
 
+    def evaluations_by(self, step: int) -> int:
+        """Return the number of evaluations that are scheduled up to the one after `step`, and with it."""
+        return step // self.eval_steps if self.eval_steps else step * self.epochs // self.steps
+
+    def can_count(self, before: Plateau | UnsetType, after: Plateau | UnsetType) -> bool:
+        """Return whether some validation losses at the scheduled evaluations lead from one plateau to the other.
+
+        The new one must be at an evaluation, and each evaluation adds at most one to the count. So the evaluation at
+        which the count began never moves back, also if a restarted worker has dropped some or has counted ahead.
+        """
+        if after is UNSET or after == before:
+            return after == before
+        number = self.evaluations_by(after.step)
+        interval = self.eval_steps or after.step // max(1, number)
+        # The length of an epoch is known only to the extent that the order's last step is in its last epoch.
+        is_scheduled = after.step == number * interval and (
+            self.eval_steps or interval * (self.epochs - 1) < self.steps
+        )
+        began = 1 if before is UNSET else self.evaluations_by(before.step) - before.stale_count
+        return bool(is_scheduled) and number - after.stale_count >= began
+
     def saved_steps(self, after: int = 0, units: int = STEPS_MAX) -> range:
         """Return the steps whose weights are saved, among the `units` that follow step `after`, or `first_step` if that
         is later.

@@ -181,7 +181,7 @@ class SimulatedWork:
             self._save_checkpoint(done_count)
             evaluates = eval_steps and ((first + done_count) % eval_steps == 0 or first + done_count == self.spec.steps)
             step = first + done_count
-            if evaluates and self.spec.patience:
+            if eval_steps and step % eval_steps == 0 and self.spec.patience:
                 plateau = after_evaluation(plateau, step, validation_at(step))
             validation = (validation_at(step),) if evaluates else None
             step_us = max(1, round(MICRO * self.step_s))

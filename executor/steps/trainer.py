@@ -273,7 +273,8 @@ class Trainer:
     def _evaluate_as_scheduled(self, step: int, state: State) -> Generator[Event | None, None, None]:
         """Report the evaluation that is due after `step`, and end the training if that exhausts its `patience`."""
         metrics = yield from self._evaluate(step, state)
-        if metrics and self._order.patience:
+        counted = self._order.evaluations_by(self._plateau.step) if self._plateau else 0
+        if metrics and self._order.patience and self._order.evaluations_by(step) > counted:
             self._plateau = after_evaluation(self._plateau, step, metrics[0])
         if self._order.stops_early(self._plateau, step):
             self._stop_reason = str(self._plateau)

@@ -9,6 +9,7 @@ from typing import Any
 import trio
 
 from ...protocol.contract.accounts import Contract
+from ...protocol.early_stopping import MISCOUNTED
 from ...protocol.errors import CauseCode, ContractUndone, CyxError, TransientError, fix_of
 from ...protocol.job_kinds import traits
 from ...protocol.limits.deal import RECEIVED_TIMEOUT_S, UNFETCHED_KEPT_MS
@@ -106,7 +107,11 @@ class JobEnding:
         if saved is not None and (mismatch := saved.patience_mismatch(has_stopped_early=is_early_stop)):
             recorder.warn(mismatch)
         shortcoming = work.claim.ended or ("" if work.is_last else "the buyer cancelled")
-        shortcoming = str(work.claim.plateau) if is_early_stop else shortcoming
+        if is_early_stop:
+            is_early_stop = not work.has_miscounted
+            shortcoming = str(work.claim.plateau) if is_early_stop else MISCOUNTED
+        elif shortcoming and (stop := self.job.stop) is not None and stop.outcome is Outcome.STOPPED_EARLY:
+            is_early_stop, shortcoming = True, stop.reason
         is_too_late = traits(order.kind).counts_seconds and not shortcoming  # The script had ended before the cancel.
         stage = "cancelled" if self.job.stop is not None and not is_too_late else "completed"
         if not shortcoming:
@@ -218,6 +223,8 @@ class JobEnding:
             done_units = plan.request.order.before
             facts = problem_facts(problem, done_units, done_units + plan.request.units)
         outcome = Outcome(stage)
+        if partial_result is not None and (stop := job.stop) is not None and stop.outcome is Outcome.STOPPED_EARLY:
+            outcome, facts = stop.outcome, problem_facts(Problem(stop.reason))
         if job.timeout is not None and partial_result is None:
             outcome = Outcome.UNSOLD
         recorder.emit(Reached.of(stage, facts, outcome=outcome, done_units=done_units))

@@ -25,6 +25,7 @@ from ...protocol.contract.draw import drawn_units
 from ...protocol.contract.pools import precision_of
 from ...protocol.contract.pricing import max_judging_s
 from ...protocol.contract.statements import approval_message
+from ...protocol.early_stopping import MISCOUNTED
 from ...protocol.errors import CyxError, RemoteError
 from ...protocol.limits.data import HUB_BYTES_PER_MEMORY_BYTE
 from ...protocol.limits.deal import HISTORY_MAX_BYTES, VERIFICATION_MAX_S
@@ -242,6 +243,8 @@ class Verification:
         max_units = instalment.units - 1 if fault else instalment.units  # A fault leaves at least the failing unit.
         if not 1 <= claim.units <= max_units or len(result) != claim.result_bytes:
             raise _Invalid("the claim does not fit the order or its own result")
+        if isinstance(instalment, TrainOrder) and not instalment.can_count(instalment.plateau, claim.plateau):
+            raise _Invalid(MISCOUNTED)
         stops_early = instalments.stops_early(instalment, claim.units, claim.plateau)
         if instalments.needs_state(instalment, claim.units, ends_order=fault or stops_early) != (
             claim.state is not UNSET

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from itertools import pairwise, starmap
 
 from msgspec.structs import replace
 
@@ -62,6 +63,14 @@ class PaidWork:
     def has_stopped_early(self) -> bool:
         """Whether the order's `patience` has ended the job."""
         return instalments.stops_early(decode_order(self.order), self.units, self.claim.plateau)
+
+    @property
+    def has_miscounted(self) -> bool:
+        """Whether the claims count more for `patience` than the order allows. Jurors refuse such claims."""
+        if not isinstance(order := decode_order(self.order), TrainOrder):
+            return False
+        plateaus = (order.plateau, *(instalments.read_claim(claim.file).plateau for claim in self.claims))
+        return not all(starmap(order.can_count, pairwise(plateaus)))
 
     @property
     def paid_claims(self) -> PaidClaims | None:

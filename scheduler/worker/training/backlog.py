@@ -59,9 +59,11 @@ class Backlog:
         self.job = followed.contract.job
         self.order = instalments.claimed_order(decode_order(records.of(self.job).order))
         self.min_units = min_units  # The shortest claim that is worth making.
-        self.plateau: Plateau | UnsetType = records.of(self.job).plateau or UNSET  # what `patience` has counted
-        if self.plateau is UNSET and isinstance(self.order, TrainOrder):
-            self.plateau = self.order.plateau
+        self.plateau: Plateau | UnsetType = UNSET  # what `patience` has counted
+        if isinstance(self.order, TrainOrder):
+            record = records.of(self.job)  # After a full disk, its plateau may be older than that of a claim.
+            plateaus = (record.plateau, self.order.plateau, *(entry.claim.plateau for entry in record.claims))
+            self.plateau = max((one for one in plateaus if one), key=lambda one: one.step, default=UNSET)
         self.first_units = 0  # If not 0, instalments begin with this length and grow with the stake.
         self.stop_reason = ""  # Why no further instalment begins.
         self.has_unfinished = True  # Whether an instalment has begun, as it may have before a restart.

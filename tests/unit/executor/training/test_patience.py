@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from cyxnode.executor.sandbox.kept_checkpoints import KeptCheckpoints
 from cyxnode.executor.training.work import TrainingWork
-from cyxnode.protocol.early_stopping import stopping_step
+from cyxnode.protocol.early_stopping import Plateau, stopping_step
 from cyxnode.protocol.order import decode_order, encode_order
 from cyxnode.protocol.ports.compute import Order
 from support.training.training_orders import CPU, evaluated, posted, result_of
@@ -52,3 +52,12 @@ def test_a_new_session_ends_at_the_same_step(tmp_path, steps_before_end):
     with checkpoints.open(bytes(36)) as file:
         done = result_of(TrainingWork(changed(order, plateau=plateau), CPU, ROOM, file.fileno()).work())
     assert (done.units, done.root) == (whole.units, whole.root)
+
+
+def test_an_order_with_a_plateau_just_before_an_epochs_end_gets_a_count_that_jurors_accept():
+    order = posted(epochs=3)
+    epoch_steps = decode_order(order.encoded).steps // 3
+    before = Plateau(epoch_steps - 1, 0, -1, 0)
+    order = changed(order, steps=3 * epoch_steps - 3, patience=5, plateau=before)
+    *_, after = (event.plateau for event in TrainingWork(order, CPU, ROOM).work() if event and event.plateau)
+    assert after != before and decode_order(order.encoded).can_count(before, after)

@@ -7,10 +7,16 @@ from msgspec.structs import replace
 from cyxnode.client.requester.client import _submit_and_wait_for_worker
 from cyxnode.executor.inprocess import simulated
 from cyxnode.protocol.contract.money import break_even_units
+from cyxnode.protocol.early_stopping import Plateau
+from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.evidence.bill import receipt_bill
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
+from cyxnode.scheduler.buyer.log.phases import Outcome
+from cyxnode.scheduler.buyer.log.stops import Stop, store_stop
 from cyxnode.scheduler.buyer.request import JobRequest
+from cyxnode.scheduler.contract.records import ContractStore
 from cyxnode.scheduler.worker.training import claim_writer
 from support.market.deal_world import FEE, open_deals
 from support.market.group_world import until
@@ -100,3 +106,68 @@ async def test_a_short_last_claim_may_cover_its_jurors_and_no_more(autojump_cloc
         else:
             assert contract.paid_units == break_even_units(contract.terms) > 2 and world.gains("worker") >= (0,)
             assert (await deal.outcome()).work.has_stopped_early and deal.saved == [deal.weights(2)]
+
+
+def stop_at_first_evaluation(monkeypatch):
+    monkeypatch.setattr(simulated, "after_evaluation", lambda plateau, step, loss: Plateau(step, step, 0, 5))
+
+
+async def test_jurors_refuse_a_stop_after_more_evaluations_than_were_scheduled(autojump_clock, monkeypatch):
+    stop_at_first_evaluation(monkeypatch)
+    order, blobs = simulated.simulated_order(30)
+    async with open_deals() as world:
+        deal = await world.start(Order(encode_order(replace(order, eval_steps=4, patience=5)), blobs))
+        assert (await deal.closed()).paid_units == 0
+
+
+async def test_without_a_jury_such_a_stop_is_a_failure(autojump_clock, monkeypatch):
+    stop_at_first_evaluation(monkeypatch)
+    async with open_laptop(1, private=True) as laptop:
+        laptop.submit(request())
+        result = await laptop.result()
+        assert laptop.job_log.outcome == "failed" and "evaluations that were not scheduled" in result.reason
+
+
+async def test_a_worker_that_could_not_store_its_count_takes_it_from_its_last_claim(autojump_clock, monkeypatch):
+    update = ContractStore.update
+
+    def update_on_full_disk(records, job, **changes):
+        if "plateau" in changes and changes["plateau"].step > 200:
+            raise LocalError("the disk is full")
+        return update(records, job, **changes)
+
+    monkeypatch.setattr(ContractStore, "update", update_on_full_disk)
+    async with open_laptop() as laptop:
+        laptop.submit(request())
+        await laptop.reaches("checkpoint")
+        laptop.world.kill(worker := laptop.worker())
+        await trio.sleep(5)
+        await laptop.world.start(worker)
+        assert_stopped_in_time(laptop, await laptop.result())
+
+
+async def test_a_group_bills_no_step_after_a_stop_that_does_not_cover_the_jurors(autojump_clock, monkeypatch):
+    monkeypatch.setattr(simulated, "validation_at", lambda step: step)
+    plain = sample_request(500)
+    job = JobRequest(replace(plain.order, eval_steps=1), plain.size, blobs=plain.blobs)
+    async with open_laptop(private=True) as laptop:
+        laptop.submit(job.with_terms(patience=1))
+        receipt = (await laptop.result()).receipt
+        assert verify_receipt(receipt) and receipt["units"]["paid"] == 2 and receipt["paid"]["worker"] < 0
+        bill = receipt_bill(receipt)
+        assert bill.split.work + bill.split.verification == await laptop.spent()
+        assert min(bill.split.work, bill.split.verification) > 0 and not bill.minimum_claims
+
+
+@pytest.mark.parametrize("is_worker_gone", [False, True])
+async def test_a_job_that_release_0_8_has_stopped_early_ends_so(autojump_clock, is_worker_gone):
+    async with open_laptop() as laptop:
+        laptop.submit(sample_request(1_800))
+        await laptop.reaches("checkpoint")
+        await laptop.kill()
+        if is_worker_gone:
+            laptop.world.kill(laptop.worker())
+        store_stop(laptop.peer.journal, laptop.job_log.number, Stop(Outcome.STOPPED_EARLY, "no gain"))
+        laptop.resume()
+        result = await laptop.result()
+        assert (laptop.job_log.outcome, result.reason) == ("stopped early", "no gain")
