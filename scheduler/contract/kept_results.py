@@ -13,6 +13,7 @@ Only the node's owner, by `cyxnode evict`, and the removal of the buyer's home e
 from __future__ import annotations
 
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass
 
 import msgspec
@@ -20,12 +21,14 @@ import msgspec
 from ...protocol import stored
 from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.envelope.envelope import Signed
-from ...protocol.errors import Refusal
+from ...protocol.errors import DamagedRecord, DiskFull, Refusal, RemoteError
 from ...protocol.messages.scripts import FilesReceived
 from ...protocol.scripts import read_script_result
 from ...protocol.units import JobId, NodeId
 from ..wire.protocols import FILES_RECEIVED
-from .records import UNDELIVERED, ContractStore, StoredContract, Undelivered
+from .records import PREFIX, UNDELIVERED, ContractStore, StoredContract, Undelivered
+
+ADOPTED = b"results-adopted"  # Marks a journal on which `_adopt_stored` has run.
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +46,21 @@ class KeptResults:
 
     def start(self) -> None:
         self.records.chain.party.wire.serve(FILES_RECEIVED, FilesReceived, self._handle_received)
+        if not self.records.journal.get(ADOPTED):
+            with suppress(DiskFull):  # The next start tries again.
+                self._adopt_stored()
+
+    def _adopt_stored(self) -> None:
+        """Keep all results that releases up to 0.8.0 have stored, until `review` learns which of them are owed."""
+        records = self.records
+        for key, value in list(records.journal.items(PREFIX)):
+            job = JobId(key.removeprefix(PREFIX))
+            with suppress(DamagedRecord, RemoteError):  # Pruning reports a damaged record.
+                record = records.decode(job, value)
+                is_ours = record.worker == records.chain.party.me and record.script is None
+                if is_ours and not (record.is_result_handled or records.holds_inputs(job)):
+                    self._pin(job, record, self._stored_blobs(record))
+        records.journal.put(ADOPTED, b"1")
 
     def is_kept(self, job: JobId) -> bool:
         return bool(self.records.journal.get(UNDELIVERED + job))
@@ -59,25 +77,27 @@ class KeptResults:
 
     def keep(self, job: JobId, record: StoredContract, cids: Collection[str]) -> None:
         """Keep these blobs of a job, in place of its earlier ones. Raises DiskFull."""
+        self._pin(job, record, cids)
+        self.records.mark_result_handled(job)
+
+    def _pin(self, job: JobId, record: StoredContract, cids: Collection[str]) -> None:
         self.records.journal.put(UNDELIVERED + job, stored.encode(Undelivered(tuple(cids))) if cids else b"")
         self.records.data_for(record).blobs.pin(UNDELIVERED + job, cids)
-        self.records.mark_result_handled(job)
+
+    def _stored_blobs(self, record: StoredContract) -> list[str]:
+        blobs = self.records.data_for(record).blobs
+        return sorted(cid for cid in record.result_blobs if blobs.size(cid) is not None)
 
     def keep_paid(self, contract: Contract) -> None:
         """Keep the last paid claim of a closed contract, and all its checkpoints. Raises DiskFull."""
         record = self.records.of(contract.job)
         if record.script is None and not record.is_result_handled:
             paid_claims = tuple(entry for entry in record.all_claims if entry.digest == contract.result)
-            cids = msgspec.structs.replace(record, claims=paid_claims).result_blobs
-            blobs = self.records.data_for(record).blobs
-            stored_cids = sorted(cid for cid in cids if blobs.size(cid) is not None)
+            stored_cids = self._stored_blobs(msgspec.structs.replace(record, claims=paid_claims))
             self.keep(contract.job, record, () if contract.result == NO_DIGEST else stored_cids)
 
     async def review(self, job: JobId, record: StoredContract) -> None:
-        """Keep or release the result of a contract that has ended at this worker, as the chain and the members say.
-
-        This also takes up a result that was left by a crash, or by a release up to 0.8.0.
-        """
+        """Keep or release the result of a contract that has ended at this worker, as the chain and the members say."""
         self.release_if_buyer_removed(job, NodeId(record.requester))
         if record.script is not None or not record.all_claims or (record.is_result_handled and not self.is_kept(job)):
             return

@@ -5,7 +5,7 @@ caches it until the buyer has released the contract's account. A record stays as
 
 Nothing of a contract expires while it is open at its worker, however long it is queued, paused or switched off.
 
-Neither a start nor a job ever waits for a pass over all records, so a journal may hold any number of them.
+Neither a start nor a job ever waits for pruning, so a journal may hold any number of them.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from contextlib import suppress
 import structlog
 import trio
 
-from ...protocol.errors import DamagedRecord, LocalError, RemoteError
+from ...protocol.errors import DamagedRecord, DiskFull, LocalError, RemoteError
 from ...protocol.limits.deal import UNFETCHED_KEPT_MS
 from ...protocol.ports.machine import Journal
 from ...protocol.units import JobId
@@ -75,7 +75,8 @@ async def _prune(records: ContractStore) -> None:
                 try:
                     record = records.decode(job, value)
                     if record.worker == me and not records.holds_inputs(job):
-                        await KeptResults(records).review(job, record)
+                        with suppress(DiskFull):  # The rest of the pass may free space.
+                            await KeptResults(records).review(job, record)
                     if await _has_expired(records, job, record) and _delete(journal, job, value):
                         _stop_caching(records, record)
                 except (DamagedRecord, RemoteError) as error:

@@ -94,6 +94,8 @@ def test_the_command_reports_the_answer_of_the_node(tmp_path, monkeypatch):
     def answer_requests(seconds):
         for path in folder.glob(f"*{eviction.REQUEST_SUFFIX}"):
             matches = tuple(job for job in ("abc", "abd") if job.startswith(path.read_text()))
+            if path.name.startswith("buyer-"):
+                matches = ("abc", "abd") if path.read_text() == "ada" else ()
             path.with_suffix(eviction.ANSWER_SUFFIX).write_bytes(msgspec.json.encode(EvictionAnswer(matches)))
 
     assert_one_line(in_process(tmp_path, "evict", "abc"), "name", 2)
@@ -104,6 +106,13 @@ def test_the_command_reports_the_answer_of_the_node(tmp_path, monkeypatch):
     assert_one_line(in_process(tmp_path, "evict", "x"), "job", 2)
     assert "abc, abd" in in_process(tmp_path, "evict", "ab").stderr
     assert in_process(tmp_path, "evict", "abd").stdout.startswith("evicted abd")
+    assert "results of ada (2)" in in_process(tmp_path, "evict", "--results-of", "ada").stdout
+    assert json.loads(in_process(tmp_path, "evict", "--results-of", "ada", "--json").stdout)["job_ids"] == [
+        "abc",
+        "abd",
+    ]
+    assert_one_line(in_process(tmp_path, "evict", "--results-of", "abd"), "results-of", 2)
+    assert_one_line(in_process(tmp_path, "evict", "abd", "--results-of", "ada"), "job", 2)
     assert not list(folder.iterdir())
 
 

@@ -10,12 +10,13 @@ from cyxnode.node.owner.eviction import evict_by_prefix, evict_results_of
 from cyxnode.node.status.node import kept_results_report
 from cyxnode.protocol import stored
 from cyxnode.protocol.contract.instructions import Release
-from cyxnode.protocol.errors import Refusal
+from cyxnode.protocol.errors import DiskFull, Refusal
 from cyxnode.protocol.ports.compute import ClaimStatus
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.result_release import release_result
+from cyxnode.scheduler.contract.kept_results import KeptResults
 from cyxnode.scheduler.contract.records import UNDELIVERED
-from cyxnode.scheduler.contract.retention import RECORDS
+from cyxnode.scheduler.contract.retention import RECORDS, is_due
 from support.market.deal_world import DISK_BYTES, make_private, open_deals
 from support.market.group_world import open_group, until
 from support.market.node_world import sample_request
@@ -30,6 +31,13 @@ def survives_a_full_disk(machine, content):
     return holds(machine, content)
 
 
+def store_as_0_8(worker, deal):
+    record = replace(worker.node.records.of(deal.job), is_result_handled=False)
+    worker.journal.put(RECORDS + deal.job, stored.encode(record))
+    worker.journal.put(UNDELIVERED + deal.job, b"")
+    worker.journal.put(b"results-adopted", b"")
+
+
 async def release(world, deal, sender="buyer"):
     await release_result(world[sender].node.party.wire, world["worker"].me, deal.job)
 
@@ -42,9 +50,7 @@ async def test_it_outlasts_months_a_restart_and_a_full_disk_but_a_jurors_copy_do
         deal = await finished_deal(world)
         worker, juror = (world[name] for name in world.holders(deal)[:2])
         if is_from_0_8:
-            record = replace(worker.node.records.of(deal.job), is_result_handled=False)
-            worker.journal.put(RECORDS + deal.job, stored.encode(record))
-            worker.journal.put(UNDELIVERED + deal.job, b"")
+            store_as_0_8(worker, deal)
         skip_ms(100 * DAY_MS)
         await reboot(world, "worker")
         assert survives_a_full_disk(worker, deal.weights())
@@ -53,6 +59,42 @@ async def test_it_outlasts_months_a_restart_and_a_full_disk_but_a_jurors_copy_do
         deal.follow()
         await deal.outcome()
         assert deal.saved == [deal.weights()]
+
+
+@pytest.mark.parametrize("was_fetched", [False, True])
+async def test_a_result_of_0_8_is_kept_from_the_start_until_the_chain_is_asked(autojump_clock, skip_ms, was_fetched):
+    async with open_deals() as world:
+        deal = await finished_deal(world)
+        worker = world["worker"]
+        weights = deal.weights()
+        store_as_0_8(worker, deal)
+        if was_fetched:
+            await world["buyer"].ledger.submit(Release(deal.job))
+        skip_ms(8 * DAY_MS)
+        assert is_due(worker.journal, worker.node.party.wire.clock.unix_ms())  # so that no pass follows the start
+        for _ in range(2):
+            await reboot(world, "worker")
+            assert survives_a_full_disk(worker, weights)
+        skip_ms(2 * HOUR_MS)
+        worker.node.records.prune()
+        await trio.sleep(1)
+        assert survives_a_full_disk(worker, weights) is not was_fetched
+
+
+async def test_pruning_goes_on_if_the_disk_is_too_full_for_a_review(autojump_clock, skip_ms, monkeypatch):
+    async def fill_disk(*_):
+        raise DiskFull("the disk is full")
+
+    async with open_deals() as world:
+        deal = await finished_deal(world)
+        records = world["worker"].node.records
+        last_job = b"\xff" * 32
+        records.open(last_job, world["buyer"].me, world["juror0"].me)
+        monkeypatch.setattr(KeptResults, "review", fill_disk)
+        skip_ms(8 * DAY_MS)
+        records.prune()
+        await trio.sleep(1)
+        assert records.get(last_job) is None and records.get(deal.job) is not None
 
 
 @pytest.mark.parametrize("way", ["discard", "evict the job", "evict the buyer", "evict the home", "remove the home"])
