@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import click
 import trio
 
@@ -23,6 +25,8 @@ def discard(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
     """Let the worker of the ended job JOB_ID delete what you have not downloaded, such as its result or a script's
     checkpoints. Nothing is deleted on this machine."""
     from ...client.requester.job_index import open_job_index
+    from ...ledger.identity_journal import open_buyer_journal
+    from ...scheduler.buyer.log.job_log import set_unsaved
     from ...scheduler.buyer.result_release import release_result
 
     with open_job_index(profile.home, profile.name) as job_index:
@@ -30,6 +34,9 @@ def discard(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
     if (job := job_log.job) is None or job_log.bound is None:
         raise LocalError("has never run, so no node has its files", field="job_id", fix="see cyxnode job list")
     worker = NodeId(job_log.bound.worker)
+    if job_log.ended:  # Its accounts may now be released, which also tells workers that are off.
+        with closing(open_buyer_journal(job_index.folder / "journal")) as journal:
+            set_unsaved(journal, job_log.number, is_unsaved=False)
 
     async def release() -> None:
         async with open_wire(account_for(profile, bootstrap, job_log)) as wire:

@@ -74,7 +74,8 @@ def result(
         raise LocalError("applies only to script jobs", field="checkpoints", fix="leave it out")
     has_result = "receipt" in files and len(files) > 1 and (running or not read_index(folder, job_log.name).missing)
     can_fetch = not (running or has_result or job_log.is_deleted or job_log.archived or job_log.job is None)
-    if can_fetch and (not job_log.ended or job_log.phase is JobPhase.SETTLED or damage or "receipt" in files):
+    is_owed = job_log.phase is JobPhase.SETTLED or job_log.is_unsaved or "receipt" in files
+    if can_fetch and (not job_log.ended or is_owed or damage):
         account = account_for(profile, bootstrap, job_log)
         if sys.stderr.isatty():
             wait_for_chain(account)

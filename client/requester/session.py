@@ -410,7 +410,7 @@ class JobSession:
             log.warning("a result is fetched again", cause=note)
         files = self.job_index.results(job_log)
         is_stored = "manifest" in files or not RESULTS.keys().isdisjoint(files)
-        is_missing = not is_stored and (job_log.phase is JobPhase.SETTLED or "receipt" in files)
+        is_missing = not is_stored and (job_log.phase is JobPhase.SETTLED or job_log.is_unsaved or "receipt" in files)
         can_fetch = not (traits(job_log.kind).is_interactive or job_log.is_deleted) and job_log.archived is None
         if can_fetch and (damage or is_missing or (fetch_again and "manifest" not in files)):
             await self._resume(job_log).wait_finished()
@@ -532,7 +532,10 @@ class JobSession:
             if self.observe is not None:
                 self.observe(event)
 
-        run = self.service.new_run(result_saver(results), on_event)
+        def save_files(result: JobResult) -> None:
+            save_result(result, results, stored_preprocessing(run.job.log, self.folder))
+
+        run = self.service.new_run(result_saver(results), on_event, save_files)
         run.keep_checkpoint = partial(keep_checkpoint, run.recorder, self.folder, results)
         run.is_in_server = self.is_server
         run.recorder.sink = writer
@@ -549,7 +552,8 @@ class JobSession:
         try:
             with job.scope, self.service.routing_events(job.run):
                 result = await work(job.run)
-                save_result(result, results, stored_preprocessing(job.run.job.log, self.folder))
+                if result.result is None:  # Otherwise the run has called `save_files`.
+                    save_result(result, results)
                 await self._download_files(job.run.job.log, results, job.run.recorder.observe)
                 job.encoded_answers = result.result if result.kind == "infer" else None
                 failure = None

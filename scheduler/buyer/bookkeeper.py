@@ -221,12 +221,14 @@ class Bookkeeper:
     def _can_release(self, contract: Contract, slot: int) -> bool:
         """Return whether a closed contract's account can be released.
 
-        Nodes serve a result only while the account shows it as paid, so the account of an unfetched result stays for a
+        Nodes serve a result only while the account shows it as paid, so the account of an unsaved result stays for a
         year. An unknown job may belong to another home with the same key, so it stays for a week even without a result.
         """
         job_log = read_job_log(self.journal, number_of(self.journal, contract.job))
-        if job_log is not None and (contract.result == NO_DIGEST or job_log.ended or job_log.job != contract.job):
-            return True
+        if job_log is not None:
+            is_over = job_log.ended or job_log.job != contract.job
+            if contract.result == NO_DIGEST or (is_over and not job_log.is_unsaved):
+                return True
         kept_ms = 1_000 * RESULTS_KEPT_S if contract.result == NO_DIGEST else UNFETCHED_KEPT_MS
         return (slot - _last_change(contract)) * self.ledger.slot_ms > kept_ms
 

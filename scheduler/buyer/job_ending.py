@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
 import trio
 
-from ...protocol.contract.accounts import Contract
+from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.early_stopping import MISCOUNTED
 from ...protocol.errors import CauseCode, ContractUndone, CyxError, TransientError, fix_of
 from ...protocol.job_kinds import traits
@@ -26,6 +27,7 @@ from .auction.effects import Unsold
 from .funds import Funds
 from .job import Job
 from .log.blocker import DELAY_CAUSES, PAYMENT_CAUSES, Blocker, BlockerCause, JobPaused, JobStopped
+from .log.job_log import set_unsaved
 from .log.phases import JobPhase, Outcome
 from .purchase.checkpoints import PaidWork, ResultUnavailable, Save
 from .purchase.purchase import Purchase
@@ -37,6 +39,7 @@ from .recorder import JobRecorder
 from .request import JobResult
 from .result_release import release_result
 
+SaveFiles = Callable[[JobResult], None]
 UNVERIFIABLE_FIX = 'order it with precision="float32" or a lower learning rate'
 
 
@@ -69,6 +72,7 @@ class JobEnding:
     purchases: Purchases
     funds: Funds
     save: Save
+    save_files: SaveFiles | None = None  # Writes the result, its checkpoints and its receipt durably.
 
     @property
     def recorder(self) -> JobRecorder:
@@ -79,8 +83,11 @@ class JobEnding:
         return ReceiptLog(self.recorder, self.purchases.chain, self.purchases.records.data.store)
 
     async def release(self, contract: Contract) -> None:
-        """Try to reclaim a closed contract's rent. If this fails, a later command with the same wallet does it."""
-        if not contract.closed:
+        """Try to reclaim a closed contract's rent. If this fails, a later command with the same wallet does it.
+
+        A worker gives up its result once the account is gone, so this does nothing until the files are saved.
+        """
+        if not contract.closed or (contract.result != NO_DIGEST and self.job.log.is_unsaved):
             return
         with trio.move_on_after(CLOSING_TIMEOUT_S), suppress(TransientError):
             await self.funds.bookkeeper.release(contract)
@@ -88,6 +95,8 @@ class JobEnding:
     async def record_stage(self, work: PaidWork) -> None:
         """Store the evidence and the metrics of a contract after which another worker continues."""
         await record_payment(self.recorder, self.funds.ledger, work.contract)
+        if isinstance(order := decode_order(work.order), TrainOrder) and order.save_steps:
+            self._set_unsaved(is_unsaved=True)
         self.receipts.add(work)
         self._fill_curve(work)
 
@@ -123,16 +132,27 @@ class JobEnding:
         fix = "" if is_early_stop else fix_of(work.claim.ended)
         facts = problem_facts(Problem(shortcoming, fix)) if shortcoming else StageFacts(is_accepted=True)
         done_units = order.before + work.units
+        self._set_unsaved(is_unsaved=True)
         recorder.emit(Reached.of(stage, facts, complete=not shortcoming, outcome=outcome, done_units=done_units))
         job_result = recorder.result()
         self.job.end()
         job_result = _with_outputs(job_result, work.result, self.receipts.receipt(work), saved)
         self._keep_for_summary(work, job_result.receipt)
+        self._save_files(job_result)
         if purchase.contract.closed:
             await self.release(purchase.contract)
             if not (traits(order.kind).runs_buyers_code or (saved and saved.missing)):  # A script's files come later.
                 await self._report_received(purchase.contract)
         return await self.funds.accounted(recorder, job_result)
+
+    def _save_files(self, job_result: JobResult) -> None:
+        if self.save_files is not None:
+            self.save_files(job_result)
+        self._set_unsaved(is_unsaved=bool(job_result.saved and job_result.saved.missing))
+
+    def _set_unsaved(self, *, is_unsaved: bool) -> None:
+        self.job.log.is_unsaved = is_unsaved
+        set_unsaved(self.recorder.journal, self.job.log.number, is_unsaved=is_unsaved)
 
     async def _report_received(self, contract: Contract) -> None:
         """Tell a connected worker that it need not keep the result. Any other learns it from the chain."""
@@ -230,9 +250,10 @@ class JobEnding:
         recorder.emit(Reached.of(stage, facts, outcome=outcome, done_units=done_units))
         job_result = recorder.result()
         self.job.end()
-        return await self.funds.accounted(
-            recorder, job_result if partial_result is None else _with_outputs(job_result, *partial_result, saved)
-        )
+        if partial_result is not None:
+            job_result = _with_outputs(job_result, *partial_result, saved)
+            self._save_files(job_result)
+        return await self.funds.accounted(recorder, job_result)
 
 
 def _with_outputs(

@@ -38,7 +38,7 @@ from .draft import RunCancelled, current_draft, request_draft
 from .funds import Funds
 from .interactive import InteractiveBuying, InteractiveJob
 from .job import CannotResume, Job
-from .job_ending import JobEnding, cancel_pending
+from .job_ending import JobEnding, SaveFiles, cancel_pending
 from .job_sale import JobSeller
 from .leaving import Failover
 from .log.blocker import PAYMENT_CAUSES, JobStopped
@@ -72,6 +72,7 @@ class JobRun:
     turns: SaleTurns
     recorder: JobRecorder
     save: Save
+    save_files: SaveFiles | None = None  # see `JobEnding`
     keep_checkpoint: KeepCheckpoint | None = None  # see `PurchaseOptions`
     is_in_server: bool = False  # Whether this process stays anyway, so that it follows a cancelled job to its end.
     handed_over: trio.Event = field(default_factory=trio.Event)  # Set once the job no longer needs this process.
@@ -87,7 +88,7 @@ class JobRun:
 
     def __post_init__(self) -> None:
         self.job = Job(self.recorder)
-        self._ending = JobEnding(self.job, self.purchases, self.funds, self.save)
+        self._ending = JobEnding(self.job, self.purchases, self.funds, self.save, self.save_files)
         self.seller = JobSeller(
             self.job, self.sales.party, self.sales, self.purchases, self.funds, self.pricing, self.turns
         )

@@ -33,6 +33,7 @@ from .auction.sellers import Sellers
 from .bookkeeper import Bookkeeper
 from .decisions import Decisions
 from .funds import Funds
+from .job_ending import SaveFiles
 from .job_run import JobRun
 from .jury import JuryFinder
 from .log.job_log import JobLog
@@ -167,10 +168,14 @@ class BuyerService(Pricing):
         """Return a context with a new JobRun, which reports its events to `observe`."""
         return self.routing_events(self.new_run(save, observe))
 
-    def new_run(self, save: Save, observe: Callable[[JobUpdate], None] | None = None) -> JobRun:
+    def new_run(
+        self, save: Save, observe: Callable[[JobUpdate], None] | None = None, save_files: SaveFiles | None = None
+    ) -> JobRun:
         party = self.party
         recorder = JobRecorder(party.wire.clock, party.journal, observe or self.observe, programs=party.programs)
-        return JobRun(self.sales, self.purchases, self.funds, self, self.successors, self._turns, recorder, save)
+        return JobRun(
+            self.sales, self.purchases, self.funds, self, self.successors, self._turns, recorder, save, save_files
+        )
 
     @contextmanager
     def routing_events(self, run: JobRun) -> Iterator[JobRun]:

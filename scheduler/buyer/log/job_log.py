@@ -58,6 +58,7 @@ from .verification import failed_claims, payments
 
 RECORDS = b"job/"
 OVERDUE = b"job-overdue/"  # marks the logs that are kept beyond JOB_LOGS_MAX, since their jobs are open
+UNSAVED = b"job-unsaved/"  # see `JobLog.is_unsaved`
 BY_ID = b"job-id/"
 LAST = b"jobs"
 NUMBER_BYTES = 8
@@ -114,6 +115,7 @@ class JobLog:
     interruption: str = ""  # Why its last worker has left it, or why no other took it. A new contract clears this.
     interruption_fix: str = ""
     checkpoint_uri: str = ""  # The last downloaded result of an instalment that left work to do, in any contract.
+    is_unsaved: bool = False  # It has paid files that are neither saved nor given up, so its accounts stay.
     _named_outcome: Outcome | None = None
     _named_units: int | None = None
     _decline_codes: set[str] = field(default_factory=set)
@@ -441,6 +443,13 @@ def delete_job_log(job_log: JobLog) -> None:
     forget_stop(journal, job_log.number)
     journal.note(archive_key(job_log.number), b"")
     journal.note(_overdue_key(job_log.number), b"")
+    journal.note(_unsaved_key(job_log.number), b"")
+
+
+def set_unsaved(journal: Journal, number: int, *, is_unsaved: bool) -> None:
+    """Store `JobLog.is_unsaved`, unless the disk is full. In that case the job's end is not stored either."""
+    with suppress(LocalError):
+        journal.note(_unsaved_key(number), b"1" if is_unsaved else b"")
 
 
 def forget_events(job_log: JobLog) -> None:
@@ -502,6 +511,7 @@ def read_job_log(journal: Journal, number: int) -> JobLog | None:
             job_log.blocker = delay_blocker(job_log.delay)
         job_log.task = (journal.get(TASK_PREFIX + job_log.job) or b"").decode(errors="replace")
     job_log.stop = read_stop(journal, number)
+    job_log.is_unsaved = bool(journal.get(_unsaved_key(number))) and not job_log.is_deleted
     return job_log
 
 
@@ -554,6 +564,10 @@ def read_submissions(journal: Journal, limit: int | None = None) -> Iterator[tup
 
 def archive_key(number: int) -> bytes:
     return ARCHIVED + number.to_bytes(NUMBER_BYTES, "big")
+
+
+def _unsaved_key(number: int) -> bytes:
+    return UNSAVED + number.to_bytes(NUMBER_BYTES, "big")
 
 
 def _overdue_key(number: int) -> bytes:
