@@ -331,7 +331,7 @@ def test_fetching_a_result_needs_a_bootstrap_address(job: Command, journal: Sqli
 
 
 def test_every_view_of_an_unverified_job_says_so(job: Command, journal: SqliteJournal, tmp_path: Path) -> None:
-    paid = Reached("carried", "the claim was paid unverified: 64 of 64 units")  # as job logs have stored it
+    paid = Reached("carried", "the claim was paid unverified: 64 of 64 units", unverified=True)
     write(journal, (*STATES["running"], paid, *SETTLED[-2:]))
     (folder := tmp_path / "requester" / "results").mkdir()
     (folder / f"{NAME}.safetensors").write_bytes((2).to_bytes(8, "little") + b"{}")
