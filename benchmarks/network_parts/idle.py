@@ -6,11 +6,11 @@ its process. Half an hour is measured after the start has settled, which include
 Three such networks run side by side. Each figure is their median, and `_min` and `_max` give its range.
 This needs `unshare`, `nsenter` and `ip`, and a temporary folder on a real disk.
 
-Run nothing that takes much memory meanwhile: each change of the PC's free memory adds a registration of 13 kB per pool.
+Run nothing that takes much memory meanwhile: each change of the PC's free memory sends its records sooner.
 
-A packet trace divides the idle traffic. Heartbeats and capability records take 15 MB a day, the renewal of the juror
-registration 11, and the peer exchange with the founder 8. Pings, dial-backs, checks of the chain and the earnings
-record take 3 to 4 MB each. Most of these detect a failure, which longer intervals would reveal later.
+A packet trace divides the idle traffic. Heartbeats and capability records take 14 MB a day, the renewal of the juror
+registration 8, and the peer exchanges with the founder 9. Other reads of the chain take 4, and dial-backs and pings 2
+each. Most of these detect a failure, which longer intervals would reveal later.
 """
 
 from __future__ import annotations

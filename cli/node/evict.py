@@ -25,7 +25,7 @@ from .pause import json_option
 @profile_options("node")
 @json_option
 def evict(profile: Profile, job: str | None, results_of: str | None, as_json: bool) -> None:
-    """Remove one running or queued job from your node. JOB is its id, or a prefix of it.
+    """Remove a job, or a result that waits for its buyer, from your node. JOB is its id, or a prefix of it.
 
     The finished steps are claimed and delivered, which briefly uses the device even if the node is paused. The buyer
     learns of the eviction, and the node declines that job for a day. For a job that has ended, the node no longer
