@@ -124,6 +124,7 @@ def show_session(account: Account, work: Callable[[JobSession], Awaitable[T]], j
     async def run_with_view() -> T:
         view = JobView()
         view.progress.job = job_log.name[:ID_SHOWN]
+        view.progress.stopping = job_log.stopping
         if traits(job_log.kind).counts_seconds:
             view.progress.counts_seconds = True
             view.progress.units = unit_word(job_log.kind)

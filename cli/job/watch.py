@@ -40,6 +40,7 @@ from ..submit.options import term_options
 from ..submit.placing import WITHOUT_RESULT
 
 if TYPE_CHECKING:
+    from ...scheduler.buyer.log.job_log import JobLog
     from ...scheduler.buyer.metrics_reader import MetricsReader
     from ...scheduler.peers.service import PresenceService
     from ...scheduler.wire.wire import Wire
@@ -113,6 +114,8 @@ def watch(
         if as_json:
             print_json(progress_json(progress))
         else:
+            if has_metrics and (job_log := _own_log(job, home, name)) is not None:  # Gossip has its own time left.
+                view.progress.stopping = job_log.stopping
             for moment in progress.moments:
                 view.observe(report_of(progress, moment))
         for row in progress_rows(progress):
@@ -182,11 +185,15 @@ def _resolve(text: str, home: Path, name: str) -> JobId:
 
 def _own_outcome(job: JobId, home: Path, name: str) -> str:
     """Return the outcome of the buyer's own job, or "". The chain forgets a contract once it is settled."""
+    job_log = _own_log(job, home, name)
+    return "" if job_log is None else job_log.outcome or ""
+
+
+def _own_log(job: JobId, home: Path, name: str) -> JobLog | None:
     from ...client.requester.job_index import open_job_index
 
     with open_job_index(home, name) as job_index:
-        job_log = job_index.lookup(base58(job))
-    return "" if job_log is None else job_log.outcome or ""
+        return job_index.lookup(base58(job))
 
 
 async def follow_contract(ledger: Ledger, job: JobId) -> AsyncIterator[Contract | None]:

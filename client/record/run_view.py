@@ -20,6 +20,7 @@ from .duration import remaining_s
 from .entries import RunLink
 from .states import DELAYS, JobState
 
+KEPT = "kept by its worker until you fetch it"  # How the detail of a ready job begins.
 _NEXT_COMMANDS = {
     **dict.fromkeys((*DELAYS, JobState.WORKER_OFFLINE), QUEUE),
     JobState.RUNNING: "cyxnode job watch {job}",
@@ -112,7 +113,7 @@ def needs_report(job_log: JobLog) -> bool:
 def contract_activity(contract: Contract, kind: str) -> JobActivity | None:
     """Return a detached job's activity if its contract alone shows that it is ready or has stopped."""
     if _is_complete(contract, kind):
-        detail = "kept by its worker until you fetch it"
+        detail = KEPT
         if traits(kind).counts_seconds:
             detail += f"; {_script_end_text(contract)}"
         return JobActivity(JobState.READY, detail, progress=1.0)

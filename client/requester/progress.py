@@ -18,7 +18,7 @@ from ...scheduler.buyer.log.delays import TASK, Delay
 from ...scheduler.buyer.log.phases import stage_label
 from ...scheduler.buyer.recorder import evaluation_text
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
-from ...scheduler.contract.stage_facts import stage_detail
+from ...scheduler.contract.stage_facts import StageFacts, stage_detail
 from ...scheduler.contract.start_comparison import StartComparison
 from ...scheduler.legacy.stage_details import with_unit_name, without_prices
 from ..limits import ID_SHOWN
@@ -133,13 +133,13 @@ class JobProgress:
     job: str = "JOB"  # The id to use in suggested commands.
     display: Display = MARKET
     counts_seconds: bool = False  # A script reports no steps. Its own output shows its progress.
+    stopping: StageFacts | None = None  # Where the worker of a cancelled job stops.
     _blocker: Blocker | None = None
     _delay: Delay | None = None
     _delay_s: float = 0.0  # when that delay was reported
     _download: str = ""
     _task: str = ""  # what the worker does between two steps, in its own words
     _report: Measured | None = None
-    _last_step: int | None = None  # where the worker of a cancelled job stops
     _stage_s: float = 0.0  # when the stage began
     _report_s: float = 0.0  # when the worker last reported anything
     _step_s: float = 0.0  # when it last reported a new step
@@ -205,6 +205,8 @@ class JobProgress:
         activity = self._activity(now_s)
         if self._report is None or not self.is_working:
             return activity
+        if self._is_outdated(self._report):
+            return "the worker is stopping" if activity == WORKING else activity
         return self._step_text(self._report, "" if activity == WORKING else f"({activity})")
 
     def bar_text(self, now_s: float) -> str:
@@ -305,7 +307,7 @@ class JobProgress:
         if blocker != self._blocker or stage.delay is not None:
             self._on_blocker(stage, blocker, now_s)
         if stage.facts is not None and stage.facts.last_unit is not None:
-            self._last_step = stage.facts.last_unit
+            self.stopping = stage.facts
         if stage.name == "named":
             self.job = stage.detail[:ID_SHOWN]
             self._task = ""
@@ -347,7 +349,7 @@ class JobProgress:
         lines = []
         if previous is None or report.step != previous.step:
             self._step_s = now_s
-            if self._delay is None and (previous is None or report.share >= 1):
+            if self._delay is None and (previous is None or report.share >= 1) and not self._is_outdated(report):
                 self._line_s = self._stage_s = now_s
                 lines.append((self.label, self._step_text(report)))
         if report.validation:
@@ -364,12 +366,17 @@ class JobProgress:
         self._evaluation_s = now_s
         return [("evaluated", text)]
 
+    def _is_outdated(self, report: Measured) -> bool:
+        """Return whether the worker has named a later step in its answer to a cancellation."""
+        stopping = self.stopping
+        return stopping is not None and stopping.is_at_last_unit and report.step < (stopping.last_unit or 0)
+
     def _step_text(self, report: Measured, remark: str = "") -> str:
         total, is_exact = self._total_of(report)
         count = f"{report.step:,}/{'' if is_exact else '~'}{total:,}"
         metrics = list(report.batch.items())
         parts = [f"step {count}" if metrics else f"{count} {self.units}", metrics_text(dict(metrics[:1]))]
-        last_step = total if self._last_step is None else self._last_step
+        last_step = total if self.stopping is None or self.stopping.last_unit is None else self.stopping.last_unit
         if report.step < last_step and report.step_s:
             parts.append(f"{duration_text(self._remaining_s(report, last_step))} left")
         return "  ".join(filter(None, [*parts, remark, metrics_text(dict(metrics[1:]))]))

@@ -24,7 +24,7 @@ from ...scheduler.wire.supervision import plain_nursery
 from ...scheduler.wire.wire import Wire
 from ..record.activity import JobActivity, entry_activity
 from ..record.blockers import with_blocker
-from ..record.run_view import detached_activity, stored_contract
+from ..record.run_view import KEPT, detached_activity, stored_contract
 from ..record.states import JobState
 from .queue import ask_queue
 
@@ -68,7 +68,7 @@ async def _ask_about(wire: Wire, contract: Contract, listing: QueueList | None, 
     now_ms = wire.clock.unix_ms()
     activity = entry_activity(entry, listing.sent_at_ms, now_ms)
     if entry.ending == "stopped early":
-        return JobActivity(JobState.READY, f"it has stopped early: {activity.reason}", progress=1.0)
+        return JobActivity(JobState.READY, f"{KEPT}; it has stopped early: {activity.reason}", progress=1.0)
     if entry.state == "closed":
         if is_chain_off and entry.ending == "cancelled":  # The contract's end is all that the job still needs.
             return with_blocker(activity, chain_blocker(wire.policy))

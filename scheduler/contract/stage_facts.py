@@ -19,6 +19,7 @@ class StageFacts:
     done_units: int | None = None
     total_units: int = 0
     last_unit: int | None = None  # The unit after which the worker of a cancelled job stops.
+    is_at_last_unit: bool = False  # That worker has got there, so a report of an earlier unit is outdated.
     is_total_a_limit: bool = False  # Inference may end before its last unit.
     approvals: int = 0  # The jurors who have signed a paid claim.
     is_accepted: bool = False  # The whole result has arrived and is paid.

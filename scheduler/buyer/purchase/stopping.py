@@ -38,8 +38,10 @@ def stopping_event(answer: Stopping | None, order: ClaimedOrder, terms: Terms) -
     units = min(answer.last_units, order.units)
     last_unit = order.before + units
     unit = unit_word(order.kind, plural=False)
-    reason = f"the worker stops after its current {unit}"
+    end = f"about {unit} {last_unit:,}"  # A few more may be computed before the stop takes effect.
     if units > answer.computed_units + 1:
         price = format_cyx(earned(terms, units))
-        reason = f"the worker computes until {unit} {last_unit:,} to cover the jurors' fees, for {price} CYX in all"
-    return Reached.of(CANCELLING, StageFacts(reason=reason, last_unit=last_unit))
+        reason = f"the worker computes until {end} to cover the jurors' fees, for about {price} CYX in all"
+        return Reached.of(CANCELLING, StageFacts(reason=reason, last_unit=last_unit))
+    reason = f"the worker stops after its current {unit}" + (f", at {end}" if units else "")
+    return Reached.of(CANCELLING, StageFacts(reason=reason, last_unit=last_unit, is_at_last_unit=True))

@@ -37,7 +37,8 @@ async def cancel_after_first_steps(scene):
 async def test_a_groups_worker_stops_after_its_current_step_and_is_paid(autojump_clock, tmp_path):
     async with open_session_world("group", tmp_path) as scene:
         session, name, _ = await cancel_after_first_steps(scene)
-        assert session.job_index.find(name).stopping.reason == "the worker stops after its current step"
+        stopping = session.job_index.find(name).stopping
+        assert stopping.reason == f"the worker stops after its current step, at about step {stopping.last_unit:,}"
         result = await session.result(name)
         assert result.outcome == "cancelled" and result.verification.verdict == VERIFIED
         assert 0 < scene.paid_steps < COVERING_STEPS
@@ -62,7 +63,7 @@ async def test_a_markets_buyer_learns_at_once_what_is_still_computed(autojump_cl
     async with open_session_world("market", tmp_path) as scene:
         session, name, worker = await cancel_after_first_steps(scene)
         price = format_cyx(earned(scene.contracts[0].terms, COVERING_STEPS))
-        text = f"the worker computes until step 1,000 to cover the jurors' fees, for {price} CYX in all"
+        text = f"the worker computes until about step 1,000 to cover the jurors' fees, for about {price} CYX in all"
         await trio.sleep(5)
         summary = await session.summary(name)
         assert summary.job_state == "cancelling" and text in summary.activity.detail

@@ -5,6 +5,7 @@ import trio
 from msgspec.structs import replace
 
 from cyxnode.client.requester.client import _submit_and_wait_for_worker
+from cyxnode.client.requester.explanation import explain
 from cyxnode.executor.inprocess import simulated
 from cyxnode.protocol.contract.money import break_even_units
 from cyxnode.protocol.early_stopping import Plateau
@@ -88,7 +89,10 @@ async def test_a_detached_job_that_has_stopped_early_is_ready(autojump_clock, tm
         await until(lambda: scene.contracts[0].closed)
         await trio.sleep(30)
         session = (await scene.start_process()).session
-        assert (await session.summary(name)).job_state == "ready"
+        summary = await session.summary(name)
+        assert summary.job_state == "ready"
+        why = explain(session.job_index.find(name), 0, running=False, report=summary.activity).why
+        assert "its result is kept by its worker until you fetch it; it has stopped early: validation loss" in why
         result = await session.result(name)
         assert (result.outcome, scene.paid_steps) == ("stopped early", LAST_STEP)
 
