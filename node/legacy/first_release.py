@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
+from ...common.files import move_durably
 from ...protocol.errors import LocalError, file_errors
 from ...protocol.ports.ledger import Ledger
 from ...protocol.units import base58, format_cyx
@@ -36,7 +37,7 @@ def retire_choices(home: Path, node: bytes, warn: Callable[[str], None]) -> None
             choices = msgspec.json.decode(path.read_bytes(), type=_Choices)
         except ValueError as error:
             raise LocalError(f"{path} cannot be read: {error}", field="home", fix=fix) from None
-        path.replace(path.with_suffix(".retired"))
+        move_durably(path, path.with_suffix(".retired"))
     if choices.payout:
         warn(f"the payout address {choices.payout} no longer applies: use `wallet withdraw`, then `wallet send`")
     if choices.unbonding_at_s:

@@ -125,6 +125,8 @@ def fields_of_tables(order: dict[str, Any]) -> dict[str, Any]:
         message = f"ignored, because the network sets jurors, deadlines and sandboxes: {', '.join(unused)}"
         warnings.warn_explicit(message, UserWarning, "cyxnode", 0)
     terms = {_TOML_TERMS[name]: value for name, value in job.items() if name in _TOML_TERMS}
+    if "budget" in terms:  # In this layout, the budget covers the jurors' fees too.
+        terms["max_cost"] = terms["budget"]
     if type(terms.get("region")) in (int, float):
         terms["region"] = str(terms["region"])
     sources = {FIELD: order["model"]["graph"], "dataset_uri": order["data"]["source"]}

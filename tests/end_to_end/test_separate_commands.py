@@ -165,7 +165,7 @@ def test_a_job_is_submitted_watched_paid_and_proven(network: Network, tmp_path: 
     assert why["job_id"] == job and why["outcome"] is None, "beside a submit that owns the journal"
     assert why["waits_for"] and why["then"]
     status = json.loads(network.look("status", job, "--name", "alice").stdout)
-    for name in ("status", "receipt", "cost_micro_cyx", "weights"):
+    for name in ("outcome", "receipt", "cost_micro_cyx", "weights"):
         assert status[name] == end[name]
     assert set(end["verified_by"]) <= set(status["verified_by"])
     (row,) = [json.loads(line) for line in network.look("list", "--name", "alice").stdout.splitlines()]

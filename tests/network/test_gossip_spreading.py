@@ -81,7 +81,7 @@ async def test_all_honest_nodes_get_few_copies(autojump_clock: MockClock, honest
         assert copies_min < (frames["gossip"] + frames["duplicate"]) / len(nodes) < 3.2
 
 
-async def test_unchanged_subscriptions_are_counted_every_two_minutes(autojump_clock: MockClock) -> None:
+async def test_unchanged_subscriptions_are_counted_every_five_minutes(autojump_clock: MockClock) -> None:
     times_s = []
 
     def record(kind, sender, receiver, topic, data):
@@ -93,10 +93,10 @@ async def test_unchanged_subscriptions_are_counted_every_two_minutes(autojump_cl
         async with node.run(), peer.run(), node.subscribe(TOPIC, hearing([])):
             await node.connect(peer.addresses()[0])
             network.traffic = record
-            for _ in range(30):
+            for _ in range(70):
                 await node.publish(TOPIC, b"heartbeat")
                 await trio.sleep(10)
-            assert times_s == [0, 120, 240]
+            assert times_s == [0, 300, 600]
 
 
 @pytest.mark.slow

@@ -55,12 +55,10 @@ CASES = [
     Case("ready", is_followed=False),
     Case("unknown", is_followed=False),
     Case("completed", SETTLED, "succeeded"),
-    Case(
-        "stopped early", (*CARRIED, Reached("stopped early", "no gain"), Reached("cancelled", "no gain")), "succeeded"
-    ),
+    Case("stopped early", (*CARRIED, Reached("completed", "no gain", outcome="stopped early")), "succeeded"),
     Case("cancelled", (*CARRIED, Reached("cancelled", "the buyer cancelled")), "succeeded"),
     Case("failed", STATES["failed"], "failed"),
-    Case("failed", (*CARRIED, Reached("completed", "the loss is not finite")), "succeeded"),
+    Case("failed", (*CARRIED, Reached("completed", "the loss is not finite", outcome="failed")), "succeeded"),
     Case("unsold", STATES["unsold"], "failed"),
     Case("unsold", (*QUEUED, Reached("cancelled", "it did not start in time", outcome="unsold")), "failed"),
 ]

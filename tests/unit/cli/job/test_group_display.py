@@ -16,11 +16,9 @@ from cyxnode.client.programs import ProgramFiles
 from cyxnode.client.requester.estimate import estimate_of
 from cyxnode.client.requester.result import read_result
 from cyxnode.ledger.identity_journal import open_buyer_journal
-from cyxnode.protocol import stored
 from cyxnode.protocol.units import base58
-from cyxnode.scheduler.buyer.log.stops import undelivered_stops
+from cyxnode.scheduler.buyer.log.stops import store_stop, undelivered_stops
 from cyxnode.scheduler.buyer.quote import Quote
-from cyxnode.scheduler.contract.records import PREFIX, StoredContract
 from support.market.chronicles import JOB, STATES, write
 from support.market.group_world import WEAK_MACHINE, open_group
 from support.market.node_world import MACHINE, sample_request
@@ -96,11 +94,11 @@ def test_a_cancellation_that_reaches_nobody_is_stored_and_says_so(command, home,
 
 
 @pytest.mark.parametrize(("state", "cancelled"), [("running", True), ("running", False), ("settled", True)])
-def test_the_list_marks_an_open_job_that_release_0_7_has_cancelled(command, home, state, cancelled):
+def test_the_list_marks_an_open_job_that_is_cancelled(command, home, state, cancelled):
     join_and_buy(home, state)
-    record = StoredContract(requester=bytes(32), worker=bytes(32), until_ms=0, cancelled=cancelled)
-    with closing(open_buyer_journal(home / "requester" / "journal")) as journal:
-        journal.put(PREFIX + JOB, stored.encode(record))
+    if cancelled:
+        with closing(open_buyer_journal(home / "requester" / "journal")) as journal:
+            store_stop(journal, 1)
     is_pending = cancelled and state == "running"
     with ProgramFiles(home / "requester").joined() as program:
         program.follow(1)

@@ -12,7 +12,6 @@ from cyxnode.cli.job.text import explanation_lines
 from cyxnode.client.requester.explanation import Explanation, explain
 from cyxnode.protocol.limits.job import JOB_LOG_NOTES_MAX
 from cyxnode.scheduler.buyer.log.costs import ContractRecord
-from cyxnode.scheduler.buyer.log.phases import FINAL
 from cyxnode.scheduler.buyer.log.stops import CANCELLED
 from cyxnode.scheduler.contract.events import Reached, Troubled
 from support.market.chronicles import (
@@ -50,9 +49,9 @@ def explain_with_chain(job_log, chain: str, *, running: bool = False) -> Explana
 
 def assert_complete(one: Explanation) -> None:
     """Assert that an explanation gives a cause, and either a bounded wait or advice."""
-    texts = [one.state, one.why, one.waits_for, one.then, *one.advice, *one.notes]
+    texts = [one.why, one.waits_for, one.then, *one.advice, *one.notes]
     texts += [text for cause in one.causes for text in (cause.reason, cause.said, cause.advice)]
-    assert one.state and one.why
+    assert one.why
     assert not [text for text in texts if "unknown" in text or "None" in text or "\n" in text]
     assert bool(one.waits_for) or not one.then
     assert one.waits_for or one.advice, "nothing to wait for and nothing to do"
@@ -65,7 +64,7 @@ def assert_complete(one: Explanation) -> None:
 def test_every_state_is_explained_while_submit_is_up(state: str, now_ms: int) -> None:
     one = explain(job_log_of(STATES[state]), now_ms, running=True)
     assert_complete(one)
-    assert (one.state in {phase.value for phase in FINAL}) == (state in ENDED) == (not one.waits_for)
+    assert (one.view.state == "ended") == (state in ENDED) == (not one.waits_for)
 
 
 @pytest.mark.parametrize("chain", CHAINS)

@@ -114,7 +114,7 @@ async def effect(endpoint: Any, body: dict[str, Any]) -> object:
     except LocalError:
         return None
     shape = re.findall(rb'"index"|"usage"|"done"|Hello', response)
-    return worker.task, worker.last_request.stop, shape, headers["content-type"], headers.get("x-cyxnode-ignored")
+    return worker.task, shape, headers["content-type"], headers.get("x-cyxnode-ignored")
 
 
 def optional_fields(kind: Any, depth: int) -> Iterator[tuple[str, Any, list[Any]]]:

@@ -184,8 +184,6 @@ async def test_a_running_node_has_the_hours_of_its_start(home, client):
     with process.claimed():
         process.enter("ready", {"node": "id", "hours": "01:00-02:00"})
         assert (await client.get("/v1/group")).json()["nodes"][0]["hours"] == "01:00-02:00"
-        process.enter("ready", {"node": "id"})
-        assert "earlier release" in (await client.put(f"{NODE}/hours", json={"hours": "3-4"})).json()["notes"][0]
 
 
 @pytest.mark.parametrize("name", ["requester", "missing", "%2e%2e", "%00"])

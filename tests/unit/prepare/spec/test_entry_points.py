@@ -17,7 +17,7 @@ from cyxnode.prepare.jobs.loss import LOSSES
 from cyxnode.prepare.jobs.metrics import DATASET_METRICS, METRICS, PERPLEXITY
 from cyxnode.prepare.spec import FinetuneSpec, GraphSpec, TrainSpec
 from cyxnode.prepare.spec.aliases import TRANSLATED
-from cyxnode.prepare.spec.graph_request import graph_spec
+from cyxnode.prepare.spec.graph_request import fields_of_tables, graph_spec
 from support.harness.setting_examples import EXAMPLES, as_config, as_flags, context_of, examples
 from support.processes.commands import in_process
 
@@ -105,10 +105,10 @@ def test_flags_override_the_file_and_the_file_overrides_the_home():
     )
 
 
-def test_the_budget_of_a_first_release_order_is_its_default_cost_limit():
-    Path("order.toml").write_text('kind = "train"\n[job]\nbudget_cyx = "5"\n')
-    assert spec_of_command("submit", "train", "order.toml").max_cost == "5"
-    assert spec_of_command("submit", "train", "order.toml", *as_config({"max_cost": 3})).max_cost == "3"
+def test_the_budget_of_an_order_in_tables_is_also_its_cost_limit():
+    tables = {"kind": "train", "model": {"graph": "a.json"}, "data": {"source": "digits"}, "job": {"budget_cyx": "5"}}
+    fields = fields_of_tables(tables)
+    assert (fields["budget"], fields["max_cost"]) == ("5", "5")
 
 
 @pytest.mark.slow

@@ -192,8 +192,9 @@ async def test_embeddings_are_billed_by_input_tokens(autojump_clock: MockClock) 
         assert [len(vector) for vector in answer.vectors] == [4 * DIMENSIONS] * 3
         assert answer.vectors[0] == answer.vectors[2] != answer.vectors[1]
         assert (answer.text, answer.units, answer.outcome) == ("", 26, "end")
-        with pytest.raises(LocalError, match=r"prompts\[1\]: has 99 tokens"):
+        with pytest.raises(LocalError, match="has 99 tokens") as refusal:
             await conversation.ask(replace(texts, prompts=("a", "b" * 99)))
+        assert refusal.value.index == 1
         cut = await conversation.ask(replace(texts, prompts=("b" * 99,), cut=True))
         assert (cut.units, cut.outcome) == (EMBEDDER.context_length, "context")
         with pytest.raises(LocalError, match="another kind of model"):
