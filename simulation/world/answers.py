@@ -18,7 +18,7 @@ import trio
 from ...executor.answers.compute import AnswerCompute
 from ...executor.inprocess.simulated import SimulatedCompute
 from ...protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated, max_billable_tokens
-from ...protocol.limits.compute import PREDICT_MAX
+from ...protocol.limits.compute import CONTEXT_MAX, PREDICT_MAX
 from ...protocol.limits.shared import MICRO
 from ...protocol.limits.trade import PREFILL_SPEEDUP, REFERENCE_MFLOP_PER_S
 from ...protocol.messages.presence import ModelOffer
@@ -28,6 +28,7 @@ from ...protocol.units import Buffer
 from ...scheduler.buyer.request import JobRequest, OrderSize
 
 NAME = "simulated"
+ENGINE = "simulated/1"
 MODEL = sha256(NAME.encode()).digest()
 TOKENS_PER_S = 20
 PIECE_TOKENS = 16  # Tokens generated per step of virtual time.
@@ -42,7 +43,7 @@ def prompt_request(rng: Random) -> JobRequest:
         prompts=tuple(rng.randbytes(PROMPT_TOKENS // 2).hex() for _ in range(PROMPTS)), num_predict=ANSWER_TOKENS_MAX
     )
     work_mflop = PROMPTS * ANSWER_TOKENS_MAX * REFERENCE_MFLOP_PER_S // TOKENS_PER_S
-    order = AnswerOrder(model=MODEL, task=task, secret=rng.randbytes(32))
+    order = AnswerOrder(model=MODEL, task=task, engine=ENGINE, secret=rng.randbytes(32))
     return JobRequest(
         order, OrderSize(work_mflop=work_mflop, state_bytes=4 * task.num_predict, memory_mb=1), model=NAME
     )
@@ -105,10 +106,11 @@ class SimulatedModel:
             model=MODEL,
             backend=MODEL,
             quantisation="float32",
-            context_length=2 * PREDICT_MAX,
+            context_length=CONTEXT_MAX,
             price=1_000 * self.rate_micro_per_s // TOKENS_PER_S,
             tokens_per_s_micro=TOKENS_PER_S * MICRO,
             warm=True,
+            engine=ENGINE,
         )
         return (offer,)
 
