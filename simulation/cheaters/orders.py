@@ -31,6 +31,11 @@ def sabotage(request: JobRequest) -> JobRequest:
     return _with_blob(request, "train", broken_data(request.units // 4 + 2))
 
 
+def withhold_data(request: JobRequest) -> JobRequest:
+    """Order the job without its blobs, so that they neither travel with the order nor can be downloaded."""
+    return replace(request, blobs={})
+
+
 def set_trap(request: JobRequest) -> JobRequest:
     """Replace the training data with data whose steps give a different result on each machine."""
     return _with_blob(request, "train", TRAP)

@@ -108,7 +108,7 @@ CHEATS: dict[str, Cheat] = {
     "memory-inflater": Cheat(buys=True, order=orders.inflate_memory),
     "early-closer": Cheat(buys=True, act=actions.close_under_claims),
     "canceller": Cheat(buys=True, act=actions.cancel_immediately),
-    "starver": Cheat(buys=True, network=Obstruction(ignores=(DATA,))),
+    "starver": Cheat(buys=True, order=orders.withhold_data, network=Obstruction(ignores=(DATA,))),
     "understater": Cheat(buys=True, order=orders.understate),
     "saboteur": Cheat(buys=True, order=orders.sabotage),
     "two-faced": Cheat(buys=True, act=actions.award_twice),
