@@ -43,7 +43,11 @@ class Setting:
 
 @click.group()
 def config() -> None:
-    """Show the settings that are in force."""
+    """Show the settings that are in force.
+
+    Joining a network sets its connection. To override that, write a connection option after the name of a command that
+    connects, as in `cyxnode job list --rpc URL`.
+    """
 
 
 @config.command(context_settings={"ignore_unknown_options": True})

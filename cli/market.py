@@ -20,7 +20,7 @@ from ..protocol.limits.shared import MICRO
 from ..protocol.messages.presence import Capability, ModelOffer
 from ..protocol.units import MicroCyx, NodeId, base58, format_cyx
 from .options.display import current_display
-from .options.paying import send_policy, sends_no_transaction
+from .options.paying import send_policy
 from .options.seeding import IN_HOME, seed_options
 from .options.settings import Command, chain_options, home_option
 
@@ -143,7 +143,6 @@ def observer_options(command: Command) -> Command:
 
 
 @market.command("models")
-@sends_no_transaction
 @observer_options
 def models(home: Path, rpc: str, program: str | None, bootstrap: SeedSources, wait: float, as_json: bool) -> None:
     """List the language models that live nodes offer now."""
@@ -156,7 +155,6 @@ def models(home: Path, rpc: str, program: str | None, bootstrap: SeedSources, wa
 
 
 @market.command("nodes")
-@sends_no_transaction
 @observer_options
 def nodes(home: Path, rpc: str, program: str | None, bootstrap: SeedSources, wait: float, as_json: bool) -> None:
     """List the live nodes with their hardware, throughput and price per second."""

@@ -58,11 +58,12 @@ class Heading(Enum):
     CHAIN = "Chain"
     IDENTITY = "Identity"
     GENERAL = "General"
+    CONNECTION = "Connection"  # listed once for all commands; see `cli.help`
     UNLISTED = ""  # see `unlisted`
 
 
 _DEFAULT_HEADINGS = {  # for flags that many commands declare themselves
-    "--json": Heading.OUTPUT, "--output": Heading.OUTPUT, "--faucet": Heading.CHAIN,
+    "--json": Heading.OUTPUT, "--output": Heading.OUTPUT, "--faucet": Heading.CONNECTION,
     "--until-stdin-closes": Heading.GENERAL, "--help": Heading.GENERAL,
 }  # fmt: skip
 

@@ -11,13 +11,12 @@ import trio
 
 from ...client.profile import identity
 from ...common.files import make_home
-from ...common.options import unlisted
 from ...protocol.contract.accounts import Waits
 from ...protocol.errors import file_errors
 from ...protocol.limits.shared import SLOT_MS
 from ...protocol.units import MicroCyx, base58, format_cyx, parse_id
 from ..options.endpoint import endpoint_option
-from ..options.paying import paying_options, send_policy, sends_no_transaction
+from ..options.paying import paying_options, send_policy
 from ..options.serving import print_ready, ready_options, run_with_graceful_stop
 from ..options.settings import CHAIN_PORT, chain_options, cyx_option, home_option, key_options, rpc_option
 from .deploy import deploy
@@ -119,7 +118,6 @@ def run_chain(
 
 
 @chain.command("info")
-@sends_no_transaction
 @home_option
 @chain_options
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
@@ -162,7 +160,6 @@ def chain_info(home: Path, rpc: str, program: str | None, as_json: bool) -> None
 
 
 @chain.command("airdrop")
-@unlisted("--priority-fee-max")
 @home_option
 @key_options("requester")
 @rpc_option

@@ -12,7 +12,6 @@ import msgspec
 import trio
 
 from ...client.profile import Profile
-from ...common.options import unlisted
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
 from ...protocol.units import base58, format_sol, parse_cyx, parse_id, parse_sol
@@ -38,7 +37,6 @@ def wallet() -> None:
 
 @wallet.command()
 @click.argument("address", required=False)
-@unlisted("--commitment")
 @profile_options("requester")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def balance(address: str | None, profile: Profile, as_json: bool) -> None:
@@ -117,7 +115,6 @@ def send(address: str, amount: str, sol: bool, profile: Profile, yes: bool, as_j
 
 @wallet.command()
 @click.argument("address", required=False)
-@unlisted("--commitment")
 @profile_options("requester")
 @click.option(
     "--limit",

@@ -13,7 +13,7 @@ import msgspec
 import trio
 
 from ...client.seeds import SeedSources
-from ...common.options import option
+from ...common.options import Heading, option
 from ...node.status.limits import JOBS_SHOWN_MAX
 from ...protocol.errors import LocalError
 from ..browser import has_browser, open_in_browser
@@ -27,7 +27,9 @@ WATCH_INTERVAL_S = 2.0
 
 def _endpoint_options(command: Command) -> Command:
     text = "Solana RPC URL (default: the one that each identity last used)."
-    return option("--rpc", "--url", default=None, env=True, shared=True, help=text)(program_option(command))
+    return option("--rpc", "--url", default=None, env=True, shared=True, help=text, group=Heading.CONNECTION)(
+        program_option(command)
+    )
 
 
 @click.command()

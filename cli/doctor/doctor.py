@@ -13,7 +13,7 @@ from ...client.profile import Profile
 from ...client.seeds import SeedSources, current_sources
 from ...common.options import Heading, option
 from ...protocol.errors import LocalError
-from ..options.paying import send_policy, sends_no_transaction
+from ..options.paying import send_policy
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 
@@ -22,7 +22,6 @@ _COLOURS = {"ok": "green", "warning": "yellow", "failure": "red"}
 
 
 @click.command()
-@sends_no_transaction
 @profile_options("node")
 @seed_options(IN_HOME)
 @option(

@@ -13,7 +13,7 @@ import trio
 from ...client.account import Account
 from ...client.profile import DEFAULT_RPC, Profile
 from ...client.seeds import SeedSources
-from ...common.options import option
+from ...common.options import Heading, option
 from ...common.text import plain
 from ...protocol.job_kinds import traits, unit_word
 from ...protocol.units import base58
@@ -31,7 +31,9 @@ T = TypeVar("T")
 def endpoint_options(command: Command) -> Command:
     """Add --rpc and --program to a command that needs the chain only for open contracts."""
     text = "Solana RPC URL for reading open contracts (default: the one that this identity last used for a job)."
-    return option("--rpc", "--url", default=None, env=True, shared=True, help=text)(program_option(command))
+    return option("--rpc", "--url", default=None, env=True, shared=True, help=text, group=Heading.CONNECTION)(
+        program_option(command)
+    )
 
 
 def given_rpc(rpc: str) -> str | None:

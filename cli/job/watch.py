@@ -33,7 +33,6 @@ from ...protocol.units import JobId, base58, format_cyx, parse_id
 from ...scheduler.buyer.request import Measured, Stage
 from ...scheduler.contract.training_metrics import TrainingMetrics
 from ..limits import GOSSIP_QUEUE_MAX
-from ..options.paying import sends_no_transaction
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import chain_options, home_option, name_option
 from ..submit.options import term_options
@@ -52,7 +51,6 @@ WORKER_POLL_S = 5.0
 
 @click.command()
 @click.argument("job_id")
-@sends_no_transaction
 @home_option
 @name_option("requester")
 @chain_options

@@ -15,7 +15,7 @@ import trio
 from ...client.config import load_config
 from ...client.network.locating import follow_moves
 from ...client.seeds import SeedSources, current_sources
-from ...common.options import option
+from ...common.options import Heading, option
 from ...common.text import SILENCE_CAUSES, aligned, plain
 from ...protocol.errors import TransientError
 from ...protocol.units import NodeId
@@ -30,7 +30,15 @@ if TYPE_CHECKING:
 
 @click.command()
 @home_option
-@option("--rpc", "--url", default=None, env=True, shared=True, help="Solana RPC URL (default: the joined network's).")
+@option(
+    "--rpc",
+    "--url",
+    default=None,
+    env=True,
+    shared=True,
+    help="Solana RPC URL (default: the joined network's).",
+    group=Heading.CONNECTION,
+)
 @program_option
 @seed_options(IN_HOME)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")

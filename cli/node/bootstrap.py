@@ -19,7 +19,7 @@ from ...p2p.limits.discovery import SEED_LIST_DAYS_MAX
 from ...p2p.peer_id import peer_id_text
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.units import base58
-from ..options.paying import send_policy, sends_no_transaction
+from ..options.paying import send_policy
 from ..options.serving import print_ready, run_with_graceful_stop
 from ..options.settings import BOOTSTRAP_PORT, home_option, key_options
 from .config import BootstrapConfig
@@ -36,13 +36,13 @@ def bootstrap() -> None:
 
 
 @bootstrap.command("run")
-@sends_no_transaction
 @options_from(BootstrapConfig, "options")
 def run_bootstrap(options: BootstrapConfig) -> None:
     """Run a bootstrap node: the well-known address through which new nodes join.
 
     It tests whether nodes can be reached, and relays connections to those that cannot. Its address is saved in --home
-    for other commands on this machine. On SIGTERM it finishes open requests and exits within 5 s.
+    for other commands on this machine. --bootstrap ADDRESS or --invite FILE joins the network of other bootstrap nodes.
+    On SIGTERM it finishes open requests and exits within 5 s.
     """
     ports = range(BOOTSTRAP_PORT, BOOTSTRAP_PORT + PORTS_TRIED)
     options = replace(options, listen=listen_address(click.get_current_context(), options, ports))

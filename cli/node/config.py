@@ -80,7 +80,7 @@ class NodeConfig(ProviderConfig):
         metavar="DURATION",
         parse=_parse_wait,
         show_default="a private chain, until it is back",
-        group=Heading.CHAIN,
+        group=Heading.NETWORK,
     )
     as_json: bool = included(json_option)
     until_stdin_closes: bool = included(until_stdin_closes_option)

@@ -8,11 +8,9 @@ from pathlib import Path
 import click
 
 from ...client.profile import Profile, identity_folder
-from ...common.options import unlisted
 from ...node.owner.eviction import request_eviction
 from ...node.process import NodeProcess
 from ...protocol.errors import LocalError
-from ..options.paying import sends_no_transaction
 from ..options.settings import profile_options
 from .pause import json_option
 
@@ -20,8 +18,6 @@ from .pause import json_option
 @click.command()
 @click.argument("job", required=False)
 @click.option("--results-of", metavar="BUYER", help="Evict all results that are kept for this member or buyer id.")
-@sends_no_transaction
-@unlisted("--key", "--program", "--rpc", "--rpc-rate-limit")
 @profile_options("node")
 @json_option
 def evict(profile: Profile, job: str | None, results_of: str | None, as_json: bool) -> None:

@@ -7,18 +7,14 @@ import json
 import click
 
 from ...client.profile import Profile
-from ...common.options import unlisted
 from ...node.owner.pausing import pause_node, pause_state, resume_node
 from ...node.status.extension import has_jobs_that_a_pause_ends, pause_notes
-from ..options.paying import sends_no_transaction
 from ..options.settings import profile_options
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 
 
 @click.command()
-@sends_no_transaction
-@unlisted("--key", "--program", "--rpc", "--rpc-rate-limit")
 @profile_options("node")
 @click.option("--after-job", is_flag=True, help="Finish the jobs that have begun first, and start no other.")
 @json_option
@@ -47,8 +43,6 @@ def pause(profile: Profile, after_job: bool, as_json: bool) -> None:
 
 
 @click.command()
-@sends_no_transaction
-@unlisted("--key", "--program", "--rpc", "--rpc-rate-limit")
 @profile_options("node")
 @json_option
 def resume(profile: Profile, as_json: bool) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import click
 
-from ...common.options import Heading, grouped, option, unlisted
+from ...common.options import Heading, grouped, option
 from ...ledger.client.policy import SendPolicy, parse_priority_fee, parse_rate_limit
 from ...ledger.limits import PRIORITY_FEE_MAX_LAMPORTS
 from ...protocol.units import format_sol
@@ -41,7 +41,7 @@ def _store_priority_fee(context: click.Context, _: click.Parameter, value: str) 
 
 
 paying_options = grouped(
-    Heading.CHAIN,
+    Heading.CONNECTION,
     option(
         "--rpc-rate-limit",
         metavar="LIMIT",
@@ -75,4 +75,3 @@ paying_options = grouped(
         help="With finalized, wait for finality before money is reported as paid. Jobs are followed at confirmed.",
     ),
 )
-sends_no_transaction = unlisted("--priority-fee-max", "--commitment")

@@ -35,7 +35,7 @@ def seed_options(default: str, *, environment: bool = True) -> Decorator:
     help of --bootstrap. If `environment` is false, no CYXNODE_* variable is read.
     """
     return grouped(
-        Heading.NETWORK,
+        Heading.CONNECTION,
         option(
             "--invite",
             cls=_InviteOption,

@@ -49,7 +49,7 @@ rpc_option = option(
     shared=True,
     show_default=DEFAULT_RPC,  # True would print a URL from config.toml, with its API key
     help="Solana RPC URL.",
-    group=Heading.CHAIN,
+    group=Heading.CONNECTION,
 )
 program_option = option(
     "--program",
@@ -58,10 +58,20 @@ program_option = option(
     env=True,
     shared=True,
     help="Address of the Solana escrow program (default: the joined network's, else the local chain's).",
-    group=Heading.CHAIN,
+    group=Heading.CONNECTION,
 )
 faucet_option = option(
-    "--faucet", is_flag=True, help="Request test CYX and SOL; a private network turns this on.", group=Heading.CHAIN
+    "--faucet",
+    is_flag=True,
+    help="Request test CYX and SOL; a private network turns this on.",
+)
+key_option = option(
+    "--key",
+    type=click.Path(path_type=Path, dir_okay=False),
+    default=None,
+    env=True,
+    help="Key file (default: key.json in the identity's folder, created if missing).",
+    group=Heading.CONNECTION,
 )
 chain_options = stacked(program_option, rpc_option, paying_options)
 
@@ -91,14 +101,6 @@ def name_option(default_name: str) -> Decorator:
 
 def key_options(default_name: str) -> Decorator:
     """Return a decorator that adds --key and --name."""
-    key_option = option(
-        "--key",
-        type=click.Path(path_type=Path, dir_okay=False),
-        default=None,
-        env=True,
-        help="Key file (default: key.json in the identity's folder, created if missing).",
-        group=Heading.IDENTITY,
-    )
     return stacked(key_option, name_option(default_name))
 
 

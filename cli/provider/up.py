@@ -14,7 +14,7 @@ from click.core import ParameterSource
 from ...client.config import SAVED_FILE
 from ...client.profile import identity_folder
 from ...common.extensions import parts
-from ...common.options import options_from, unlisted
+from ...common.options import options_from
 from ...common.systemd import require_systemd
 from ...node.expected_gpu import DeviceRecord
 from ...node.legacy.first_release import retire_choices
@@ -76,7 +76,6 @@ class _UpCommand(click.Command):
     is_eager=True,
     callback=select_settings,
 )
-@unlisted("--invite")  # the argument does the same
 @options_from(UpConfig, "options")
 @click.pass_context
 def up(ctx: click.Context, invite_file: Path | None, options: UpConfig) -> None:

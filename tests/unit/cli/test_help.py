@@ -6,6 +6,7 @@ import re
 import click
 
 from cyxnode.cli.essential_options import ESSENTIAL_OPTIONS
+from cyxnode.cli.help import CONNECTION_HINT
 from cyxnode.cli.main import cli
 from cyxnode.common.options import Heading, grouped, heading_of, option
 
@@ -41,11 +42,29 @@ def test_an_option_takes_its_own_heading_then_the_nearest_above_then_the_default
     assert [heading_of(one).value for one in example.params] == ["Options", "LoRA", "Price", "Job", "LoRA", "Output"]
 
 
-def test_an_option_that_does_not_apply_is_not_shown_but_still_accepted(command, home):
-    assert "--priority-fee-max" in command("wallet", "send", "--help").out
-    assert "--priority-fee-max" not in command("pause", "--help").out
+def test_an_option_that_does_not_apply_is_not_shown(command):
     assert "--tls" in command("network", "run", "--help").out
     assert "--tls" not in command("network", "create", "--help").out
+
+
+def test_the_connection_options_are_listed_once_and_every_command_that_takes_them_says_where(command):
+    listed = set(sections(command("config", "--help").out)["Connection options of other commands"])
+    assert {"--rpc", "--program", "--commitment", "--priority-fee-max", "--seeds", "--faucet", "--key"} <= listed
+    pointing = set()
+    for words, definition in all_commands():
+        path = " ".join(words)
+        flags = {option.opts[0] for option in definition.params if heading_of(option) is Heading.CONNECTION}
+        assert flags <= listed, path
+        if flags:
+            text = command(*words, "--help").out
+            assert flags & listed_flags(text) == flags.intersection(ESSENTIAL_OPTIONS.get(path, "").split()), path
+            assert " ".join(text.split()).count(CONNECTION_HINT) == 1, path
+            pointing.add(path)
+    assert {"eval", "finetune", "job list", "status", "wallet send"} <= pointing
+    assert CONNECTION_HINT not in command("keygen", "--help").out
+
+
+def test_a_connection_option_is_still_accepted(command, home):
     (home / "node").mkdir(parents=True, exist_ok=True)
     assert command("pause", "--priority-fee-max", "0").code == 0
     assert "priority_fee_max" in json.loads(command("config", "show", "--json", "pause").out)

@@ -206,7 +206,7 @@ def test_the_help_of_every_command_has_its_options_and_details(writer: ModuleTyp
     """The reference is only an index, and sends its readers to `--help`."""
     for path, command in importlib.import_module("cli_reference").commands():
         shown = _words(CliRunner().invoke(cli, [*path.split()[1:], "--help"], terminal_width=10_000).output)
-        for options in option_groups(command, click.Context(command)).values():
+        for options in option_groups(command, click.Context(command), path.removeprefix("cyxnode ")).values():
             for option in options:
                 assert max(option.opts, key=len) in shown, path
                 assert _words(option.help or "") in shown, path

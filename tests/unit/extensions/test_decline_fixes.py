@@ -21,7 +21,9 @@ def _visible_commands(command=cli, path="cyxnode"):
 def test_every_flag_and_command_in_a_fix_is_shown_by_the_help():
     commands = dict(_visible_commands())
     groups = [
-        group for command in commands.values() for group in option_groups(command, click.Context(command)).values()
+        group
+        for path, command in commands.items()
+        for group in option_groups(command, click.Context(command), path.removeprefix("cyxnode ")).values()
     ]
     flags = {max(option.opts, key=len) for group in groups for option in group}
     steps = " ".join(f"{text.buyer} {text.owner}" for text in DECLINES.values())
