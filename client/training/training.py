@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -18,6 +18,7 @@ from ...prepare.jobs.job import Job, PreparedJob, prepare
 from ...prepare.jobs.recipe import flag
 from ...prepare.request import training_request
 from ...protocol.errors import LocalError
+from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.terms import JobTerms, terms_of
 from ..record.describing import prepared_settings
 from ..requester.client import Client
@@ -46,11 +47,14 @@ class Training:
         adapter: str = "",
         *,
         quiet: bool = False,
+        advise: Callable[[NoNodeFits], LocalError] | None = None,
     ) -> None:
         """Build the request, or raise LocalError if no node would accept it. `adapter` is an encoded `AdapterPlan`."""
         if terms.rounds and not terms.nodes:
             raise LocalError("has no effect without nodes", field="rounds", fix="give nodes too, or leave it out")
         self.prepared = prepared
+        self.advise = advise
+        """Adds the settings that would fit to the refusal of a job that fits no node."""
         self.request = replace(training_request(prepared, terms, quiet=quiet), adapter=adapter)
         self.team = Team(prepared, terms) if terms.nodes else None
 
