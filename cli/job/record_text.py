@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 from ...client.record.reader import with_dead_step_rule
+from ...client.record.scores import scores_of
 from ...client.record.store import RunRecord
 from ...client.record.views import NOT_RECORDED
 from ...common.text import plain
@@ -22,6 +23,7 @@ def record_lines(record: RunRecord | None, job: str) -> list[str]:
     sources = settings.data | ({"script": settings.script} if settings.script else {})
     for name, source in sources.items():
         lines.append(f"{name:13} {source.path or 'as captured'} ({source.hash or 'no hash'})")
+    lines += [f"{'' if index else 'scores':13} {score}" for index, score in enumerate(scores_of(record))]
     lines.append(f"curves        cyxnode job metrics {job}")
     for index, (name, value) in enumerate(with_dead_step_rule(settings.spec, record).items()):
         lines.append(f"{'' if index else 'settings':13} {name} = {_value_text(value)}")

@@ -22,11 +22,19 @@ from ...prepare.finetuning.adapter_files import (
     DOCUMENTS_KEY,
     SOURCE_KEY,
     TOKENIZER_CONFIG,
+    TRAINED_KEY,
     read_source,
     tokenizer_folder,
     write_files,
 )
-from ...prepare.finetuning.settings import LIMITATIONS_FILE, QUANTIZATION_FILE, QUANTIZATION_KEY, TEMPLATE_KEY
+from ...prepare.finetuning.settings import (
+    LIMITATIONS_FILE,
+    ORIGIN_FILE,
+    QUANTIZATION_FILE,
+    QUANTIZATION_KEY,
+    TEMPLATE_KEY,
+    TRAINED_FILE,
+)
 from ...prepare.finetuning.text_aliases import with_aliases
 from ...prepare.readers.prompting import PROMPTING_FILE
 from ...protocol.errors import LocalError
@@ -72,9 +80,10 @@ def plan_of_job(job_log: JobLog, identity: Path) -> str:
     config = dict(plan.config)
     folder = Path(os.path.abspath(plan.folder))
     old_home = Path(plan.home) if plan.home else None
-    if (source := config.get(SOURCE_KEY)) and (tokenizer := tokenizer_folder(home, Path(source).name)).is_dir():
-        config[SOURCE_KEY] = str(tokenizer)
-        old_home = old_home or Path(source).parent.parent
+    for key in SOURCE_KEY, TRAINED_KEY:
+        if (source := config.get(key)) and (stored := tokenizer_folder(home, Path(source).name)).is_dir():
+            config[key] = str(stored)
+            old_home = old_home or Path(source).parent.parent
     if not plan.folder:
         return AdapterPlan(config).encode()
     old_home = old_home or former_home(folder, identity, _is_adapter_folder)
@@ -159,7 +168,7 @@ def _restore_missing_files(config: dict[str, Any], folder: Path) -> None:
 def write_adapter_config(config: dict[str, Any], folder: Path) -> None:
     """Write all files of an adapter except for its weights. Files that differ are renamed. Raises OSError."""
     files = config_files(config)
-    for name in {QUANTIZATION_FILE, PROMPTING_FILE, LIMITATIONS_FILE} - files.keys():
+    for name in {QUANTIZATION_FILE, PROMPTING_FILE, LIMITATIONS_FILE, TRAINED_FILE, ORIGIN_FILE} - files.keys():
         keep_previous(folder / name)  # It would describe an earlier adapter.
     for name, content in files.items():
         deliver(folder / name, content)
@@ -174,6 +183,8 @@ def config_files(config: dict[str, Any], *, needs_tokenizer: bool = True) -> dic
         if needs_tokenizer and not files:
             text = f"the adapter has no tokenizer, because {source} was deleted: copy the one that the job began with"
             warnings.warn_explicit(text, UserWarning, "cyxnode", 0)
+    if trained := peft_config.pop(TRAINED_KEY, None):
+        files |= read_source(Path(trained))
     if TEMPLATE_KEY in peft_config:
         files[TEMPLATE] = peft_config.pop(TEMPLATE_KEY).encode()
     documents = dict(peft_config.pop(DOCUMENTS_KEY, {}))

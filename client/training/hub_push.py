@@ -15,7 +15,7 @@ import msgspec
 
 from ...common.files import default_home, read_or_map
 from ...prepare.finetuning.adapter_files import GENERATION_CONFIG, TOKENIZER_CONFIG, adapter_files
-from ...prepare.finetuning.settings import CONFIG, LIMITATIONS_FILE, WEIGHTS
+from ...prepare.finetuning.settings import CONFIG, LIMITATIONS_FILE, ORIGIN_FILE, TRAINED_FILE, WEIGHTS
 from ...prepare.hub_account import hub_api
 from ...prepare.readers.prompting import PROMPTING_FILE
 from ...protocol.errors import LocalError
@@ -25,6 +25,7 @@ from ..requester.locations import RESULTS_FOLDER
 
 _RECEIPT_SUFFIX = ".receipt.json"
 _BASE_KEY = "base_model_name_or_path"
+_PRIVATE_FILES = (LIMITATIONS_FILE, TRAINED_FILE, ORIGIN_FILE)  # They quote errors, or identify prompts and runs.
 _ADAPTER_FIX = "give the folder that `cyxnode finetune` wrote"
 
 
@@ -96,7 +97,7 @@ def _without_private_details(files: Mapping[str, bytes], base: str | None) -> di
 
     The chat template keeps the arguments that all conversations shared, because the adapter needs them in its prompt.
     """
-    uploads = {name: content for name, content in files.items() if name != LIMITATIONS_FILE}  # It quotes errors.
+    uploads = {name: content for name, content in files.items() if name not in _PRIVATE_FILES}
     for name in files.keys() & {CONFIG, TOKENIZER_CONFIG, GENERATION_CONFIG, PROMPTING_FILE}:
         original = _document(files, name)
         document = {key: value for key, value in original.items() if not key.endswith(("_path", "_file", "_dir"))}

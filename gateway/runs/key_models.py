@@ -24,6 +24,7 @@ from .adapters import PREFIX, adapter_file_ids, find_adapter, model_name, unpack
 from .stored import KeyRuns, StoredRun
 from .verdicts import view_of
 
+START_SUFFIX = ":start"  # after a run's name, the adapter that the run has continued
 JOB_FETCH_WAIT_S = 30.0  # how long a request waits for the adapter of a detached job; the download then goes on
 NO_JOB_CACHED_S = 5.0  # less than a job that is being submitted needs to deliver an adapter
 

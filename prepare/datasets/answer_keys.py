@@ -45,8 +45,26 @@ class AnswerKeys:
 
     def packed(self) -> bytes:
         """Return all keys in the form that `TrainedPrompts` searches."""
-        keys = np.unique(self.keys(stock_exchanges(self))).astype(">u8")
-        return keys.view(np.uint8).reshape(-1, 8)[:, -KEY_BYTES:].tobytes()
+        return _packed(self.keys(stock_exchanges(self)))
+
+    def are_among(self, packed: bytes) -> Flags:
+        """Return for each answer whether packed keys have it, by the rule of `TrainedPrompts.has`."""
+        keys = _unpacked(packed)
+        return np.isin(self.answers["prompt"], keys) | np.isin(self.answers["exchange"], keys)
+
+
+def merged_keys(first: bytes, second: bytes) -> bytes:
+    """Return the union of two sets of packed keys."""
+    return _packed(np.concatenate([_unpacked(first), _unpacked(second)]))
+
+
+def _packed(keys: Numbers) -> bytes:
+    return np.unique(keys).astype(">u8").view(np.uint8).reshape(-1, 8)[:, -KEY_BYTES:].tobytes()
+
+
+def _unpacked(packed: bytes) -> Numbers:
+    rows = np.frombuffer(packed, np.uint8).reshape(-1, KEY_BYTES)
+    return np.pad(rows, ((0, 0), (8 - KEY_BYTES, 0))).view(">u8").ravel().astype(np.int64)
 
 
 def stock_exchanges(*parts: AnswerKeys) -> Numbers:

@@ -50,7 +50,7 @@ class TrainedPrompts:
     keys: bytes | None = None  # sorted, with KEY_BYTES each
     data_hash: str = ""
     holds_out_tenth: bool = False  # whether `hold_out` chose the validation set, by its default share
-    continues_adapter: bool = False
+    has_unknown_start: bool = False  # whether it continues an adapter whose prompts are not among the keys
 
     def has(self, case: EvalCase) -> bool:
         """Return whether the keys have a case's prompt, or its answer to the same last message."""

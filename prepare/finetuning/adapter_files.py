@@ -14,15 +14,16 @@ from pathlib import Path
 from ...common.files import default_home, make_home, write_atomically
 from ...protocol.errors import LocalError
 from ..readers.prompting import PROMPTING_FILE
-from .settings import CONFIG, LIMITATIONS_FILE, QUANTIZATION_FILE, TEMPLATE, WEIGHTS
+from .settings import CONFIG, LIMITATIONS_FILE, ORIGIN_FILE, QUANTIZATION_FILE, TEMPLATE, TRAINED_FILE, WEIGHTS
 
 GENERATION_CONFIG = "generation_config.json"
 TOKENIZER_CONFIG = "tokenizer_config.json"
 VOCABULARY_FILE = re.compile(r"tokenizer\.json|tekken\.json|vocab\.(json|txt)|\w[\w.-]*\.(model|tiktoken|spm)")
 
-# These extra keys of an adapter's configuration hold the contents of JSON files by name, and a folder to copy from.
+# These extra keys of an adapter's configuration hold the contents of JSON files by name, and folders to copy from.
 DOCUMENTS_KEY = "adapter_documents"
 SOURCE_KEY = "adapter_source"
+TRAINED_KEY = "adapter_trained_prompts"
 
 _STORE = "tokenizers"
 _NAMED_TEMPLATES = "additional_chat_templates"
@@ -30,6 +31,7 @@ _NAMED_TEMPLATE_FILE = re.compile(rf"{_NAMED_TEMPLATES}/\w[\w.-]*\.jinja")
 _FIXED_NAMES = frozenset([
     CONFIG, WEIGHTS, TEMPLATE, QUANTIZATION_FILE, PROMPTING_FILE, GENERATION_CONFIG, TOKENIZER_CONFIG,
     LIMITATIONS_FILE, "special_tokens_map.json", "added_tokens.json", "merges.txt", "bpe.codes", "emoji.json",
+    TRAINED_FILE, ORIGIN_FILE,
 ])  # fmt: skip
 
 

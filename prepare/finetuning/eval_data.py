@@ -57,7 +57,7 @@ class CasePool:
 
     def _unseen(self, trained: TrainedPrompts, notes: list[str]) -> list[EvalCase]:
         if trained.keys is not None:
-            if trained.continues_adapter:
+            if trained.has_unknown_start:
                 notes.append("the prompts were not compared with the data of the adapter that this run started from")
             return [case for case in self.cases if not trained.has(case)]
         if self.is_validation or self.data_hash != trained.data_hash:

@@ -3,6 +3,8 @@
 Records that share an answer, such as the turns of one chat, form a group that stays on one side. A group's size is
 limited, since thousands of chats may open with the same greeting. An answer that is then still on both sides loses its
 labels in the validation set.
+
+A run that continues an adapter also treats as trained on whatever that adapter has learnt, which is `learnt` here.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from ...executor.data.columns import check_validation_fraction
+from ...protocol.errors import LocalError
 from ..datasets.answer_keys import (
     NOT_TRAINED,
     AnswerKeys,
@@ -65,13 +68,13 @@ class PromptIndex:
             self.validation_sample.add(case)
 
 
-def hold_out(examples: TokenExamples, index: PromptIndex, fraction: float | None) -> Split:
+def hold_out(examples: TokenExamples, index: PromptIndex, fraction: float | None, learnt: bytes) -> Split:
     """Split off the source's own validation set, or else `fraction` of its prompts, or by default a tenth."""
     if examples.held_out:
         train, validation = examples.split(examples.held_out / examples.rows)
         assert validation is not None
         return _with_cases(_without_shared(train, validation), index.validation_sample)
-    return _with_cases(_split_prompts(examples, fraction), index.sample)
+    return _with_cases(_split_prompts(examples, fraction, learnt), index.sample)
 
 
 def keep_apart(
@@ -81,12 +84,27 @@ def keep_apart(
     return _with_cases(_without_shared(examples.split(0)[0], validation), validation_index.sample)
 
 
-def split_fraction(examples: TokenExamples, fraction: float) -> Split:
+def split_fraction(examples: TokenExamples, fraction: float, learnt: bytes = b"") -> Split:
     """Split as the source does or at random, unless that puts an answer on both sides. `hold_out` replaces this."""
     train, validation = examples.split(fraction)
-    if validation is None or not overlap_note(train, validation):
+    if validation is None or not (overlap_note(train, validation) or len(_learnt_answers(validation, learnt))):
         return Split(train, validation, [], "")
-    return _without_shared(train, validation) if examples.held_out else _split_prompts(examples, fraction)
+    return _without_shared(train, validation) if examples.held_out else _split_prompts(examples, fraction, learnt)
+
+
+def without_learnt(split: Split, learnt: bytes, *, is_required: bool) -> Split:
+    """Leave out of a validation set what was learnt. Raises LocalError if none is left of one that `is_required`."""
+    if split.validation is None or not len(answers := _learnt_answers(split.validation, learnt)):
+        return split
+    validation = split.validation.without_answers(answers)
+    if not validation.rows and is_required:
+        fix = "give a validation file with other prompts, or 0 to train without one"
+        raise LocalError("has only prompts that the starting adapter has learnt", field="validation", fix=fix)
+    remark = f"the validation loss leaves out {len(answers):,} answers that the starting adapter has learnt"
+    cases = [case for case in split.cases if not TrainedPrompts(learnt).has(case)]
+    return Split(
+        split.train, validation if validation.rows else None, cases, "; ".join(filter(None, [split.note, remark]))
+    )
 
 
 def overlap_note(train: TokenExamples, validation: TokenExamples | None) -> str:
@@ -102,18 +120,20 @@ def overlap_note(train: TokenExamples, validation: TokenExamples | None) -> str:
     )
 
 
-def _split_prompts(examples: TokenExamples, fraction: float | None) -> Split:
+def _split_prompts(examples: TokenExamples, fraction: float | None, learnt: bytes) -> Split:
     prompts, prompt_of_example = np.unique(_keys_of(examples).last_prompts, return_inverse=True)
     if fraction is None and len(prompts) < HOLD_OUT_PROMPTS_MIN:
         note = f"nothing is held out, since the data has fewer than {HOLD_OUT_PROMPTS_MIN} distinct prompts"
         return Split(examples, None, [], f"{note}: all of it is learnt, unless you give a validation share such as 0.2")
     check_validation_fraction(fraction or 0)
     count = min(len(prompts) // 10, CASES_DEFAULT) if fraction is None else int(len(prompts) * fraction)
-    is_held_out = _choose_prompts(_keys_of(examples), prompt_of_example, count)[prompt_of_example]
+    is_held_out = _choose_prompts(_keys_of(examples), prompt_of_example, count, learnt)[prompt_of_example]
     train = examples.take(np.flatnonzero(~is_held_out))
     validation, remark = _without_trained_answers(train, examples.take(np.flatnonzero(is_held_out)))
     if not validation.rows:
         note = "too few prompts differ to keep those of the validation set out of the training"
+        if _keys_of(examples).are_among(learnt).all():
+            note = "nothing is held out, since the starting adapter has learnt every prompt"
         return Split(*examples.split(fraction or 0), [], note)
     note = f"{is_held_out.sum():,} of {examples.rows:,} examples are held out"
     return Split(
@@ -121,13 +141,13 @@ def _split_prompts(examples: TokenExamples, fraction: float | None) -> Split:
     )
 
 
-def _choose_prompts(table: AnswerKeys, prompt_of_example: Numbers, count: int) -> Flags:
+def _choose_prompts(table: AnswerKeys, prompt_of_example: Numbers, count: int, learnt: bytes) -> Flags:
     """Choose whole groups with up to `count` prompts in all. Prompts are numbered in the random order of their keys."""
     keys = table.keys(stock_exchanges(table))
     prompt_of_answer = prompt_of_example[table.answers["example"]]
     groups, crossing_keys = _link(keys.ravel(), prompt_of_answer.repeat(2), min(count, _GROUP_PROMPTS_MAX))
     is_own_answer = (table.answers["span"] != NOT_TRAINED) & ~np.isin(keys, crossing_keys).any(axis=1)
-    candidates = np.unique(groups[prompt_of_answer[is_own_answer]])
+    candidates = np.unique(groups[prompt_of_answer[is_own_answer & ~table.are_among(learnt)]])
     return np.isin(groups, candidates[np.bincount(groups)[candidates].cumsum() <= count])
 
 
@@ -190,6 +210,13 @@ def _shared_answers(train: TokenExamples, validation: TokenExamples) -> np.ndarr
     is_shared = np.isin(table.keys(stock), _keys_of(train).keys(stock)).any(axis=1)
     shared: np.ndarray = table.answers[is_shared & (table.answers["span"] != NOT_TRAINED)]
     return shared
+
+
+def _learnt_answers(validation: TokenExamples, learnt: bytes) -> np.ndarray:
+    if (table := validation.keys) is None:
+        return np.empty(0)
+    answers: np.ndarray = table.answers[table.are_among(learnt) & (table.answers["span"] != NOT_TRAINED)]
+    return answers
 
 
 def _with_cases(split: Split, sample: CaseSample) -> Split:

@@ -18,6 +18,7 @@ from ...protocol.errors import LocalError
 from ...protocol.limits.compute import SEQUENCE_MAX
 from ...protocol.precision import parse_precision
 from ...scheduler.buyer.terms import terms_of
+from ..datasets.answer_keys import merged_keys
 from ..datasets.eval_cases import CASES_DEFAULT, EvalCase
 from ..datasets.notes import check_one_split, warn
 from ..datasets.store import resolve_source
@@ -35,12 +36,13 @@ from ..readers.load import load_tokens
 from ..readers.model_columns import model_columns
 from ..spec import UNSET, FinetuneSpec
 from ..spec.finetune import ALL_LINEAR, CLIP, EPOCHS, HOLD_OUT_PROMPTS_MIN, LEARNING_RATE, RANK
-from .adapter_files import DOCUMENTS_KEY, SOURCE_KEY
+from .adapter_files import DOCUMENTS_KEY, SOURCE_KEY, TRAINED_KEY
 from .base_model import BaseModel
 from .batches import plan_batches
 from .extension import AdapterChecks
-from .holding_out import PromptIndex, hold_out, keep_apart
+from .holding_out import PromptIndex, Split, hold_out, keep_apart, split_fraction, without_learnt
 from .inference_files import inference_files, inference_notes
+from .lineage import LearntPrompts, learnt_prompts
 from .loss import with_chunked_loss
 from .objectives import SFT, Objective, ObjectiveChoice
 from .precision import GpuPrecision
@@ -104,10 +106,14 @@ def lora_job(
     notes = inference_notes(base, tokenizer, choice.prompting, start is not None or bool(settings.chat_template))
     if isinstance(train, Columns):
         notes += check_tokenized_answers(train, base.generation_settings().get("eos_token_id"), tokenizer)
-    job, cases = _with_validation(replace(job, data=train, tokenizer=tokenizer), length, choice, index, notes)
+    learnt = learnt_prompts(None if start is None else start.folder)
+    job, cases = _with_validation(replace(job, data=train, tokenizer=tokenizer), length, choice, index, learnt, notes)
     job = plan_batches(job, base.config, device, objective, settings, gpu_precision)
+    keys = job.data.trained_keys if isinstance(job.data, TokenData) else None
+    learnt = LearntPrompts(merged_keys(learnt.keys, keys or b""), learnt.is_complete and keys is not None)
+    file_entries[TRAINED_KEY] = str(learnt.store())
     if isinstance(job.data, TokenData):
-        job = replace(job, data=replace(job.data, cases=tuple(cases)))
+        job = replace(job, data=replace(job.data, cases=tuple(cases), trained_keys=keys and learnt.keys))
     if isinstance(job.data, TokenData) or choice.prompting is not None:  # Otherwise `prepare` makes the same check.
         job = _with_notes(job, notes)
     begin_phase("building the model")
@@ -135,11 +141,12 @@ def lora_job(
 
 
 def _with_validation(
-    job: Job, length: int, choice: ObjectiveChoice, index: PromptIndex | None, notes: list[str]
+    job: Job, length: int, choice: ObjectiveChoice, index: PromptIndex | None, learnt: LearntPrompts, notes: list[str]
 ) -> tuple[Job, list[EvalCase]]:
     """Read or choose the validation set. With an `index` of the data, also return held-out prompts."""
     train = job.data
     validation = job.validation
+    split = None
     validation_index = index and PromptIndex(choice.rules)
     if validation is not None and not isinstance(validation, int | float):
         validation = tokenize_source(validation, job.tokenizer, length, choice, validation_index)
@@ -154,10 +161,21 @@ def _with_validation(
         if isinstance(validation, TokenExamples):
             split = keep_apart(train, index, validation, validation_index)
         else:
-            split = hold_out(train, index, validation)
+            split = hold_out(train, index, validation, learnt.keys)
+    if validation is None:
+        validation = train.held_out / train.rows
+    has_prompts = isinstance(train, TokenExamples) and not isinstance(validation, Columns)
+    if split is None and validation and has_prompts and learnt.keys:
+        is_given = isinstance(validation, TokenExamples)
+        split = Split(train, validation, [], "") if is_given else split_fraction(train, validation, learnt.keys)
+    if split is not None:
+        split = without_learnt(split, learnt.keys, is_required=bool(job.validation))
         notes += filter(None, [split.note])
-        return replace(job, data=split.train, validation=split.validation or 0), split.cases
-    return replace(job, validation=train.held_out / train.rows if validation is None else validation), []
+        train = split.train
+        validation = split.validation or 0
+    if validation and (not learnt.is_complete or (learnt.keys and not has_prompts)):
+        notes.append("it is not known whether the starting adapter has learnt the validation set")
+    return replace(job, data=train, validation=validation), [] if split is None else split.cases
 
 
 def _adapter_config(peft_model: Any, base: BaseModel, file_entries: dict[str, Any]) -> dict[str, Any]:

@@ -9,6 +9,8 @@ CONFIG = "adapter_config.json"
 WEIGHTS = "adapter_model.safetensors"
 TEMPLATE = "chat_template.jinja"
 LIMITATIONS_FILE = "limitations.json"
+TRAINED_FILE = "trained_prompts.json"
+ORIGIN_FILE = "origin.json"
 
 
 # These extra keys of an adapter's configuration carry the chat template and the `BaseQuantization` to its folder.

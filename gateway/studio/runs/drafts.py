@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import hashlib
 import os
+from contextlib import suppress
 from io import BufferedIOBase, BytesIO
 from pathlib import Path
 from typing import IO, Any, cast
 
 from ....client.record.entries import DataSource
+from ....client.record.lineage import start_of
 from ....client.record.repeating import unused_name
 from ....client.record.sources import hashed_source
 from ....client.record.views import NOT_RECORDED
 from ....client.requester.adapter import CONFIG
+from ....prepare.finetuning.lineage import starting_folder
 from ....prepare.readers.sources import split_sheet
 from ....prepare.spec import FinetuneSpec
 from ....protocol.errors import LocalError
@@ -21,7 +24,7 @@ from ...limits import FILE_MAX_BYTES
 from ...refusals import Refused
 from ...runs.adapters import PREFIX
 from ...runs.serving import KINDS
-from ...runs.sources import DATA_SETTINGS
+from ...runs.sources import DATA_SETTINGS, MODEL_SETTINGS, check_sources
 from .catalogue import Training, link_of
 from .objects import (
     RunDraft,
@@ -60,6 +63,9 @@ def draft_of(training: Training, adapter: Output | None, used_names: set[str], s
             except (OSError, LocalError) as error:
                 del settings[name]
                 notes.append(f"Choose {name} again: {error}")
+    if adapter is None and (start := start_of(training.record)) is not None and not _has_start(training, settings):
+        settings = _continued(training, settings, Output(start))
+        notes.append("The adapter that it started from is gone, so the run's own copy of it is used.")
     if adapter is not None:
         settings = _continued(training, settings, adapter)
         notes.append("Training continues from the adapter's weights, with a new optimizer state, schedule and epoch.")
@@ -104,13 +110,22 @@ def _data_source(training: Training, source: str, recorded: DataSource | None, n
         return _add_once(files, path.name, "fine-tune" if training.kind == FinetuneSpec.kind else "training", content)
 
 
+def _has_start(training: Training, settings: dict[str, Any]) -> bool:
+    """Return whether the adapter that a run has continued is still where its settings name it."""
+    with suppress(LocalError):
+        spec = FinetuneSpec.parse({name: settings[name] for name in MODEL_SETTINGS if name in settings})
+        return bool(check_sources(spec, training.runs)) or starting_folder(settings) is not None
+    return False
+
+
 def _continued(training: Training, settings: dict[str, Any], adapter: Output) -> dict[str, Any]:
     source = adapter.chat_model
     if not adapter.file_id:
         content = BytesIO(adapter.adapter_zip())
         source = _add_once(training.runs.files, f"{file_stem(training)}.zip", "fine-tune-results", content)
     model = settings.get("model", "")
-    is_model_an_adapter = model.startswith((PREFIX, "file-")) or os.path.isfile(Path(model, CONFIG))
+    is_continued = start_of(training.record) is not None or model.startswith((PREFIX, "file-"))
+    is_model_an_adapter = (is_continued and "adapter" not in settings) or os.path.isfile(Path(model, CONFIG))
     kept_settings = {name: value for name, value in settings.items() if name not in _DECIDED_BY_ADAPTER}
     return kept_settings | {"model" if is_model_an_adapter else "adapter": source}
 

@@ -1,16 +1,18 @@
-"""Evaluates a training's adapter in the background, and keeps the last result in the run's record."""
+"""Evaluates a training's adapter in the background, and keeps its score and its responses in the run's record."""
 
 from __future__ import annotations
 
 import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 
 import trio
 
 from ....client.limits import JOBS_LISTED_MAX
+from ....client.record.lineage import start_of
+from ....client.record.scores import VALIDATION_SET, add_score
 from ....client.record.store import CASES_DOCUMENT, RunRecord
 from ....client.requester.offline import Offline
 from ....extensions.serving.buyer.evaluation.evaluator import CONCURRENCY_MAX, EvalSettings, Evaluation, Evaluator
@@ -26,13 +28,13 @@ from ...auth.keys import Key
 from ...capture.process import CaptureProcess
 from ...refusals import Refused
 from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
+from ...runs.key_models import START_SUFFIX
 from ...runs.sources import with_local_paths
 from ...runs.stored import KeyRuns
 from .catalogue import Training
 from .objects import EvaluationState
 from .outputs import find_output
 
-SCORES_DOCUMENT = "evaluation_scores"  # without the rows, for the list of runs
 _RESULT_DOCUMENT = "evaluation"
 _STARTED_DOCUMENT = "evaluation_started"  # true from its start until it has a result, fails or is stopped
 _INTERRUPTED = "The evaluation was interrupted before it had a result, for example by a restart. Start it again."
@@ -102,12 +104,15 @@ class Evaluations:
             record.set_documents({_STARTED_DOCUMENT: True})
             with active.scope:
                 if fields.data:
-                    draw = await self._read(runs, record, fields)
+                    source, draw = await self._read(runs, record, fields)
                 else:
-                    draw = CaseDraw(_held_out_cases(record)[: fields.limit], [])
-                active.evaluator = Evaluator(lambda _: draw, fields)
+                    source, draw = VALIDATION_SET, CaseDraw(_held_out_cases(record)[: fields.limit], [])
+                active.evaluator = Evaluator(lambda _: draw, fields, source)
+                if start_of(record) is not None:
+                    active.evaluator.baseline = "starting adapter"
                 result = await self._evaluate(runs.key, model, active.evaluator)
-                record.set_documents({_RESULT_DOCUMENT: result, SCORES_DOCUMENT: replace(result, rows=[])})
+                add_score(record, active.evaluator.score(result))
+                record.set_documents({_RESULT_DOCUMENT: result})
             if active.scope.cancelled_caught:
                 self._errors[training.id] = "The evaluation was stopped."
             record.set_documents({_STARTED_DOCUMENT: False})
@@ -127,14 +132,15 @@ class Evaluations:
             response = await self._answer(key, InferenceRequest(name, task), stream)
             return response.text, response.ended == "length"
 
-        for name, queue in (model, evaluator.tuned), (f"{model}:base", evaluator.base):
+        baseline = model + (":base" if evaluator.baseline == "base model" else START_SUFFIX)
+        for name, queue in (model, evaluator.tuned), (baseline, evaluator.base):
             async with plain_nursery() as nursery:
                 for _ in range(CONCURRENCY_MAX):
                     nursery.start_soon(queue.drain, partial(ask, name))
         return evaluator.result()
 
-    async def _read(self, runs: KeyRuns, record: RunRecord, fields: EvaluationFields) -> CaseDraw:
-        """Read a source in another process, since an upload may unpack to more than the gateway's memory."""
+    async def _read(self, runs: KeyRuns, record: RunRecord, fields: EvaluationFields) -> tuple[str, CaseDraw]:
+        """Return a source's name and its cases. Another process reads it, since it may unpack to any size."""
         spec = await trio.to_thread.run_sync(with_local_paths, fields.data_spec().updated({"data": fields.data}), runs)
         folder = runs.work_folder(f"evaluation-{secrets.token_hex(12)}")
         async with self._reading:
@@ -145,7 +151,7 @@ class Evaluations:
         if draw.is_trained_on:
             message = f"the run was trained on the prompts of {name}, so a score would not show what it has learnt"
             raise LocalError(message, field="data", fix="give a file with other prompts")
-        return CaseDraw(draw.cases, [f"the prompts are from {name}", *map(runs.without_paths, draw.notes)])
+        return name, CaseDraw(draw.cases, [f"the prompts are from {name}", *map(runs.without_paths, draw.notes)])
 
 
 def _has_test_funds(training: Training) -> bool:

@@ -76,6 +76,7 @@ class QualityFigure(Struct, kw_only=True):
     guessing: float | None
     interval: tuple[float, float] | None = None
     step: int | None = None
+    origin: str = ""  # the rows that an evaluation has asked, as in "21 rows of test.csv"
 
 
 class RunQuality(Struct, kw_only=True):

@@ -1,20 +1,21 @@
-"""Says whether a training is good, from its validation metrics and its last evaluation."""
+"""Says whether a training is good, from its validation metrics and the scores of its evaluations."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping
 
+from msgspec.structs import replace
+
 from ....client.record.curve_reader import CurveReader
+from ....client.record.scores import RunScore, scores_of
 from ....common.records import report_damage
-from ....extensions.serving.buyer.evaluation.evaluator import Evaluation
 from ....extensions.serving.buyer.evaluation.scoring import score_of
 from ....protocol.errors import LocalError
 from ....protocol.loss_curve import LOSS_MAX, metric_text
 from ....scheduler.buyer.log.phases import Outcome
 from ....scheduler.contract.start_comparison import StartComparison
 from .catalogue import Training
-from .evaluations import SCORES_DOCUMENT
 from .objects import QualityFigure, RunQuality
 
 _OVERFITTING_RISE = 0.1  # of the lowest validation loss
@@ -32,19 +33,18 @@ _UNFINISHED = {
     Outcome.UNSOLD: "No provider took the run, so it has no finished model",
 }
 _UNMEASURED = "It is not known whether the model is good, since the run has no score on held-out data."
-_NOT_COMPARED = "were not compared with the training data"  # Release 0.6.0 noted this for a file's prompts.
-_EVALUATE_AGAIN = "Evaluate again: the stored score may be on prompts that the run was trained on."
+_PERFECT = "The score is nearly perfect, so check that {}: {}."
 Validations = Mapping[int, Mapping[str, float]]  # the validation metrics by step
 
 
 def quality_of(training: Training, best_step: float | None, comparison: StartComparison | None) -> RunQuality:
     """Return a training's figures, with the most telling one first, and a sentence that judges them."""
     validations: Validations = {}
-    evaluation = None
+    scores = list[RunScore]()
     if (record := training.record) is not None:
         try:
             validations = CurveReader(record).validations()
-            evaluation = record.document(SCORES_DOCUMENT, Evaluation)
+            scores = scores_of(record)
         except LocalError as error:  # One damaged record must not hide the other runs.
             report_damage(error)
             return RunQuality(figures=[], warnings=[], summary="The scores of this run cannot be read.")
@@ -53,34 +53,42 @@ def quality_of(training: Training, best_step: float | None, comparison: StartCom
     guessing = {} if training.stored is None else training.stored.guessing
     outcome = None if training.is_active else training.view.outcome
     quality = validation_quality(validations, guessing, best_step, outcome, comparison)
-    if evaluation is not None and any(note.endswith(_NOT_COMPARED) for note in evaluation.notes):
-        quality.warnings.append(_EVALUATE_AGAIN)
-        return quality
-    return quality if evaluation is None or evaluation.is_good is None else _with_evaluation(quality, evaluation)
+    scores = [score for score in scores if score.is_good is not None]
+    if not scores or scores[0].step is not None:
+        return replace(quality, figures=[*quality.figures, *map(_score_figure, scores)])
+    return _with_scores(quality, scores)
 
 
-def _with_evaluation(quality: RunQuality, evaluation: Evaluation) -> RunQuality:
-    """Put an evaluation first, since responses tell more than a loss."""
-    figure = QualityFigure(
-        label="Exact match" if evaluation.metric == "exact" else "Final number",
-        is_share=True,
-        before=evaluation.base.accuracy,
-        after=evaluation.tuned.accuracy,
-        guessing=evaluation.guessing.accuracy,
-        interval=(evaluation.tuned.low, evaluation.tuned.high),
-    )
-    if evaluation.is_good:
-        warning = _perfection_warning(figure, "the held-out prompts are not near copies of the training ones")
+def _with_scores(quality: RunQuality, scores: list[RunScore]) -> RunQuality:
+    """Judge a run by its first score, since responses tell more than a loss."""
+    figure = _score_figure(scores[0])
+    baseline = f"its {scores[0].baseline}"
+    text = _figure_text(figure, f"for {baseline}")
+    if scores[0].is_good:
+        check = "the held-out prompts are not near copies of the training ones"
+        warning = _PERFECT.format(check, text) if _is_perfect(figure) else ""
     elif shortfall := _shortfall(figure, {}):
-        warning = f"The model is {shortfall} than guessing: {_figure_text(figure)}."
+        warning = f"The model is {shortfall} than guessing: {text}."
     else:
-        degree = "worse" if figure.after < evaluation.base.accuracy else "not clearly better"
-        warning = f"The model is {degree} than before training: {_figure_text(figure)}."
+        degree = "worse" if figure.after < scores[0].before else "not clearly better"
+        warning = f"The model is {degree} than {baseline}: {text}."
     return RunQuality(
-        figures=[figure, *quality.figures],
+        figures=[*map(_score_figure, scores), *quality.figures],
         warnings=[warning, *quality.warnings] if warning else quality.warnings,
-        summary=warning or f"The model is better than before training, and than guessing: {_figure_text(figure)}.",
+        summary=warning or f"The model is better than {baseline}, and than guessing: {text}.",
         is_good=not warning,
+    )
+
+
+def _score_figure(score: RunScore) -> QualityFigure:
+    return QualityFigure(
+        label=score.label.capitalize(),
+        is_share=True,
+        before=score.before,
+        after=score.accuracy,
+        guessing=score.guessing,
+        interval=score.interval,
+        origin=score.origin,
     )
 
 
@@ -129,8 +137,8 @@ def _judgement(figure: QualityFigure, guessing: Mapping[str, float], is_worse: b
         return False, f"The model is {shortfall} than guessing: {scores}."
     if "leaks" in guessing:
         return False, f"The score means little, since the inputs give the target away: {scores}."
-    if warning := _perfection_warning(figure, "no input gives the target away"):
-        return False, warning
+    if _is_perfect(figure):
+        return False, _PERFECT.format("no input gives the target away", scores)
     if figure.guessing is not None:
         return True, f"The model is better than guessing: {scores}."
     if gain is None or figure.before is None:
@@ -155,26 +163,22 @@ def _shortfall(figure: QualityFigure, guessing: Mapping[str, float]) -> str:
     return "hardly better" if loss_ratio >= 1 - _GUESSING_MARGIN else ""
 
 
-def _perfection_warning(figure: QualityFigure, check: str) -> str:
-    """Return a sentence if a score is so close to perfect that a mistake in the data is a likely cause."""
-    if figure.is_share:
-        is_perfect = figure.after >= _PERFECT_SHARE_MIN and 1 - figure.after <= _PERFECT_ERROR_MAX * (
-            1 - (figure.guessing or 0)
-        )
-    else:
-        is_perfect = figure.guessing is not None and figure.after <= _PERFECT_ERROR_MAX * figure.guessing
-    return f"The score is nearly perfect, so check that {check}: {_figure_text(figure)}." if is_perfect else ""
+def _is_perfect(figure: QualityFigure) -> bool:
+    """Return whether a score is so close to perfect that a mistake in the data is a likely cause."""
+    if not figure.is_share:
+        return figure.guessing is not None and figure.after <= _PERFECT_ERROR_MAX * figure.guessing
+    return figure.after >= _PERFECT_SHARE_MIN and 1 - figure.after <= _PERFECT_ERROR_MAX * (1 - (figure.guessing or 0))
 
 
-def _figure_text(figure: QualityFigure) -> str:
+def _figure_text(figure: QualityFigure, before: str = "before training") -> str:
     """Put a figure into words, with its values before training and for guessing."""
 
     def text_of(value: float) -> str:
         return metric_text(value, ".0%" if figure.is_share else ".4g" if abs(value) < 1_000 else ",.0f")
 
-    name = figure.label[0].lower() + figure.label[1:]
+    name = figure.label[0].lower() + figure.label[1:] + (f" on {figure.origin}" if figure.origin else "")
     others = {
-        "before training": figure.before,
+        before: figure.before,
         "for guessing" if figure.is_share else "for predicting the mean": figure.guessing,
     }
     texts = [f"{text_of(value)} {origin}" for origin, value in others.items() if value is not None]

@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import partial
 from io import StringIO
 from typing import Annotated, Literal
+from urllib.parse import quote
 
 import msgspec
 import trio
@@ -46,7 +47,7 @@ from .objects import (
     RunRow,
 )
 from .outputs import find_output
-from .views import file_stem, run_detail, run_row, summaries_of
+from .views import export_name, file_stem, run_detail, run_row, summaries_of
 
 RUNS_SHOWN = 50
 
@@ -260,7 +261,7 @@ async def draft_from_training(screen: RunsScreen, request: Request, training: Tr
 
 @route("POST", "/v1/studio/runs/{name}/evaluation", _EVALUATION, status=202, works_offline=False)
 async def start_evaluation(screen: RunsScreen, request: Request, training: Training) -> RunId:
-    """Score a run's adapter and its base model on its validation prompts, or on `data`. The responses are paid."""
+    """Score a run's adapter and what it started from on its validation prompts, or on `data`. Responses are paid."""
     screen.evaluations.start(training, await _EVALUATION.read(request))
     return RunId(id=training.id)
 
@@ -283,7 +284,7 @@ async def create_export(screen: RunsScreen, request: Request, training: Training
     """Merge a training's adapter into its base model, as a transformers folder or a GGUF file."""
     options = await _EXPORT.read(request)
     adapter = find_output(training, options.step, is_adapter=True)
-    return await screen.exporter.add(training.id, file_stem(training, options.step), adapter, options)
+    return await screen.exporter.add(training.id, export_name(training, options.step), adapter, options)
 
 
 @route("GET", "/v1/studio/runs/{name}/exports", access=_MAY_EXPORT)
@@ -316,4 +317,5 @@ def _thinned_curves(training: Training) -> dict[str, Curve]:
 
 
 def _attachment(filename: str) -> dict[str, str]:
-    return {"content-disposition": f'attachment; filename="{filename}"'}
+    name = f'filename="{filename}"' if filename.isascii() else f"filename*=UTF-8''{quote(filename)}"
+    return {"content-disposition": f"attachment; {name}"}

@@ -132,9 +132,14 @@ def run_detail(training: Training, summaries: list[JobSummary], events: list[Run
 
 def file_stem(training: Training, step: int | None = None) -> str:
     """Return a name for a training's files that is safe in paths, headers and commands."""
-    has_letters = any(char.isascii() and char.isalnum() for char in training.name)
-    stem = name_of(training.name.replace("/", "-"))[:60] if has_letters else training.id[:14]
+    stem = re.sub(r"[^\w.]+", "-", training.name).strip("-.")[:60] or training.id[:14]
     return stem if step is None else f"{stem}-step-{step}"
+
+
+def export_name(training: Training, step: int | None) -> str:
+    """Return a model's name for Ollama, which allows only ASCII."""
+    stem = file_stem(training, step)
+    return name_of(stem if stem.isascii() else training.id[:14] + ("" if step is None else f"-step-{step}"))
 
 
 def _current(summaries: list[JobSummary]) -> JobSummary | None:

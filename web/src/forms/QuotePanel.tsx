@@ -16,9 +16,10 @@ interface Props {
   quote: Quote;
   /** Says what the form lacks while it is not ready. */
   missing: string;
+  onStarted?: () => void;
 }
 
-export function QuotePanel({ quote, missing }: Props) {
+export function QuotePanel({ quote, missing, onStarted }: Props) {
   const { task, check } = quote;
   const isOnline = useOnline();
   const offer = isOnline && task.data?.status === "ready" ? task.data : undefined;
@@ -31,6 +32,7 @@ export function QuotePanel({ quote, missing }: Props) {
     if (attempt.current?.settings !== settings) attempt.current = { id, settings };
     try {
       const run = await api.post("/v1/studio/quotes/{name}/start", { name: attempt.current.id });
+      onStarted?.();
       navigate(`/runs/${run.id}`);
     } catch (error) {
       if (error instanceof ApiError && !error.offline && error.status < 500) attempt.current = undefined;

@@ -6,6 +6,8 @@ from dataclasses import dataclass, replace
 
 import trio
 
+from .....client.record.lineage import start_of
+from .....client.record.scores import add_score
 from .....client.requester.session import JobSession
 from .....common.screen import print_notes
 from .....protocol.contract.money import earned
@@ -16,11 +18,12 @@ from .....scheduler.buyer.terms import JobTerms
 from .....scheduler.wire.supervision import plain_nursery
 from ...conversations.buyer import Conversation
 from ..asking import HostedModel, ModelProviders
+from ..chat.adapter_folder import read_adapter
 from ..chat.connecting import ChatConnector
 from ..chat.job_adapter import AdapterName
 from ..chat.naming import resolve_model
 from .evaluator import CONCURRENCY_MAX, Evaluation, Evaluator, TaskQueue
-from .trained import find_trained_prompts
+from .trained import find_run, step_of, trained_prompts
 
 FAILED_ATTEMPTS_MAX = 3
 _TASKS_PER_CONTRACT_MIN = 8  # Fewer are not worth another contract's fees.
@@ -29,7 +32,10 @@ _TASKS_PER_CONTRACT_MIN = 8  # Fewer are not worth another contract's fees.
 async def buy_evaluation(
     session: JobSession, source: str | HostedModel, evaluator: Evaluator, terms: JobTerms
 ) -> Evaluation:
-    """Ask an adapter and then its base model. Raises LocalError, or TransientError if the nodes are busy or fail."""
+    """Ask an adapter and then what it started from, and add the score to its run's record.
+
+    Raises LocalError, or TransientError if the nodes are busy or fail.
+    """
     started_at = trio.current_time()
     sellers = await session.service.resolve(terms.sellers)
     adapter = await resolve_model(session, source, sellers)
@@ -40,16 +46,28 @@ async def buy_evaluation(
     ):
         fix = "give an adapter's folder, or a fine-tuning's id or run name"
         raise LocalError("is a model without an adapter", field="adapter", fix=fix)
-    evaluator.leave_out(find_trained_prompts(session.job_index, adapter.name))
+    record, folder = find_run(session.job_index, adapter.name)
+    evaluator.leave_out(trained_prompts(record, folder))
     if evaluator.is_trained_on:
         print_notes(
             ["the adapter was trained on these prompts, so there will be no verdict; give data that it has not seen"]
         )
-    base = AdapterName.parse(f"{adapter.name}:base").select(adapter)
+    if (start := start_of(record)) is None:
+        base = AdapterName.parse(f"{adapter.name}:base").select(adapter)
+    else:
+        evaluator.baseline = "starting adapter"
+        base = await trio.to_thread.run_sync(read_adapter, start, f"{adapter.name}:start")
+        base = replace(base, trainer=adapter.trainer, only=adapter.only)
     for model, queue in (adapter, evaluator.tuned), (base, evaluator.base):
         connector = ChatConnector(session.service, model, sellers, started_at)
         await QueueBuyer(connector, queue, evaluator, terms.budget).run()
-    return evaluator.result()
+    result = evaluator.result()
+    if record is not None and not evaluator.is_trained_on:
+        try:
+            add_score(record, evaluator.score(result, step_of(adapter.name)))
+        except LocalError as error:  # The responses are paid, so they are still shown.
+            print_notes([f"the score is not stored: {error}"])
+    return result
 
 
 @dataclass(slots=True)

@@ -13,6 +13,7 @@ from .....client.requester.client import Client, home_of, in_session
 from .....client.requester.stored_limits import with_stored_limits
 from .....prepare.datasets.eval_cases import CASES_DEFAULT
 from .....prepare.finetuning.eval_data import read_pool
+from .....prepare.readers.sources import source_label
 from .....protocol.errors import LocalError
 from .....scheduler.buyer.terms import terms_of
 from ..chat.naming import is_path, read_folder
@@ -37,7 +38,8 @@ def evaluate(
 
     `adapter`, `node` and `budget` are as in `chat`, and `data`, `columns` and `skip_invalid` as in `finetune`. `metric`
     is "exact" or "number" (the final number); it and `max_tokens` follow the expected answers by default. Prompts that
-    the adapter was trained on are left out, unless there are no others. Jurors do not verify the responses.
+    the adapter or its ancestors were trained on are left out, unless there are no others. A continued run is compared
+    with its starting adapter, and the run's record keeps the score. Jurors do not verify the responses.
     Raises LocalError for invalid input, and TransientError if the nodes are busy or fail.
     """
     client = client or Client()
@@ -59,4 +61,5 @@ def evaluator_for(data: Any, **fields: object) -> Evaluator:
     except msgspec.ValidationError as error:
         problem, _, path = str(error).partition(" - at `$.")
         raise LocalError(problem, field=path.rstrip("`"), fix="see cyxnode eval --help") from None
-    return Evaluator(partial(read_pool(data, settings.data_spec()).draw, settings.limit), settings)
+    name = os.path.basename(source_label(data).rstrip("/"))
+    return Evaluator(partial(read_pool(data, settings.data_spec()).draw, settings.limit), settings, name)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
@@ -10,6 +11,7 @@ from typing import Annotated, Any, cast
 import msgspec
 from msgspec import Meta
 
+from .....client.record.scores import Baseline, RunScore
 from .....prepare.datasets.eval_cases import CASES_DEFAULT, CaseDraw, EvalCase, TrainedPrompts, without_reasoning
 from .....prepare.spec import FinetuneSpec
 from .....protocol.errors import LocalError, PromptError
@@ -46,7 +48,7 @@ class EvalSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True)
 class EvaluatedRow:
-    """A prompt with its expected answer, and the responses of the base model and the adapter."""
+    """A prompt with its expected answer, and the responses of the baseline and the adapter."""
 
     place: str
     prompt: str
@@ -59,7 +61,10 @@ class EvaluatedRow:
 
 @dataclass(frozen=True, slots=True)
 class Evaluation:
-    """The scores of an adapter, its base model and guessing. If they allow no verdict, `is_good` is None."""
+    """The scores of an adapter, of what it started from, and of guessing. Without a verdict, `is_good` is None.
+
+    `base` is the score of the `baseline`, which for a continued run is its starting adapter.
+    """
 
     metric: Metric
     tuned: Score
@@ -70,10 +75,12 @@ class Evaluation:
     notes: list[str]
     cost_micro_cyx: int
     rows: list[EvaluatedRow] = field(repr=False)
+    baseline: Baseline = "base model"
 
     def __str__(self) -> str:
         title = "exact match" if self.metric == "exact" else "final number"
-        lines = [f"metric    {title}", f"tuned     {self.tuned}", f"base      {self.base}"]
+        before = "base" if self.baseline == "base model" else "start"
+        lines = [f"metric    {title}", f"tuned     {self.tuned}", f"{before:10}{self.base}"]
         lines += [f"guessing  {self.guessing.accuracy:.1%} (always the most common answer)"]
         lines.insert(0 if self.is_good is None else len(lines), self.verdict)
         return "\n".join([*lines, *(f"note: {note}" for note in self.notes)])
@@ -111,12 +118,15 @@ class TaskQueue:
 class Evaluator:
     """One evaluation. Drain `tuned` and `base`, and then take the `result`.
 
-    `draw` returns the cases, without those that it is told were trained on. The constructor raises LocalError.
+    `draw` returns the cases, without those that it is told were trained on. `source` names them for the user.
+    The constructor raises LocalError.
     """
 
-    def __init__(self, draw: Callable[[TrainedPrompts | None], CaseDraw], settings: EvalSettings) -> None:
+    def __init__(self, draw: Callable[[TrainedPrompts | None], CaseDraw], settings: EvalSettings, source: str) -> None:
         self._draw = draw
         self._settings = settings
+        self._source = source
+        self.baseline: Baseline = "base model"
         self.cost_micro_cyx = 0
         self.leave_out(None)
 
@@ -148,21 +158,42 @@ class Evaluator:
         guessing = scoring.guessing_score(self._answers, self._metric)
         gains = sum(row.is_tuned_correct and not row.is_base_correct for row in rows)
         losses = sum(row.is_base_correct and not row.is_tuned_correct for row in rows)
-        warning = scoring.guessing_warning(tuned, guessing.accuracy) or scoring.base_warning(gains, losses)
+        warning = scoring.guessing_warning(tuned, guessing.accuracy) or scoring.base_warning(
+            gains, losses, self.baseline
+        )
         is_good: bool | None = not warning
-        verdict = warning or "The adapter is better than its base model, and better than guessing."
+        verdict = warning or f"The adapter is better than its {self.baseline}, and better than guessing."
         if reason := self._reason_to_withhold(beats_guessing=max(tuned.low, base.low) > guessing.accuracy):
             is_good = None
             verdict = reason
         notes = list(self._notes)
-        for model, queue in ("adapter", self.tuned), ("base model", self.base):
+        for model, queue in ("adapter", self.tuned), (self.baseline, self.base):
             if queue.cut_off:
                 notes.append(
                     f"the limit of {self._max_tokens} tokens cut off {queue.cut_off:,} of the {model}'s responses"
                 )
         if self.tuned.too_long:
             notes.append(f"prompts that exceed the model's context count as wrong: {self.tuned.too_long:,}")
-        return Evaluation(self._metric, tuned, base, guessing, is_good, verdict, notes, self.cost_micro_cyx, rows)
+        return Evaluation(
+            self._metric, tuned, base, guessing, is_good, verdict, notes, self.cost_micro_cyx, rows, self.baseline
+        )
+
+    def score(self, result: Evaluation, step: int | None = None) -> RunScore:
+        """Return what a run's record keeps of the result. `step` is that of a checkpoint."""
+        content = msgspec.json.encode([(case.key, case.answer_key.exchange) for case in self._cases])
+        return RunScore(
+            source=self._source,
+            rows=len(self._cases),
+            rows_hash=hashlib.sha256(content).hexdigest(),
+            step=step,
+            metric=result.metric,
+            accuracy=result.tuned.accuracy,
+            interval=(result.tuned.low, result.tuned.high),
+            before=result.base.accuracy,
+            baseline=result.baseline,
+            guessing=result.guessing.accuracy,
+            is_good=result.is_good,
+        )
 
     def _reason_to_withhold(self, *, beats_guessing: bool) -> str:
         if self.is_trained_on:
@@ -170,7 +201,7 @@ class Evaluator:
         if not beats_guessing and scoring.is_free_text(self._answers, self._metric):
             return "The answers are free text, so exact match says little. Read the responses to judge them."
         # A base model often goes on after its answer, which is a real fault.
-        for model, count in ("adapter", self.tuned.cut_off), ("base model", self.base.cut_before_answer):
+        for model, count in ("adapter", self.tuned.cut_off), (self.baseline, self.base.cut_before_answer):
             if 2 * count > len(self._cases):
                 return (
                     f"There is no verdict, since the limit of {self._max_tokens:,} tokens cut off most of the "

@@ -74,8 +74,8 @@ def guessing_warning(score: Score, guessing_accuracy: float) -> str:
     )
 
 
-def base_warning(gains: int, losses: int) -> str:
+def base_warning(gains: int, losses: int, baseline: str) -> str:
     """Return a sentence unless McNemar's test favours the adapter. It counts the rows that just one model has right."""
     if abs(gains - losses) - 1 <= _Z * math.sqrt(gains + losses):
-        return "The adapter is not clearly better than its base model: the difference may be chance."
-    return "The adapter is worse than its base model." if losses > gains else ""
+        return f"The adapter is not clearly better than its {baseline}: the difference may be chance."
+    return f"The adapter is worse than its {baseline}." if losses > gains else ""

@@ -5,13 +5,17 @@ from __future__ import annotations
 import os
 import re
 import tomllib
+from dataclasses import replace
 from pathlib import Path
 
 from .....client.record.config_copy import CONFIG_FILE
 from .....client.record.entries import DataSource, RunSettings
+from .....client.record.lineage import start_of
+from .....client.record.reader import DATABASE_FILE
 from .....client.record.store import RunRecord
 from .....client.requester.job_index import JobIndex
 from .....prepare.datasets.eval_cases import TRAINED_DOCUMENT, TrainedPrompts
+from .....prepare.finetuning.lineage import learnt_prompts, run_of_adapter, starting_folder
 from .....prepare.finetuning.settings import CONFIG
 from .....prepare.spec import FinetuneSpec
 from .....protocol.errors import LocalError
@@ -20,19 +24,40 @@ from ..chat.job_adapter import AdapterName, find_job, job_of_folder
 _DATA_HASH = re.compile(r"^# data: (\S+)$", re.MULTILINE)
 
 
-def trained_prompts(record: RunRecord) -> TrainedPrompts:
-    """Return what a run's record says about its data. Raises LocalError."""
-    return _from_settings(record.settings(), record.document(TRAINED_DOCUMENT, bytes))
-
-
-def find_trained_prompts(job_index: JobIndex, adapter_name: str) -> TrainedPrompts:
-    """Look for the record of an adapter's run, or else for the settings in its folder."""
+def find_run(job_index: JobIndex, adapter_name: str) -> tuple[RunRecord | None, Path | None]:
+    """Return the record of an adapter's run if this home has it, and the adapter's folder if that is its name."""
     source = AdapterName.parse(adapter_name).source
     folder = Path(os.path.expanduser(source))
-    try:
+    if not os.path.isfile(folder / CONFIG):
         job_log = job_of_folder(job_index, folder) if folder.is_dir() else find_job(job_index, source)
-        if job_log is not None and (record := job_index.record(job_log)) is not None:
-            return trained_prompts(record)
+        return None if job_log is None else job_index.record(job_log), None
+    if run_id := run_of_adapter(folder):
+        record = RunRecord.open(job_index.folder, Path(run_id).name)
+        return record if (record.folder / DATABASE_FILE).is_file() else None, folder
+    job_log = job_of_folder(job_index, folder)
+    return None if job_log is None else job_index.record(job_log), folder
+
+
+def step_of(adapter_name: str) -> int | None:
+    """Return the step of the checkpoint that a name or a folder stands for, or None for a run's result."""
+    name = AdapterName.parse(adapter_name)
+    match = re.match(r"checkpoint-([0-9]{1,9})\b", os.path.basename(os.path.abspath(name.source)))
+    return name.step if name.step is not None or match is None else int(match[1])
+
+
+def trained_prompts(record: RunRecord | None, folder: Path | None = None) -> TrainedPrompts:
+    """Return what an adapter's run record says about its data, or else its folder."""
+    try:
+        if record is not None:
+            trained = _from_settings(record.settings(), record.document(TRAINED_DOCUMENT, bytes))
+            start = start_of(record)
+            return (
+                trained if start is None else replace(trained, has_unknown_start=not learnt_prompts(start).is_complete)
+            )
+        if folder is None:
+            return TrainedPrompts()
+        if (learnt := learnt_prompts(folder)).keys:
+            return TrainedPrompts(learnt.keys, has_unknown_start=not learnt.is_complete)
         text = (folder / CONFIG_FILE).read_text(encoding="utf-8")
         data = {"data": DataSource(hash=match[1])} if (match := _DATA_HASH.search(text)) else {}
         spec = FinetuneSpec.parse(tomllib.loads(text)).given()
@@ -49,5 +74,5 @@ def _from_settings(settings: RunSettings | None, keys: bytes | None) -> TrainedP
         keys,
         data_hash=settings.data.get("data", DataSource()).hash,
         holds_out_tenth=bool(spec.get("hold_out")) and spec.get("validation") is None,
-        continues_adapter=bool(spec.get("adapter")) or os.path.isfile(os.path.join(spec.get("model", ""), CONFIG)),
+        has_unknown_start=bool(spec.get("adapter")) or starting_folder(spec) is not None,
     )

@@ -34,8 +34,9 @@ With `--metric exact`, a response must equal the answer, apart from case, spacin
 number`, their last numbers must be equal, and a comma separates thousands. That is the default for answers that are
 numbers, or end with one after `####`, `\\boxed` or "answer is".
 
-The same prompts are drawn each time, from the validation split if there is one. Those that the adapter was
-trained on are left out. A conversation is scored on its last answer.
+The same prompts are drawn each time, from the validation split if there is one. Those that the adapter or
+its ancestors were trained on are left out. A continued run is compared with the adapter that it started from, and
+`job status` lists a run's scores. A conversation is scored on its last answer.
 Plain texts, preference pairs and tool calls cannot be scored.
 """
 
@@ -95,7 +96,8 @@ def evaluate(options: EvalOptions, **settings: object) -> None:
         return
     for row in evaluation.rows[:ROWS_SHOWN]:
         for name in ("prompt", "expected", "base", "tuned"):
-            click.echo(f"{name:10}{plain(shortened(' '.join(getattr(row, name).split()), _TEXT_MAX_CHARS))}")
+            label = "start" if name == "base" and evaluation.baseline != "base model" else name
+            click.echo(f"{label:10}{plain(shortened(' '.join(getattr(row, name).split()), _TEXT_MAX_CHARS))}")
         click.echo()
     click.echo(plain_lines(str(evaluation)))
     if current_display().for_terms(terms).shows_prices:

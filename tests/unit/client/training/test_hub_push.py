@@ -67,6 +67,8 @@ def adapter(tmp_path):
         "adapter_config.json": {"r": 2, "base_model_name_or_path": "/secret/base"},
         "tokenizer_config.json": {"name_or_path": "/secret/base"},
         PROMPTING_FILE: {"tools": [{"name": "secret"}], "template_arguments": {"persona": "secret"}},
+        "trained_prompts.json": {"keys": "secret"},
+        "origin.json": {"run": "secret"},
         "train.json": {"text": "secret"},
     }
     for name, document in documents.items():

@@ -11,7 +11,7 @@ from cyxnode.gateway.app import GatewayContext
 from cyxnode.gateway.capture.child import ModelService
 from cyxnode.gateway.capture.process import CaptureProcess
 from cyxnode.gateway.studio.runs.evaluations import Evaluations
-from cyxnode.prepare.datasets.eval_cases import KEY_BYTES, CaseDraw
+from cyxnode.prepare.datasets.eval_cases import KEY_BYTES
 from cyxnode.protocol.errors import LocalError
 from support.gateway.runs_world import HELD_OUT, run_with, runs_world, start_run, upload
 
@@ -81,15 +81,23 @@ async def test_an_evaluation_that_failed_is_not_called_interrupted(tmp_path, mon
             assert not (await http.get(path)).json()["error"]
 
 
-async def test_a_stored_score_that_may_be_on_trained_prompts_is_no_headline(tmp_path, monkeypatch, autojump_clock):
-    async def read_as_release_0_6(*_):
-        return CaseDraw(list(HELD_OUT), ["the prompts are from a.jsonl, and were not compared with the training data"])
+async def test_each_score_is_kept_with_its_source_and_rows(tmp_path, monkeypatch, autojump_clock):
+    async def call_once(_, method, *arguments):
+        return getattr(ModelService(), method)(*arguments)
 
-    monkeypatch.setattr(Evaluations, "_read", read_as_release_0_6)
-    async with runs_world(tmp_path, monkeypatch) as world, world.gateway() as http:
-        path = f"/studio/runs/{(await run_with(http, await start_run(http)))['id']}"
-        await http.post(f"{path}/evaluation", json={"data": await upload(http, "a.jsonl", b"{}")})
+    async def scores_after(name=None, letters=""):
+        rows = "\n".join(json.dumps({"prompt": letter, "completion": letter}) for letter in letters)
+        await http.post(f"{path}/evaluation", json={"data": await upload(http, name, rows.encode())} if name else {})
         await trio.sleep(60)
-        assert (await http.get(f"{path}/evaluation")).json()["result"]
         quality = (await http.get(path)).json()["quality"]
-        assert quality["figures"] == [] and "Evaluate again" in quality["warnings"][0]
+        assert "exact match on 10 rows of the validation set is" in quality["summary"]
+        return [figure["origin"] for figure in quality["figures"] if figure["origin"]]
+
+    monkeypatch.setattr(CaptureProcess, "call_once", call_once)
+    async with runs_world(tmp_path, monkeypatch) as world, world.gateway() as http:
+        path = f"/studio/runs/{(await run_with(http, await start_run(http, hold_out=True)))['id']}"
+        held_out = "10 rows of the validation set"
+        assert await scores_after() == [held_out]
+        assert await scores_after("test.jsonl", "xyz") == [held_out, "3 rows of test.jsonl"]
+        assert await scores_after("test.jsonl", "uv") == [held_out, "3 rows of test.jsonl", "2 rows of test.jsonl"]
+        assert await scores_after("same.jsonl", "vu") == [held_out, "3 rows of test.jsonl", "2 rows of same.jsonl"]

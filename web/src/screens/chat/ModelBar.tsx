@@ -2,7 +2,7 @@ import { Plus, X } from "lucide-react";
 import { useState } from "react";
 
 import { Button, Dialog, Field, formatTime, IconButton, Input, Row, Select, Stack } from "../../ui";
-import { allChoices, findChoice } from "./choices";
+import { allChoices, findChoice, unlistedLabel } from "./choices";
 import type { Choices } from "./types";
 
 interface ModelBarProps {
@@ -33,7 +33,7 @@ export function ModelBar({ models, choices, onChange, onName }: ModelBarProps) {
             value={model}
             onChange={({ target }) => (target.value ? onChange(models.with(column, target.value)) : onName(column))}
           >
-            {!findChoice(choices, model) && <option value={model}>{model}</option>}
+            {!findChoice(choices, model) && <option value={model}>{unlistedLabel(model)}</option>}
             {choices.groups.map((group) => (
               <optgroup
                 key={group.models[0]?.name}

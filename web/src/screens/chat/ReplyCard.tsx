@@ -18,6 +18,7 @@ import {
   Prose,
   shortId,
 } from "../../ui";
+import { unlistedLabel } from "./choices";
 import { Markdown } from "./Markdown";
 import { NUMBER_SETTINGS } from "./SettingsDialog";
 import type { Choice, Exchange, Reply } from "./types";
@@ -43,7 +44,7 @@ export function ReplyCard({ reply, exchange, choice }: ReplyProps & { choice: Ch
   const [isRaw, setIsRaw] = useState(false);
   const isActive = reply.state === "active";
   const isThinking = isActive && !reply.text;
-  const label = choice?.label ?? reply.model;
+  const label = choice?.label ?? unlistedLabel(reply.model);
   const cause = reply.is_cut_by_budget ? "Cut off to keep within the budget." : ENDINGS[reply.state];
   const ending = reply.state === "complete" && !reply.text.trim() ? "The reply is empty." : cause;
   return (

@@ -98,9 +98,20 @@ export default function Finetune() {
 }
 
 /** Returns the draft with new settings. With another model or adapter, it no longer comes from an earlier run. */
-function edited(draft: Draft, settings: Settings): Draft {
+function edited(draft: Draft, newSettings: Settings): Draft {
+  // A step limit, such as the remaining steps of a continued run, would silently override the epochs.
+  const hasNewEpochs = newSettings.epochs !== undefined && newSettings.epochs !== draft.settings.epochs;
+  const settings = hasNewEpochs ? updated(newSettings, { max_steps: undefined }) : newSettings;
   const hasSameStart = settings.model === draft.settings.model && settings.adapter === draft.settings.adapter;
   return hasSameStart ? { ...draft, settings } : { settings };
+}
+
+/** Returns the form for the next run. A continuation is started once, so it leaves neither its adapter nor its steps. */
+function withoutContinuation(settings: Settings): Settings {
+  const isModelAnAdapter = /^(ft:|file-)/.test(textOf(settings.model));
+  if (!settings.adapter && !isModelAnAdapter) return settings;
+  const model = isModelAnAdapter ? undefined : settings.model;
+  return updated(settings, { model, adapter: undefined, max_steps: undefined, run_name: undefined });
 }
 
 function RunLoader({
@@ -160,7 +171,7 @@ function Form({ settings, onEdit }: { settings: Settings; onEdit: (edit: (settin
   const validationFile = /^file-[0-9a-f]{24}$/.exec(textOf(settings.validation))?.[0];
   const change = (changes: Settings) => onEdit((current) => updated(current, changes));
   return (
-    <Split aside={<QuotePanel quote={quote} missing={missing} />}>
+    <Split aside={<QuotePanel quote={quote} missing={missing} onStarted={() => onEdit(withoutContinuation)} />}>
       <Stack gap={4}>
         <ModelCard
           model={textOf(settings.model)}

@@ -46,7 +46,7 @@ function Result({ result }: { result: Schemas["Evaluation"] }) {
         <dl key={row.place + row.prompt} className="runs-answer">
           {cell(`Prompt, ${row.place}`, row.prompt)}
           {cell("Expected", row.expected)}
-          {cell("Base", row.base, row.is_base_correct)}
+          {cell(result.baseline === "starting adapter" ? "Starting adapter" : "Base", row.base, row.is_base_correct)}
           {cell("Tuned", row.tuned, row.is_tuned_correct)}
         </dl>
       ))}

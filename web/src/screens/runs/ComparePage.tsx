@@ -7,6 +7,7 @@ import {
   ErrorNotice,
   formatCount,
   formatMetric,
+  formatPercent,
   Notice,
   Page,
   settingLabel,
@@ -32,6 +33,8 @@ interface Subject {
   amount: string;
   settings: Record<string, unknown> | null;
   curves: Curves;
+  /** The scores of its evaluations, by their metric and rows. */
+  scores: Record<string, number>;
 }
 
 interface ComparedRow {
@@ -49,6 +52,9 @@ function subjectOfRun(run: Run, curves: Curves, color: number): Subject {
     state: runState(run),
     amount: (run.cost_micro_cyx ? "−" : "") + costText(run),
     settings: settingsOf(run),
+    scores: Object.fromEntries(
+      run.quality.figures.flatMap(({ label, origin, after }) => (origin ? [[`${label} on ${origin}`, after]] : [])),
+    ),
   };
 }
 
@@ -62,6 +68,7 @@ function subjectOfJob(job: Job, status: Status, color: number): Subject {
     state: jobState(job),
     amount: signedAmount(job),
     settings: null,
+    scores: {},
   };
 }
 
@@ -133,13 +140,15 @@ function RunLoader({
   onLoad,
 }: {
   id: string;
-  onLoad: (update: (runs: Record<string, Run>) => Record<string, Run>) => void;
+  /** A run that was deleted is null. */
+  onLoad: (update: (runs: Record<string, Run | null>) => Record<string, Run | null>) => void;
 }) {
   const { data, error } = useResource("/v1/studio/runs/{name}", { name: id, pollMs: 10_000 });
+  const run = error?.status === 404 ? null : data;
   useEffect(() => {
-    if (data) onLoad((runs) => ({ ...runs, [id]: data }));
-  }, [id, data, onLoad]);
-  return !error?.offline && <ErrorNotice error={error} />;
+    if (run !== undefined) onLoad((runs) => ({ ...runs, [id]: run }));
+  }, [id, run, onLoad]);
+  return !error?.offline && run !== null && <ErrorNotice error={error} />;
 }
 
 export function ComparePage({ ids }: { ids: string[] }) {
@@ -148,8 +157,9 @@ export function ComparePage({ ids }: { ids: string[] }) {
   const jobKeys = ids.filter((id) => !runIds.includes(id));
   const report = useStatus().data;
   const status = jobKeys.length ? report : undefined; // Each new report would redraw long curves.
-  const [runs, setRuns] = useState<Record<string, Run>>({});
-  const source = useCurves(runIds);
+  const [runs, setRuns] = useState<Record<string, Run | null>>({});
+  const deletedCount = runIds.filter((id) => runs[id] === null).length;
+  const source = useCurves(runIds.filter((id) => runs[id] !== null));
   const subjects = useMemo(
     () =>
       ids.flatMap((id, index) => {
@@ -168,6 +178,10 @@ export function ComparePage({ ids }: { ids: string[] }) {
   const showsPrices = useShowsPrices();
   const results: ComparedRow[] = [
     { name: "State", cell: ({ state }) => <State state={state} /> },
+    ...[...new Set(subjects.flatMap(({ scores }) => Object.keys(scores)))].map((name): ComparedRow => ({
+      name,
+      cell: ({ scores }) => formatPercent(scores[name]),
+    })),
     { name: "Steps", cell: ({ curves }) => formatCount(curves.loss?.steps.at(-1)) },
     ...charts.map(({ title, lines }): ComparedRow => ({
       name: title,
@@ -177,19 +191,20 @@ export function ComparePage({ ids }: { ids: string[] }) {
   if (showsPrices) results.push({ name: "CYX", cell: ({ amount }) => amount });
   return (
     <Page
-      title={`Compare ${formatCount(ids.length, "run")}`}
+      title={`Compare ${formatCount(ids.length - deletedCount, "run")}`}
       back={{ href: runIds.length ? "#/runs" : "#/runs?tab=jobs", label: "Runs" }}
       className="runs-page"
     >
       {runIds.map((id) => (
         <RunLoader key={id} id={id} onLoad={setRuns} />
       ))}
+      {deletedCount > 0 && <Notice>Left out: {formatCount(deletedCount, "deleted run")}.</Notice>}
       {missingCount > 0 && <Notice tone="warn">The list of jobs no longer has {missingCount} of them.</Notice>}
-      {runIds.some((id) => id in runs) && <SettingsTable subjects={subjects} />}
+      {runIds.some((id) => runs[id]) && <SettingsTable subjects={subjects} />}
       <CurvesCard
         charts={charts}
         source={source && { ...source, isThinned: source.isThinned || jobKeys.length > 0 }}
-        isActive={Object.values(runs).some((run) => run.is_active)}
+        isActive={Object.values(runs).some((run) => run?.is_active)}
       />
       <Card flush title="Last values" className="runs-compared">
         <ComparedTable label="Value" subjects={subjects} rows={results} />

@@ -122,6 +122,8 @@ function ExportEntry({ entry, onChange }: { entry: Export; onChange: () => void 
               `keeps ${formatPercent(report.update_kept)} of the adapter's update`,
               !!report.rounding_noise && `rounding noise is ${formatNumber(report.rounding_noise)} times the update`,
             )}
+            {(report.rounding_noise ?? 0) > 1 &&
+              ". That is no fault: most of it is the base model's own rounding, and a short run has a small update."}
           </p>
           {report.notes?.map((note) => (
             <Notice key={note}>

@@ -31,6 +31,15 @@ export function QualitySummary({ run: { quality, result, settings } }: { run: Ru
   );
 }
 
+function Metric({ figure }: { figure: Figure }) {
+  return (
+    <>
+      {figure.label}
+      {figure.origin && <div className="muted small">on {figure.origin}</div>}
+    </>
+  );
+}
+
 function After({ figure }: { figure: Figure }) {
   return (
     <>
@@ -46,7 +55,7 @@ export function Quality({ run }: { run: Run }) {
   const { figures, summary } = run.quality;
   if (!figures.length) return null;
   const warnings = run.quality.warnings.filter((warning) => warning !== summary && !run.warnings.includes(warning));
-  const step = figures.at(-1)?.step;
+  const step = figures.find((figure) => figure.step)?.step;
   return (
     <Stack>
       {warnings.map((warning) => (
@@ -63,9 +72,9 @@ export function Quality({ run }: { run: Run }) {
         <Table
           label="Before and after"
           rows={figures}
-          rowKey={(figure) => figure.label}
+          rowKey={(figure) => String(figures.indexOf(figure))}
           columns={[
-            { header: "Metric", cell: (figure) => figure.label },
+            { header: "Metric", cell: (figure) => <Metric figure={figure} /> },
             { header: "Before", numeric: true, cell: (figure) => format(figure, figure.before) },
             { header: "After", numeric: true, cell: (figure) => <After figure={figure} /> },
             { header: "Guessing", numeric: true, cell: (figure) => format(figure, figure.guessing) },

@@ -7,6 +7,7 @@ import { Button, ConfirmDialog, Dialog, LinkButton, shortId } from "../../ui";
 import { CancelButton } from "./Decisions";
 import { chatLink, outputPath } from "./names";
 import { DownloadButton } from "./parts";
+import { usePreferences } from "./preferences";
 import { RenameDialog } from "./RenameDialog";
 import type { Output, Run } from "./types";
 
@@ -63,7 +64,12 @@ export function RunActions({ run, node, onChange, onExport }: RunActionsProps) {
   const [dialog, setDialog] = useState("");
   const { id, actions, result } = run;
   const close = () => setDialog("");
-  const remove = () => api.delete("/v1/studio/runs/{name}", { name: id }).then(() => navigate("/runs"));
+  const [{ selected }, updatePreferences] = usePreferences();
+  async function remove() {
+    await api.delete("/v1/studio/runs/{name}", { name: id });
+    updatePreferences({ selected: selected.filter((other) => other !== id) });
+    navigate("/runs");
+  }
   return (
     <>
       {actions.includes("cancel") && (

@@ -2,7 +2,6 @@
 
 import json
 from itertools import cycle
-from types import SimpleNamespace
 
 import pytest
 import trio
@@ -14,7 +13,7 @@ from cyxnode.extensions.serving.buyer.chat.adapter_folder import read_adapter
 from cyxnode.extensions.serving.buyer.evaluation.buying import buy_evaluation
 from cyxnode.extensions.serving.buyer.evaluation.evaluate import evaluator_for
 from cyxnode.extensions.serving.buyer.evaluation.scoring import compared_value, metric_for, score_of
-from cyxnode.extensions.serving.buyer.evaluation.trained import find_trained_prompts
+from cyxnode.extensions.serving.buyer.evaluation.trained import trained_prompts
 from cyxnode.extensions.serving.conversations.buyer import Conversation
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError, PromptError, TransientError
@@ -108,7 +107,7 @@ async def test_the_training_file_of_a_folder_is_recognized_by_its_digest(tmp_pat
         spec = FinetuneSpec(model="me/small", data=str(data), **settings)
         (tmp_path / name).mkdir()
         write_config(spec_settings(spec, spec.resolved()), "1", tmp_path / name)
-        return find_trained_prompts(SimpleNamespace(journal=None), str(tmp_path / name))
+        return trained_prompts(None, tmp_path / name)
 
     whole = trained("whole")
     result = await evaluated(right, str, data, whole)

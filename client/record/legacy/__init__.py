@@ -1,0 +1,1 @@
+"""Reads what the run records of earlier releases stored."""
