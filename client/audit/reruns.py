@@ -19,7 +19,7 @@ from ...executor.steps.delivery import first_weights
 from ...ledger.locks import FileLock
 from ...protocol.errors import DamagedRecord, LocalError, file_errors
 from ...protocol.order import TrainOrder
-from ...scheduler.buyer.log.job_log import JobLog, numbers_of_run, read_job_log
+from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import JobPhase
 from ..requester.job_index import JobIndex
 from ..requester.results import ensure_writable
@@ -48,9 +48,7 @@ def audited_runs(job_index: JobIndex, job_log: JobLog) -> list[PaidRun]:
 
 def find_rerun(job_index: JobIndex, runs: list[PaidRun]) -> JobLog | None:
     """Return the latest rerun of the first of `runs`, if it is still open or has a result that can be compared."""
-    assert job_index.journal is not None
-    numbers = numbers_of_run(job_index.journal, rerun_name(runs[0]))
-    job_log = read_job_log(job_index.journal, numbers[0]) if numbers else None
+    job_log = next(iter(job_index.named(rerun_name(runs[0]))), None)
     if job_log is None or job_log.job is None:
         return None
     if not job_log.ended:

@@ -26,3 +26,13 @@ def comparison_of(job_log: JobLog, record: RunRecord | None = None) -> StartComp
     if curve is None or curve.steps[0] != 0 or len(curve.steps) < 2:
         return None
     return StartComparison.of_validation(curve.values[0], curve.values[-1])
+
+
+def validation_loss_of(job_log: JobLog, record: RunRecord | None = None) -> float | None:
+    """Return the validation loss of a job's result, or its latest one. For a round, it is that of the whole run."""
+    link = "" if job_log.placed is None else job_log.placed.run
+    if link and RunLink.decode(link).round_index is not None:
+        curve = None if record is None else record.curves().get("validation_loss")
+        return None if curve is None else curve.values[-1]
+    metrics = {} if job_log.worked is None else job_log.worked[1].metrics.named(ended=job_log.ended)
+    return metrics.get("final_loss" if "best_step" in metrics else "validation_loss")

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from .database import RecordDatabase
 from .entries import Curve, RunEvent, RunSettings
 
+RUNS_FOLDER = "runs"
 DATABASE_FILE = "record.sqlite3"
 DEAD_STEP_SETTING = "stop_on_dead_gradient"
 NO_CURVES = ("step", "batch_loss", "batch_accuracy")  # The last two repeat loss and accuracy.

@@ -21,6 +21,7 @@ from .entries import RunLink
 from .states import DELAYS, JobState
 
 KEPT = "kept by its worker until you fetch it"  # How the detail of a ready job begins.
+NEVER_ANNOUNCED = "it was never announced, so submit it again"
 _NEXT_COMMANDS = {
     **dict.fromkeys((*DELAYS, JobState.WORKER_OFFLINE), QUEUE),
     JobState.RUNNING: "cyxnode job watch {job}",
@@ -55,6 +56,11 @@ class RunView:
     def with_reason(self, reason: str) -> str:
         """Return the line `status` of a job's summary."""
         return f"{self}: {reason}" if reason and reason != str(self) else str(self)
+
+
+def known_outcome(job_log: JobLog) -> Outcome | None:
+    """Return a job's outcome as far as its log shows it."""
+    return job_log.outcome
 
 
 def run_name(job_log: JobLog) -> str:
@@ -186,7 +192,7 @@ def _detached_activity(job_log: JobLog, now_ms: int, report: JobActivity | None)
     contract = stored_contract(job_log)
     blocker = job_log.blocker
     if job_log.job is None:
-        return JobActivity(JobState.STOPPED, "it was never announced, so submit it again")
+        return JobActivity(JobState.STOPPED, NEVER_ANNOUNCED)
     if blocker is not None and blocker.cause in (BlockerCause.STOPPED, BlockerCause.AWAITING_JURY, BlockerCause.UNSOLD):
         activity = with_blocker(JobActivity(reason=plain(job_log.interruption)), replace(blocker, ended_by="buyer"))
         return replace(activity, state=JobState.STOPPED)

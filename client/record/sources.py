@@ -11,7 +11,7 @@ from ...common.files import write_atomically
 from ...protocol.errors import CyxError
 from ..limits import COPIED_RECORDS_MAX_BYTES
 from .entries import DataSource
-from .store import RUNS_FOLDER
+from .reader import RUNS_FOLDER
 
 
 def current_hash(source: str) -> str:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import dataclasses
 import json
-import secrets
 import time
 from collections.abc import Iterable, Mapping
+from contextlib import closing
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -17,9 +17,10 @@ from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Stage
 from .config_copy import write_config
 from .entries import Level, RunEvent, RunLink, RunSettings, metrics_row, validation_row
-from .reader import DEAD_STEP_SETTING, RecordedRun, decode_event
+from .job_record import Ending
+from .job_records import JobRecords
+from .reader import DEAD_STEP_SETTING, RUNS_FOLDER, RecordedRun, decode_event
 
-RUNS_FOLDER = "runs"
 CASES_DOCUMENT = "held_out_cases"
 T = TypeVar("T")
 
@@ -28,9 +29,10 @@ class RunRecord(RecordedRun):
     """A run's record with the methods that write it."""
 
     @staticmethod
-    def create(identity: Path) -> RunRecord:
-        """Start an empty record in the folder of a buyer's identity."""
-        record = RunRecord.open(identity, f"{time.strftime('%Y%m%d-%H%M%S', time.gmtime())}-{secrets.token_hex(4)}")
+    def create(identity: Path, **fields: Any) -> RunRecord:
+        """Start an empty record in the folder of a buyer's identity. `fields` are those of its `JobRecord`."""
+        with closing(JobRecords(identity)) as records:
+            record = RunRecord.open(identity, records.create(**fields).id)
         record._database.create()
         return record
 
@@ -58,17 +60,19 @@ class RunRecord(RecordedRun):
         """Store whether a dead step ends the run, which the network decides unless the user has."""
         self.set_documents({DEAD_STEP_SETTING: stops})
 
-    def set_outcome(self, outcome: Outcome) -> None:
-        """Store how a run on several nodes has ended, which none of its jobs knows."""
-        self.set_documents({"outcome": outcome})
+    def update(self, **changes: object) -> None:
+        """Replace fields of the run's `JobRecord`."""
+        with closing(JobRecords(self.folder.parent.parent)) as records:
+            records.update(self.id, **changes)
+
+    def set_outcome(self, outcome: Outcome, reason: str = "", fix: str = "") -> None:
+        """Store how the run has ended where none of its jobs knows that, as on several nodes."""
+        self.update(ending=Ending(outcome, _now_ms(), reason, fix))
 
     def combined_weights(self) -> str:
         """Return the path of a multi-node run's model, or "" if the run has saved none."""
         weights = self.files().get("weights", "")
         return weights if weights.endswith(".combined.safetensors") else ""
-
-    def outcome(self) -> Outcome | None:
-        return self.document("outcome", Outcome)
 
     def set_documents(self, documents: Mapping[str, object]) -> None:
         with self._database.transaction(writes=True) as connection:

@@ -12,7 +12,6 @@ from typing import NoReturn, cast
 
 from ...ledger.identity_journal import open_buyer_journal
 from ...protocol.errors import TransientError
-from ...scheduler.buyer.log.job_log import newest_numbers
 from ...scheduler.buyer.service import BuyerService
 from ...scheduler.wire.supervision import plain_nursery
 from ..account import Account
@@ -42,11 +41,11 @@ class OfflineSession(JobSession):
 
     message = ""
 
-    async def summaries(self, limit: int) -> tuple[JobSummary, ...]:
-        return await self._current_summaries(newest_numbers(self.service.party.journal, limit))
+    async def _wait_for_costs(self) -> None:
+        pass
 
-    async def _current_summaries(self, numbers: Iterable[int]) -> tuple[JobSummary, ...]:
-        return tuple(filter(None, [await self._summary(number) for number in numbers]))
+    async def _current_summaries(self, numbers: Iterable[int]) -> dict[int, JobSummary]:
+        return {number: summary for number in numbers if (summary := await self._summary(number)) is not None}
 
     def _follow(self, *_: object, **__: object) -> NoReturn:
         raise Offline(self.message)

@@ -9,7 +9,6 @@ from pathlib import Path
 from ...ledger.client.routes import means_removed
 from ...ledger.identity_journal import open_buyer_journal
 from ...protocol.errors import CyxError, RpcRefused
-from ...protocol.limits.job import JOB_LOGS_MAX
 from ...protocol.problems import Problem
 from ...protocol.units import base58
 from ...scheduler.buyer.log.phases import Outcome
@@ -19,6 +18,7 @@ from ..network.admission import NotAMember
 from ..network.enrolment import InviteRevoked, request_enrolment
 from ..network.invite import Invite
 from ..network.membership import joined_invite
+from ..record.job_record import Selection
 from ..record.run_view import RunView
 from ..record.states import JobState
 from ..world import SystemClock
@@ -58,7 +58,7 @@ def end_open_jobs(job_index: JobIndex, invite: Invite) -> None:
     A job that is finished and paid stays ready, so that its result can be fetched after a new invite.
     """
     now_ms = SystemClock().unix_ms()
-    for job_log in job_index.latest(JOB_LOGS_MAX):
+    for job_log in job_index.latest(-1, Selection(is_open=True)):
         is_here = bool(job_log.jobs) and base58(job_log.jobs[-1].genesis) == invite.genesis
         is_open = not (job_log.ended or job_log.is_conversation or job_index.running(job_log))
         if is_here and is_open and RunView.of(job_log, now_ms, running=False).state != JobState.READY:

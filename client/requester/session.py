@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -21,7 +21,7 @@ from ...protocol.units import Precision, base58, format_cyx, format_sol
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.job_run import JobRun
 from ...scheduler.buyer.log.blocker import BlockerCause, stage_of_cause
-from ...scheduler.buyer.log.job_log import JobLog, newest_numbers, numbers_named, read_job_log
+from ...scheduler.buyer.log.job_log import JobLog, read_job_log
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.purchase.unpaid import AcceptedWork
 from ...scheduler.buyer.quote import Quote
@@ -46,6 +46,7 @@ from ..limits import (
 from ..network.admission import NotAMember
 from ..record.activity import JobActivity
 from ..record.describing import order_settings
+from ..record.job_record import JobRecord, Selection
 from ..record.run_view import RunView, needs_report
 from ..record.states import DELAYS
 from ..record.store import RunRecord
@@ -58,7 +59,7 @@ from .extension import KindClient, LogSource
 from .finishing import finish, keep_checkpoint
 from .followed import FollowedJob
 from .integrity import set_aside_damaged
-from .job_index import RESULTS, JobIndex
+from .job_index import ALL, RESULTS, JobIndex, is_share
 from .locations import RESULTS_FOLDER, stored_location
 from .queue import NetworkQueue, read_queue, with_own_jobs
 from .removal import handle_removal
@@ -66,7 +67,7 @@ from .result import Result, read_result
 from .results import check_free_space, ensure_writable, result_saver, save_result
 from .saved_checkpoints import written_checkpoints
 from .script_results import StoredScript
-from .summary import JobSummary, summarise
+from .summary import JobSummary, summarise, summarise_record
 from .worker_reports import ask_workers
 
 OTHER_PROGRAM_POLL_S = 0.2  # poll interval while another process of the identity follows a job
@@ -240,16 +241,38 @@ class JobSession:
         record.set_settings(order_settings(request.order))
         return record.attach(request)
 
-    async def summaries(self, limit: int) -> tuple[JobSummary, ...]:
-        """Return up to `limit` jobs, newest first, with costs read from the chain when this process joined or later."""
-        with trio.move_on_after(ACCOUNTS_READ_TIMEOUT_S):
-            await self.service.funds.bookkeeper.first_pass_done.wait()
-        return await self._current_summaries(newest_numbers(self.service.party.journal, limit))
+    async def summaries(self, limit: int, selection: Selection = ALL) -> tuple[JobSummary, ...]:
+        """Return up to `limit` records, newest first, with costs read from the chain since this process has joined."""
+        await self._wait_for_costs()
+        return await self.record_summaries(self.job_index.newest(selection, limit))
+
+    async def record_summaries(self, records: Sequence[JobRecord]) -> tuple[JobSummary, ...]:
+        """Summarise records, after asking the workers and the chain about their detached jobs."""
+        summaries = await self._current_summaries(number for record in records for number in record.numbers)
+        jobs_by_record = ([summaries[number] for number in record.numbers if number in summaries] for record in records)
+        return tuple(
+            summarise_record(record, jobs)
+            for record, jobs in zip(records, jobs_by_record, strict=True)
+            if jobs or not record.numbers
+        )
 
     async def summary(self, name: str) -> JobSummary | None:
-        """Summarise the job with a current or earlier id that begins with `name`. Returns None unless it is unique."""
-        numbers = set(numbers_named(self.service.party.journal, name).values())
-        return next(iter(await self._current_summaries(numbers)), None) if len(numbers) == 1 else None
+        """Summarise the job that `name` stands for, as in `JobIndex.find`. Returns None unless there is exactly one."""
+        try:
+            job_log = self.job_index.lookup(name)
+        except LocalError as error:
+            if error.field != "job_id":
+                raise
+            return None
+        if job_log is None:
+            return None
+        if (record := self.job_index.record_of(job_log)) is not None and len(record.numbers) == 1:
+            return next(iter(await self.record_summaries([record])), None)
+        return (await self._current_summaries([job_log.number])).get(job_log.number)
+
+    async def _wait_for_costs(self) -> None:
+        with trio.move_on_after(ACCOUNTS_READ_TIMEOUT_S):
+            await self.service.funds.bookkeeper.first_pass_done.wait()
 
     def view(self, job_log: JobLog) -> RunView:
         """Return a job's state without asking anybody. For a detached job, a recent report of its worker counts."""
@@ -265,7 +288,7 @@ class JobSession:
                 self._queue[None] = queue
         return with_own_jobs(queue, self.job_index)
 
-    async def _current_summaries(self, numbers: Iterable[int]) -> tuple[JobSummary, ...]:
+    async def _current_summaries(self, numbers: Iterable[int]) -> dict[int, JobSummary]:
         """Summarise jobs, after asking the workers and the chain about those that are detached."""
         summaries = {number: await self._summary(number) for number in numbers}
         detached_logs = [
@@ -286,7 +309,7 @@ class JobSession:
         for number, report in reports.items():
             self._reports[number] = report
             summaries[number] = await self._summary(number)
-        return tuple(summary for summary in summaries.values() if summary is not None)
+        return {number: summary for number, summary in summaries.items() if summary is not None}
 
     async def _summary(self, number: int) -> JobSummary | None:
         if (cached_summary := self.statuses.get(number)) is not None:
@@ -295,10 +318,11 @@ class JobSession:
         if (job_log := read_job_log(self.service.party.journal, number)) is None:
             return None
         running = self._is_running(job_log)
+        record = self.job_index.record(job_log) if is_share(job_log) else None
         now_ms = self.service.party.wire.clock.unix_ms()
-        summary = summarise(job_log, running=running, report=self._reports.get(number), now_ms=now_ms)
+        summary = summarise(job_log, running=running, record=record, report=self._reports.get(number), now_ms=now_ms)
         # Cache only summaries that can no longer change.
-        if job_log.ended and not running and not summary.locked_micro_cyx:
+        if job_log.ended and not running and not summary.locked_micro_cyx and record is None:
             self.statuses[number] = summary
         return summary
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from ...protocol.envelope import codec
 from ...protocol.errors import RemoteError
-from ...protocol.evidence.verification import Verification
+from ...protocol.evidence.verification import Verification, combined_verification
 from ...protocol.job_kinds import traits
 from ...protocol.limits.deal import CLAIM_MAX_BYTES
 from ...protocol.messages.deal import ClaimFile
@@ -21,8 +22,9 @@ from ...scheduler.legacy.first_release import JobEvidence, OldJob
 from ..limits import ID_SHOWN
 from ..network.display import Display
 from ..record.activity import JobActivity
-from ..record.comparison import comparison_of
-from ..record.run_view import RunView, step_counts
+from ..record.comparison import comparison_of, validation_loss_of
+from ..record.job_record import JobRecord
+from ..record.run_view import NEVER_ANNOUNCED, RunView, step_counts
 from ..record.states import JobState
 from ..record.store import RunRecord
 from ..world import SystemClock
@@ -85,6 +87,18 @@ class JobSummary:
     """What to do about the `reason` of a job that has ended or paused, if that names a fix."""
     checkpoint_uri: str = ""
     """The `ipfs://` URI of the last paid checkpoint that this machine has followed. A settled job has `result`."""
+    record_id: str = ""
+    """The id of the job's record, which also finds it."""
+    job_ids: tuple[str, ...] = ()
+    """The current id of each job of the record, oldest first. A run on several nodes has one for each share."""
+    sweep: str = ""
+    """The name of the sweep to which the run belongs."""
+    parent: str = ""
+    """The `record_id` of the run whose weights this one continues."""
+    validation_loss: float | None = None
+    """The validation loss of the result, or the latest one of a run that goes on."""
+    exit_code: int | None = None
+    """The exit code of a script that has ended."""
 
     @property
     def view(self) -> RunView:
@@ -148,10 +162,81 @@ def summarise(
         start_comparison=comparison,
         worse_than_start=None if comparison is None else comparison.is_worse,
         name=submission.name if submission is not None else "",
+        validation_loss=validation_loss_of(job_log, record),
     )
     if job_log.archived is not None:
         return _add_archived_details(summary, job_log)
     return summary
+
+
+def summarise_record(record: JobRecord, jobs: Sequence[JobSummary]) -> JobSummary:
+    """Summarise a record from the summaries of its jobs, oldest first.
+
+    It has the state of its newest open job, or else of its last one, and the cost of all. While a gateway leads it,
+    it is `preparing` before its first job, and `saving` between jobs. A record's own `ending` decides its outcome.
+    """
+    open_jobs = [job for job in jobs if job.outcome is None]
+    summary = (open_jobs or jobs)[-1] if jobs else _without_job(record)
+    if len(jobs) > 1:
+        money = sum((job.money for job in jobs), Money())
+        summary = replace(
+            summary,
+            money=money,
+            cost_micro_cyx=money.cost_micro_cyx,
+            locked_micro_cyx=money.locked_micro_cyx,
+            verification=combined_verification([job.verification for job in jobs], ended=not open_jobs),
+            submitted_at_ms=jobs[0].submitted_at_ms,
+            completed_in_ms=summary.completed_at_ms and summary.completed_at_ms - jobs[0].submitted_at_ms,
+        )
+    if (ending := record.ending) is not None and not record.is_led:
+        summary = replace(
+            summary,
+            job_state=JobState.ENDED,
+            outcome=ending.outcome,
+            activity=JobActivity(JobState.ENDED, ending.reason),
+            reason=ending.reason,
+            fix=ending.fix,
+            waiting="",
+            detached=False,
+            completed_at_ms=summary.completed_at_ms or ending.at_ms,
+            completed_in_ms=(summary.completed_at_ms or ending.at_ms) - summary.submitted_at_ms,
+        )
+    elif record.is_led and (record.is_cancelled or summary.job_state is JobState.ENDED):
+        state = JobState.CANCELLING if record.is_cancelled else JobState.SAVING if jobs else JobState.PREPARING
+        summary = replace(summary, job_state=state, outcome=None, completed_at_ms=None, completed_in_ms=None)
+    job_ids = tuple(job.job_id for job in jobs)
+    return replace(
+        summary, record_id=record.id, job_ids=job_ids, name=record.name, sweep=record.sweep, parent=record.parent
+    )
+
+
+def _without_job(record: JobRecord) -> JobSummary:
+    """Summarise a record that has no job. Unless a gateway leads it, its command has exited before the submission."""
+    activity = JobActivity(JobState.ENDED) if record.is_led else JobActivity(JobState.STOPPED, NEVER_ANNOUNCED)
+    return JobSummary(
+        job_id=record.id,
+        earlier_ids=(),
+        number=0,
+        kind=record.kind,
+        what="no job was ordered" if record.ending is not None else "no job is ordered yet",
+        detached=False,
+        reason="",
+        submitted_at_ms=record.created_at_ms,
+        since_ms=record.created_at_ms,
+        completed_at_ms=None,
+        completed_in_ms=None,
+        budget_micro_cyx=0,
+        cost_micro_cyx=0,
+        price_micro_cyx=None,
+        worker="",
+        verified_by=(),
+        result="",
+        transactions={},
+        progress={},
+        notes=(),
+        activity=activity,
+        job_state=activity.state,
+    )
 
 
 def cost_rows(money: Money, display: Display) -> list[tuple[str, str]]:

@@ -6,6 +6,7 @@ import os
 from contextlib import closing
 from pathlib import Path
 
+from ..record.job_record import Selection
 from ..requester.job_index import JobIndex, is_share
 
 _SEARCHED_JOBS_MAX = 200
@@ -13,7 +14,7 @@ _SEARCHED_JOBS_MAX = 200
 
 def last_result(job_index: JobIndex, job_file: Path) -> str | None:
     """Return the path of those weights, if they are among the latest jobs and still exist. Raises LocalError."""
-    for job_log in job_index.latest(_SEARCHED_JOBS_MAX):
+    for job_log in job_index.latest(_SEARCHED_JOBS_MAX, Selection(kind="train")):
         if (record := job_index.record(job_log)) is None:
             continue
         with closing(record):

@@ -61,7 +61,7 @@ ACCOUNTING_TIMEOUT_S = 20.0  # how long a finished job waits to read its cost fr
 HISTORY_LAG_S = 600.0  # how long a transaction that is missing from an endpoint's history is requested again
 PAY_TAKEN_S = 3.0  # the usual time after a conversation until its worker has collected its pay
 ABANDONED_TIMES = 48  # any command of the buyer gives notice to a worker this many judging times (a day) late
-JOB_LOGS_MAX = 4_096  # job logs kept per buyer; a new one evicts the oldest, unless that job is open
+JOB_LOGS_MAX = 4_096  # A chat's log is deleted after so many later logs of its buyer.
 JOB_LOG_NOTES_MAX = 256  # problems and declines stored per job; other events occur only a few times
 JOB_LOG_RECORD_MAX_BYTES = 192 * 1024
 assert JOB_LOG_RECORD_MAX_BYTES > GOSSIP_MESSAGE_MAX_BYTES, "an award certificate would be lost from the journal"

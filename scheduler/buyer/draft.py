@@ -30,7 +30,6 @@ from .log.blocker import Blocker
 from .log.job_log import begin_job_log, change_submission, delete_job_log, forget_events, read_job_log, read_submissions
 from .log.phases import Outcome
 from .log.stops import read_stop
-from .plan import forget_expired_plans
 from .recorder import JobRecorder
 from .request import JobRequest
 
@@ -127,7 +126,6 @@ def drafting(
     draft = Draft(recorder)
     token = _CURRENT_DRAFT.set(draft)
     try:
-        forget_expired_plans(journal, draft.number)
         _delete_abandoned(journal, programs, name)
         what = clipped(what)
         process = os.getpid()

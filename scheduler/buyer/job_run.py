@@ -45,7 +45,7 @@ from .log.blocker import PAYMENT_CAUSES, JobStopped
 from .log.job_log import JobLog
 from .metrics_reader import MetricsReader
 from .named_nodes import absence_text
-from .plan import JobPlan, forget_expired_plans, read_plan
+from .plan import JobPlan, read_plan
 from .pricing import Pricing
 from .purchase.checkpoints import ResultLost, ResultUnavailable, Save
 from .purchase.purchase import Purchase, PurchaseOptions
@@ -198,7 +198,6 @@ class JobRun:
         draft = current_draft()
         number = 0 if draft is None else draft.hand_over(self.recorder.programs)
         self.recorder.place(quote, results, is_in_server=self.is_in_server, number=number)
-        forget_expired_plans(self.recorder.journal, self.job.log.number)
         if quote.absent_nodes and is_resumable:
             self.recorder.warn(f"of the named nodes, {absence_text(quote.absent_nodes)}")
         self._adopt(JobPlan(quote), is_resumable=is_resumable)

@@ -19,7 +19,6 @@ from ...protocol.order import decode_order, encode_order
 from ...protocol.ports.machine import Journal
 from ...protocol.units import NodeId
 from .log.blocker import Blocker
-from .log.job_log import numbers_due, read_job_log
 from .quote import Quote
 from .request import JobRequest, OrderSize
 from .terms import JobTerms
@@ -119,19 +118,6 @@ def read_plan(journal: Journal, number: int) -> JobPlan | None:
 def end_plan(journal: Journal, number: int) -> None:
     """Delete an ended job's plan, but keep its stages so that the receipt can be rebuilt."""
     journal.note(_key(number), b"")
-
-
-def forget_plan(journal: Journal, number: int) -> None:
-    """Delete a job's plan together with its stages."""
-    for key, _ in list(journal.items(_key(number))):
-        journal.note(key, b"")
-
-
-def forget_expired_plans(journal: Journal, number: int) -> None:
-    """Delete the plans of the logs that were deleted when the log `number` began."""
-    for old_number in numbers_due(number):
-        if read_job_log(journal, old_number) is None:
-            forget_plan(journal, old_number)
 
 
 def write_stage(journal: Journal, number: int, first_unit: int, entry: dict[str, Any]) -> None:

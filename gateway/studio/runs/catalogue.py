@@ -13,7 +13,7 @@ from ....client.requester.session import JobSession
 from ....common.records import report_damage
 from ....protocol.errors import LocalError
 from ....protocol.units import base58
-from ....scheduler.buyer.log.job_log import JobLog, numbers_named, read_job_log, read_submissions
+from ....scheduler.buyer.log.job_log import JobLog, number_named, read_job_log, read_submissions
 from ...refusals import Refused
 from ...runs.stored import KeyRuns, StoredRun
 from ...runs.verdicts import view_of
@@ -51,9 +51,10 @@ class Training:
         if self.stored is not None:
             return view_of(self.stored, self.session)
         view = self.session.view(max(self.job_logs, key=lambda job_log: (not job_log.ended, job_log.number)))
-        if view.outcome is None or not self.has_rounds or self.record is None or self.settings is None:
+        record = self.session.job_index.record_of(self.job_logs[0])
+        if view.outcome is None or record is None or record.ending is None:
             return view
-        return RunView(view.state, self.record.outcome() or view.outcome, view.activity)
+        return RunView(view.state, record.ending.outcome, view.activity)
 
     @property
     def kind(self) -> str:
@@ -153,7 +154,7 @@ class Catalogue:
 
     def _numbers(self, jobs: list[str]) -> list[int]:
         journal = self.session.service.party.journal
-        return [number for job in jobs if (number := numbers_named(journal, job).get(job))]
+        return [number for job in jobs if (number := number_named(journal, job))]
 
     def _of_run(self, run: StoredRun) -> Training:
         return self._of_jobs(self._numbers(run.jobs), run)

@@ -8,7 +8,6 @@ import trio
 
 from ....client.requester.deleting import deletable_paths, delete_paths
 from ....protocol.errors import LocalError
-from ....scheduler.buyer.log.job_log import change_submission
 from ...refusals import Refused
 from ...runs.runner import Runner
 from .catalogue import Training
@@ -56,5 +55,5 @@ async def delete_training(training: Training, runner: Runner, exporter: Exporter
 
 def _change_jobs(training: Training, **changes: object) -> None:
     for job_log in training.job_logs:
-        change_submission(job_log, **changes)
+        training.session.job_index.change_submission(job_log, **changes)
     training.session.statuses.clear()

@@ -57,7 +57,7 @@ from .stops import Stop, forget_stop, read_stop
 from .verification import failed_claims, payments
 
 RECORDS = b"job/"
-OVERDUE = b"job-overdue/"  # marks the logs that are kept beyond JOB_LOGS_MAX, since their jobs are open
+OVERDUE = b"job-overdue/"  # marks the logs of open jobs that are older than the last JOB_LOGS_MAX
 UNSAVED = b"job-unsaved/"  # see `JobLog.is_unsaved`
 BY_ID = b"job-id/"
 LAST = b"jobs"
@@ -408,24 +408,22 @@ class JobLog:
 
 
 def begin_job_log(journal: Journal) -> JobLog:
-    """Create a job log with the next number, and delete the one that is JOB_LOGS_MAX numbers older.
+    """Create a job log with the next number. The one that is JOB_LOGS_MAX numbers older stops being recent.
 
-    The log of a job that has had a worker and has not ended stays for another JOB_LOGS_MAX jobs, as often as needed.
+    If that is a chat's, it is deleted. If its job has had a worker and has not ended, it stays among `numbers_kept`.
     """
     with journal.exclusive():
         number = last_number(journal) + 1
         journal.note(LAST, number.to_bytes(NUMBER_BYTES, "big"))
-    for old_log in filter(None, (read_job_log(journal, old_number) for old_number in numbers_due(number))):
-        if old_log.was_awarded and not (old_log.ended or old_log.is_conversation):
-            journal.note(_overdue_key(old_log.number), b"1")
-        else:
+    due_numbers = [old for old in _overdue_numbers(journal) if (number - old) % JOB_LOGS_MAX == 0]
+    due_numbers += [number - JOB_LOGS_MAX] * (number > JOB_LOGS_MAX)
+    for old_log in filter(None, (read_job_log(journal, old_number) for old_number in due_numbers)):
+        if traits(old_log.kind).is_interactive:
             delete_job_log(old_log)
+        else:
+            is_open = old_log.was_awarded and not (old_log.ended or old_log.is_conversation)
+            journal.note(_overdue_key(old_log.number), b"1" if is_open else b"")
     return JobLog(journal, number)
-
-
-def numbers_due(number: int) -> range:
-    """Return the numbers of the logs that may be deleted when the log `number` begins."""
-    return range(number - JOB_LOGS_MAX, 0, -JOB_LOGS_MAX)
 
 
 def delete_job_log(job_log: JobLog) -> None:
@@ -465,20 +463,20 @@ def last_number(journal: Journal) -> int:
 
 
 def numbers_kept(journal: Journal) -> list[int]:
-    """Return the numbers of all retained job logs, newest first."""
+    """Return the numbers of the recent logs, and of the older ones whose jobs are open, newest first."""
     last = last_number(journal)
-    overdue_numbers = (_number(key.removeprefix(OVERDUE)) for key, _ in journal.items(OVERDUE))
-    return [*range(last, max(0, last - JOB_LOGS_MAX), -1), *sorted(overdue_numbers, reverse=True)]
+    return [*range(last, max(0, last - JOB_LOGS_MAX), -1), *sorted(_overdue_numbers(journal), reverse=True)]
 
 
-def newest_numbers(journal: Journal, limit: int) -> list[int]:
-    """Return the numbers of the newest `limit` logs. A submission that was refused has left a number without one."""
+def numbers_after(journal: Journal, number: int) -> set[int]:
+    """Return the later numbers that may have a log: the recent ones, and the older ones of announced jobs."""
+    last = last_number(journal)
+    older_numbers = (_number(value) for _, value in journal.items(BY_ID)) if number < last - JOB_LOGS_MAX else ()
+    return {*range(max(number, last - JOB_LOGS_MAX) + 1, last + 1), *(old for old in older_numbers if old > number)}
 
-    def has_log(number: int) -> bool:
-        keys = _submission_key(number), archive_key(number)
-        return any(map(journal.get, keys)) or any(journal.items(_prefix(number)))
 
-    return list(islice(filter(has_log, numbers_kept(journal)), limit))
+def _overdue_numbers(journal: Journal) -> list[int]:
+    return [_number(key.removeprefix(OVERDUE)) for key, _ in journal.items(OVERDUE)]
 
 
 def read_job_log(journal: Journal, number: int) -> JobLog | None:
@@ -529,31 +527,24 @@ def number_of(journal: Journal, job: JobId) -> int:
 
 
 def read_job_logs(journal: Journal, limit: int) -> Iterator[JobLog]:
-    """Return up to `limit` job logs, newest first."""
+    """Return up to `limit` of the logs that `numbers_kept` names, newest first."""
     job_logs = (read_job_log(journal, number) for number in numbers_kept(journal))
     return islice((job_log for job_log in job_logs if job_log is not None), limit)
 
 
-def numbers_named(journal: Journal, prefix: str) -> dict[str, int]:
-    """Return the numbers of the jobs whose names start with `prefix`, by name. A draft's name must be complete."""
-    if prefix.startswith(DRAFT):
-        digits = prefix.removeprefix(DRAFT)
+def number_named(journal: Journal, name: str) -> int:
+    """Return the number of the job with this whole id or this draft's name, or 0 if there is none."""
+    if name.startswith(DRAFT):
+        digits = name.removeprefix(DRAFT)
         number = int(digits) if digits.isascii() and digits.isdigit() and len(digits) < 2 * NUMBER_BYTES else 0
-        return {prefix: number} if 0 < number <= last_number(journal) else {}
-    with suppress(LocalError):  # a whole id needs no search
-        if value := journal.get(BY_ID + parse_id(prefix, field="job_id")):
-            return {prefix: _number(value)}
-    entries = ((base58(key.removeprefix(BY_ID)), value) for key, value in journal.items(BY_ID))
-    return {name: _number(value) for name, value in entries if name.startswith(prefix)}
-
-
-def numbers_of_run(journal: Journal, run_name: str) -> list[int]:
-    """Return the numbers of the jobs that were submitted under `run_name`."""
-    return [number for number, submission in read_submissions(journal) if submission.name == run_name]
+        return number if number <= last_number(journal) else 0
+    with suppress(LocalError):
+        return number_of(journal, JobId(parse_id(name, field="job_id")))
+    return 0
 
 
 def read_submissions(journal: Journal, limit: int | None = None) -> Iterator[tuple[int, Placed]]:
-    """Yield each job's number and submission, newest first. Only each log's first record is read."""
+    """Yield the number and submission of each recent job, newest first. Only each log's first record is read."""
     for number in numbers_kept(journal)[:limit]:
         if value := journal.get(_submission_key(number)):
             with suppress(DamagedRecord):  # Such a job is still found by its id.

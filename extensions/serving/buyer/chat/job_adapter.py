@@ -13,6 +13,7 @@ import trio
 
 from .....client.limits import CHECKPOINT_POLL_S, ID_SHOWN, JOB_PREFIX_MIN_CHARS
 from .....client.record.entries import RunLink
+from .....client.record.job_record import Selection
 from .....client.requester.adapter import AdapterPlan, plan_of_job, write_adapter_config, write_adapter_weights
 from .....client.requester.integrity import set_aside_damaged
 from .....client.requester.job_index import JobIndex
@@ -22,7 +23,7 @@ from .....common.files import read_or_map
 from .....common.text import plain
 from .....protocol.errors import LocalError, file_errors
 from .....protocol.units import NodeId
-from .....scheduler.buyer.log.job_log import JobLog, numbers_of_run, read_job_log, read_submissions
+from .....scheduler.buyer.log.job_log import JobLog
 from ..asking import HostedModel
 from .adapter_folder import base_of, read_adapter
 
@@ -68,11 +69,9 @@ def find_adapter_job(job_index: JobIndex, name: AdapterName) -> JobLog | None:
     try:
         job_log = find_job(job_index, source)
     except LocalError:
-        if (journal := job_index.journal) is None:
-            raise
-        job_logs = [read_job_log(journal, number) for number in numbers_of_run(journal, source)]
+        job_logs = job_index.latest(-1, Selection(name=source))
         is_id_prefix = not job_logs and len(source) >= JOB_PREFIX_MIN_CHARS
-        if is_id_prefix or any(map(_may_have_adapter, filter(None, job_logs))):
+        if is_id_prefix or any(map(_may_have_adapter, job_logs)):
             raise
         return None
     return job_log if job_log is not None and (_may_have_adapter(job_log) or job_index.is_id(source)) else None
@@ -120,10 +119,9 @@ def job_of_folder(job_index: JobIndex, folder: Path) -> JobLog | None:
     folder = folder.resolve()
     if folder.name.startswith("checkpoint-"):
         folder = folder.parent
-    if job_index.journal is None:
-        return None
-    for number, submission in read_submissions(job_index.journal):
-        if submission.adapter and (job_log := read_job_log(job_index.journal, number)) is not None:
+    records = job_index.newest(Selection(kind="train"), -1)
+    for job_log in (job_log for record in records for job_log in reversed(job_index.logs_of(record))):
+        if job_log.placed is not None and job_log.placed.adapter:
             plan = msgspec.json.decode(plan_of_job(job_log, job_index.folder), type=AdapterPlan)
             if plan.folder_for(job_log.name, job_index.results_folder(job_log)).resolve() == folder:
                 return job_log

@@ -24,7 +24,7 @@ from cyxnode.scheduler.buyer.log.job_log import (
     RECORDS,
     begin_job_log,
     last_number,
-    numbers_named,
+    number_named,
     read_job_log,
     read_job_logs,
 )
@@ -95,16 +95,16 @@ def test_orders_are_numbered_and_the_newest_comes_first(tmp_path: Path) -> None:
     journal.close()
 
 
-def test_jobs_are_found_by_id_prefix_or_draft_number() -> None:
+def test_jobs_are_found_by_id_or_draft_number() -> None:
     journal = MemoryJournal()
     write(journal, STATES["draft"])
     write(journal, NAMED_ONLY)
     name = base58(JOB)
-    assert numbers_named(journal, name) == numbers_named(journal, name[:3]) == {name: 2}
-    assert numbers_named(journal, "draft-1") == {"draft-1": 1}
-    assert numbers_named(journal, "draft-2") == {"draft-2": 2}, "an order keeps its number when it has an id"
+    assert number_named(journal, name) == 2
+    assert number_named(journal, "draft-1") == 1
+    assert number_named(journal, "draft-2") == 2, "an order keeps its number when it has an id"
     for unknown_name in ("draft-", "draft-0", "draft-3", "draft-x", "draft-" + "9" * 40, "draft-²", "0", name + "1"):
-        assert numbers_named(journal, unknown_name) == {}
+        assert number_named(journal, unknown_name) == 0
 
 
 def test_progress_overwrites_the_previous_progress_record(tmp_path: Path) -> None:
@@ -132,37 +132,30 @@ def test_notes_are_limited_but_later_stages_are_still_recorded(monkeypatch: pyte
     assert not job_log_of(SETTLED).shortened
 
 
-def test_the_oldest_job_log_is_evicted_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_a_chat_s_log_is_deleted_once_it_is_old(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chronicle, "JOB_LOGS_MAX", 2)
     journal = MemoryJournal()
-    for _ in range(2):
-        write(journal, NAMED_ONLY)
-    for _ in range(2):
-        write(journal, STATES["draft"])
-    assert [one.number for one in read_job_logs(journal, 10)] == [4, 3]
-    assert read_job_log(journal, 1) is None and numbers_named(journal, base58(JOB)) == {}
-
-
-def test_an_evicted_job_log_leaves_no_task_behind(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(chronicle, "JOB_LOGS_MAX", 1)
-    journal = MemoryJournal()
-    write(journal, NAMED_ONLY)
+    submission, named = NAMED_ONLY
+    write(journal, (msgspec.structs.replace(submission, kind="converse"), named))
     journal.note(TASK_PREFIX + JOB, b"evaluating")
-    write(journal, STATES["draft"])
+    for _ in range(4):
+        write(journal, STATES["draft"])
+    assert [number for number in range(1, 6) if read_job_log(journal, number)] == [2, 3, 4, 5]
+    assert number_named(journal, base58(JOB)) == 0
     assert not list(journal.items(TASK_PREFIX))
 
 
-def test_the_log_of_an_open_job_is_kept_until_the_job_has_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_open_job_counts_as_recent_until_it_has_ended(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chronicle, "JOB_LOGS_MAX", 2)
     journal = MemoryJournal()
     for state in ("running", "draft", "draft", "draft", "draft"):
         write(journal, STATES[state])
     assert [job_log.number for job_log in read_job_logs(journal, 10)] == [5, 4, 1]
-    assert numbers_named(journal, base58(JOB)) == {base58(JOB): 1}
     tell(read_job_log(journal, 1), AT_MS, Reached("failed", "its worker has left"))
     for _ in range(2):
         write(journal, STATES["draft"])
-    assert [job_log.number for job_log in read_job_logs(journal, 10)] == [7, 6] and read_job_log(journal, 1) is None
+    assert [job_log.number for job_log in read_job_logs(journal, 10)] == [7, 6]
+    assert number_named(journal, base58(JOB)) == 1
 
 
 def test_a_repriced_job_can_be_renamed() -> None:
@@ -210,7 +203,7 @@ def test_a_damaged_index_raises_nothing(last: bytes, key: bytes, value: bytes) -
     journal.put(LAST, last)
     journal.put(BY_ID + key, value)
     assert last_number(journal) < 2**64
-    numbers_named(journal, "")
+    number_named(journal, "")
     assert list(read_job_logs(journal, 3)) == []
 
 

@@ -18,7 +18,6 @@ from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.auction.sellers import ANYBODY
-from cyxnode.scheduler.buyer.log.job_log import change_submission, numbers_of_run, read_job_log
 from cyxnode.scheduler.buyer.terms import JobTerms
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from support.market.chronicles import NAMED, PLACED, SETTLED, write
@@ -73,11 +72,10 @@ async def test_a_model_that_the_buyer_has_published_under_its_folders_name_is_as
 
 async def test_several_jobs_of_a_models_name_are_ambiguous_only_if_one_may_have_an_adapter(autojump_clock, tmp_path):
     async with buyer(tmp_path) as (session, _):
-        journal = session.job_index.journal
         for _ in range(2):
             await session.submit(await named_request(session, "sim", TASK, JobTerms(name="sim", no_jury=True), None))
         assert await find_own_model(session, "sim") is None
-        change_submission(read_job_log(journal, numbers_of_run(journal, "sim")[0]), kind="script")
+        session.job_index.change_submission(session.job_index.latest(1)[0], kind="script")
         with pytest.raises(LocalError, match="matches 2 jobs"):
             await find_own_model(session, "sim")
         registered = write_record(tmp_path / "models", gguf_record("sim"))
