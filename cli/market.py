@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 SHORT_CHARS = 16
 NO_NODES_HINT = "no node was found: try again, or use a longer --wait, or give --bootstrap a running node's address"
 QUIET_S = 1.5
-"""Once a node has been found, the list counts as complete after this long without a change."""
+"""Once all registered nodes have been found, the list counts as complete after this long without a change."""
 
 
 @click.group()
@@ -208,15 +208,22 @@ def _discover_nodes(
 ) -> dict[NodeId, Capability]:
     if not (peers := seeds(home, current_sources(home, rpc, bootstrap))):
         raise no_peers_error(home)
-    return trio.run(observe, home, rpc, program_id(program), peers, wait)
+    live_nodes, registered = trio.run(observe, home, rpc, program_id(program), peers, wait)
+    if (answered := len(registered & live_nodes.keys())) < len(registered):
+        verb = "has" if answered == 1 else "have"
+        text = f"{answered} of {len(registered)} registered nodes {verb} answered within {wait:g} s"
+        click.echo(f"note: {text}; the others are offline or slow (--wait waits longer)", err=True)
+    return live_nodes
 
 
 async def observe(
     home: Path, rpc: str, program: bytes, peers: tuple[str, ...], wait_s: float
-) -> dict[NodeId, Capability]:
-    """Join the network with a temporary key, and return the nodes that announce themselves within `wait_s`."""
+) -> tuple[dict[NodeId, Capability], set[NodeId]]:
+    """Join the network with a temporary key, and return the nodes that announce themselves within `wait_s`, and those
+    that the chain lists as jurors."""
     from ..client.network.admission import gate_of
     from ..client.network.observer import sharing_peers
+    from ..client.network.survey import read_jurors
     from ..client.world import SystemClock, SystemRandomness
     from ..ledger.client.http import open_http_rpc
     from ..ledger.client.ledger import LedgerClient
@@ -227,7 +234,9 @@ async def observe(
 
     key = KeyPair.generate()
     async with open_http_rpc(rpc, send_policy()) as client:
-        config = await LedgerClient(client, key, program).config()
+        ledger = LedgerClient(client, key, program)
+        config = await ledger.config()
+        registered = set(await read_jurors(ledger, SystemClock().unix_ms()))
     transport = Libp2pTransport(key, gate=gate_of(home, key.node_id, program, temporary=True))
     wire = Wire(transport, key, config.genesis, SystemClock(), members=transport.members)
     async with (
@@ -235,18 +244,19 @@ async def observe(
         open_presence(wire, SystemRandomness(), peers) as presence,
         sharing_peers(home, program, presence),
     ):
-        await wait_for_nodes(presence, wait_s)
-        return dict(presence.alive())
+        await wait_for_nodes(presence, registered, wait_s)
+        return dict(presence.alive()), registered
 
 
-async def wait_for_nodes(presence: PresenceService, wait_s: float) -> None:
-    """Wait until at least one node is known and nothing has changed for QUIET_S, but at most for `wait_s`."""
+async def wait_for_nodes(presence: PresenceService, registered: Set[NodeId], wait_s: float) -> None:
+    """Wait until the `registered` nodes, or any node, are known and no other has come for QUIET_S, or for `wait_s`."""
     with trio.move_on_after(wait_s):
         while True:
             node_count = len(presence.alive())
             with trio.move_on_after(QUIET_S) as quiet:
                 await presence.changed.wait()
-            if quiet.cancelled_caught and node_count == len(presence.alive()) > 0:
+            alive = presence.alive()
+            if quiet.cancelled_caught and node_count == len(alive) > 0 and registered <= alive.keys():
                 return
 
 

@@ -13,8 +13,9 @@ from ...client.profile import Profile
 from ...common.options import option
 from ...protocol.contract.instructions import Deposit, Instruction, Stake, Withdraw
 from ...protocol.errors import CyxError, LocalError
-from ...protocol.units import Lamports, MicroCyx, format_cyx, parse_cyx, parse_sol
+from ...protocol.units import Lamports, MicroCyx, NodeId, format_cyx, parse_cyx, parse_sol
 from ..options.settings import profile_options
+from .identities import acting_profile, check_funds
 from .session import confirm_or_abort, open_wallet, print_transaction, yes_option
 from .text import purse_json
 
@@ -47,11 +48,25 @@ def deposit(amount: str, sol: str, profile: Profile, yes: bool, as_json: bool) -
 @yes_option
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def withdraw(amount: str, sol: str, profile: Profile, yes: bool, as_json: bool) -> None:
-    """Move AMOUNT CYX from the escrow balance back to the wallet."""
-    micro_cyx = parse_cyx(amount, field="amount")
+    """Move AMOUNT CYX, or `all`, from the escrow balance back to the wallet. A node's earnings lie in that balance."""
     lamports = parse_sol(sol, field="sol")
+    micro_cyx = (
+        trio.run(_whole_balance, acting_profile(profile)) if amount == "all" else parse_cyx(amount, field="amount")
+    )
     text = f"withdraw {format_cyx(micro_cyx)} CYX from escrow"
     _send(profile, [Withdraw(micro_cyx, lamports)], text, yes=yes, as_json=as_json)
+
+
+async def _whole_balance(profile: Profile) -> MicroCyx:
+    async with open_wallet(profile.rpc, profile.program, profile.identity()[0]) as wallet:
+
+        async def read(owner: NodeId) -> MicroCyx:
+            purse = await wallet.ledger.purse(owner)
+            if purse is None or not purse.balance:
+                raise LocalError("the escrow balance is empty", field="amount", fix="see `cyxnode wallet balance`")
+            return purse.balance
+
+        return await check_funds(profile, read)
 
 
 @click.command()
@@ -80,18 +95,25 @@ def _send(
 
     If the escrow balance is below `required_balance`, the same transaction first deposits the difference.
     """
+    profile = acting_profile(profile)
     key_pair, _ = profile.identity()
 
     async def transact() -> None:
         from ...client.network.funding import faucet_of
 
         async with open_wallet(profile.rpc, profile.program, key_pair) as wallet:
-            purse = await wallet.ledger.purse(key_pair.node_id)
-            shortfall = max(0, required_balance - (purse.balance if purse is not None else 0))
+            shortfall = _shortfall(await wallet.ledger.purse(key_pair.node_id), required_balance)
             if shortfall and load_config(profile.home).network.get("faucet") is True:
-                # If the faucet refuses, `_check_funds` reports the shortfall.
+                # If the faucet refuses, `_check_amounts` reports the shortfall.
                 await faucet_of(wallet.rpc, wallet.ledger)(shortfall)
-            _check_funds(purse, instructions, (await wallet.ledger.wallet(key_pair.node_id)).micro_cyx, shortfall)
+
+            async def check(owner: NodeId) -> None:
+                purse = await wallet.ledger.purse(owner)
+                wallet_balance = (await wallet.ledger.wallet(owner)).micro_cyx
+                _check_amounts(purse, instructions, wallet_balance, _shortfall(purse, required_balance))
+
+            # A stake helps only the node that it is meant for, so no other identity is proposed for it.
+            await (check(key_pair.node_id) if required_balance else check_funds(profile, check))
             confirm_or_abort(f"{text}?", yes=yes)
             top_up = [Deposit(MicroCyx(shortfall), NO_SOL)] if shortfall else []
             signature = await wallet.ledger.submit(*top_up, *instructions)
@@ -109,7 +131,11 @@ def _send(
     trio.run(transact)
 
 
-def _check_funds(purse: Purse | None, instructions: list[Instruction], wallet_balance: int, shortfall: int) -> None:
+def _shortfall(purse: Purse | None, required_balance: int) -> int:
+    return max(0, required_balance - (purse.balance if purse is not None else 0))
+
+
+def _check_amounts(purse: Purse | None, instructions: list[Instruction], wallet_balance: int, shortfall: int) -> None:
     """Raise LocalError if the Solana program would reject the instructions for lack of funds."""
     for instruction in instructions:
         needed = instruction.amount if isinstance(instruction, Deposit) else shortfall
@@ -118,9 +144,8 @@ def _check_funds(purse: Purse | None, instructions: list[Instruction], wallet_ba
             raise LocalError(text, field="amount", fix="use a smaller amount, or send tokens to the wallet first")
         if isinstance(instruction, Withdraw) and instruction.amount > (purse.balance if purse else 0):
             text = f"the escrow balance is {format_cyx(purse.balance if purse else 0)} CYX"
-            raise LocalError(
-                text, field="amount", fix="use a smaller amount, or unstake first with `wallet stake --unstake`"
-            )
+            unstaking = ", or unstake first with `wallet stake --unstake`" if purse and purse.free_stake > 0 else ""
+            raise LocalError(text, field="amount", fix=f"use a smaller amount, or `all`{unstaking}")
         if isinstance(instruction, Stake) and -instruction.amount > (purse.free_stake if purse else 0):
             text = f"{format_cyx(max(0, purse.free_stake if purse else 0))} CYX of the stake are free"
             fix = (

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
@@ -71,22 +71,32 @@ def balance_lines(
     if purse is None:
         rows.append(("escrow", "none yet: the first job or node creates it"))
     else:
-        rows += [
-            ("escrow", f"{format_cyx(purse.balance)} CYX, {format_sol(purse.lamports)} SOL"),
-            ("locked", f"{format_cyx(locked_in(contracts))} CYX, in {len(contracts)} open contracts as a buyer"),
-            ("stake", f"{format_cyx(purse.stake)} CYX, {format_cyx(max(0, purse.free_stake))} of it free"),
-            ("at risk", f"{format_cyx(purse.at_risk)} CYX of the stake, as deposits of open claims"),
-        ]
-        if registered := purse.stake - purse.at_risk - purse.free_stake:
-            rows.append(("registered", f"{format_cyx(registered)} CYX of the stake, for juror registrations"))
-        done = format_cyx(purse.done)
-        failed = format_cyx(purse.failed)
-        rows.append(
-            ("record", f"claims for {done} CYX were paid (the worker gets 90 %), claims for {failed} CYX failed")
-        )
+        rows += _escrow_rows(purse, contracts)
     if jobs is not None and jobs.contracts:
         rows.append(("jobs cost", jobs.cost_text + (f", and {jobs.sol_text}" if jobs.lamports else "")))
     return [f"{name:12} {value}" for name, value in rows]
+
+
+def _escrow_rows(purse: Purse, contracts: Sequence[Contract]) -> Iterator[tuple[str, str]]:
+    """Yield what the Solana program holds for a key. Amounts that the key does not have get no row."""
+    yield "escrow", f"{format_cyx(purse.balance)} CYX, {format_sol(purse.lamports)} SOL, free to spend or withdraw"
+    if contracts:
+        yield "locked", f"{format_cyx(locked_in(contracts))} CYX, for {_counted(len(contracts), 'open job')}"
+    if purse.stake:
+        parts = {
+            "free": max(0, purse.free_stake),
+            "locked for juror registrations": purse.stake - purse.at_risk - purse.free_stake,
+            "at risk until jurors approve its work": purse.at_risk,
+        }
+        uses = ", ".join(f"{format_cyx(amount)} {use}" for use, amount in parts.items() if amount)
+        yield "stake", f"{format_cyx(purse.stake)} CYX ({uses})"
+    if purse.done or purse.failed:
+        failed = f"{format_cyx(purse.failed)} CYX" if purse.failed else "none"
+        yield "track record", f"work for {format_cyx(purse.done)} CYX was completed, and {failed} failed"
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'s' * (count != 1)}"
 
 
 def entry_json(entry: HistoryEntry, jobs: Mapping[bytes, Money]) -> dict[str, Any]:
@@ -107,11 +117,21 @@ def entry_json(entry: HistoryEntry, jobs: Mapping[bytes, Money]) -> dict[str, An
     }
 
 
-def entry_lines(entry: HistoryEntry, jobs: Mapping[bytes, Money]) -> list[str]:
+def history_lines(entries: Sequence[HistoryEntry], jobs: Mapping[bytes, Money]) -> list[str]:
+    """Return the transactions that moved money or failed as lines of text, and one line for all others."""
+    lines = [line for entry in entries if not entry.is_routine for line in _entry_lines(entry, jobs)]
+    if routine := [entry for entry in entries if entry.is_routine]:
+        count = _counted(len(routine), "other transaction" if lines else "transaction")
+        fees = format_sol(sum(entry.fee for entry in routine))
+        lines.append(f"{count}, such as check-ins as a juror, moved no CYX and cost {fees} SOL in fees")
+    return lines
+
+
+def _entry_lines(entry: HistoryEntry, jobs: Mapping[bytes, Money]) -> list[str]:
     """Return a transaction as lines of text: its time and amounts, its effects, and its signature."""
     timestamp = utc_text(entry.unix_s) if entry.unix_s is not None else f"slot {entry.slot}"
     amounts = [f"{'+' if amount > 0 else ''}{text} {unit}" for amount, text, unit in _amounts(entry) if amount]
-    fee = [f"(fee {format_sol(entry.fee)})"] if entry.fee else []
+    fee = [f"(fee {format_sol(entry.fee)} SOL)"] if entry.fee else []
     details = [f"  {'tried: ' if entry.error else ''}{plain(line)}" for line in entry.what]
     details += [f"  {movement.text}" for movement in entry.moved if movement.text]
     job_costs = (jobs[movement.finished] for movement in entry.moved if movement.finished in jobs)

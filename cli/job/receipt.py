@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -17,7 +15,7 @@ from ...client.config import load_config
 from ...client.profile import DEFAULT_RPC
 from ...common.text import plain
 from ...protocol.causes import shortened
-from ...protocol.errors import CyxError, LocalError, file_errors
+from ...protocol.errors import LocalError, file_errors
 from ...protocol.evidence.bill import receipt_bill
 from ...protocol.evidence.receipt import (
     RECEIPT_MAX_BYTES,
@@ -25,11 +23,12 @@ from ...protocol.evidence.receipt import (
     load_receipt,
     verify_receipt,
 )
-from ...protocol.evidence.verdict import assess, named_failures
+from ...protocol.evidence.verdict import assess
 from ...protocol.evidence.verification import VERIFIED, FailedClaim
-from ...protocol.units import format_cyx
 from ..options.settings import home_option, program_option
+from .receipt_text import failure_text, receipt_lines
 
+_PROOFS = ("evidence", "digests", "signature")
 VERIFY_DETAILS = """
 Exit code 0 means that the file is valid, which the receipt of an unverified job is too. A script should use --json, and
 read `verification.verdict`, `on_chain` and `result_checked`.
@@ -101,7 +100,7 @@ def verify(
         return
     lines = [f"ok  {line}" for line in checks]
     lines += [f"paid for  {bill}"] if bill is not None and str(bill) else []
-    lines += [f"failed claim  {_failure_text(failure)}" for failure in verification.failed_claims]
+    lines += [f"failed claim  {failure_text(failure)}" for failure in verification.failed_claims]
     lines += [f"not checked  {line}" for line in not_checked]
     is_script = "precision" in document and document["precision"] is None
     label = "" if is_script else f"precision {assessment.precision}: "
@@ -109,10 +108,6 @@ def verify(
     condition = ", if the chain confirms it" if rpc is None and verification.verdict == VERIFIED else ""
     lines.append(f"verdict{condition}: {verification}")
     click.echo("\n".join(map(plain, lines)))
-
-
-def _failure_text(failure: FailedClaim) -> str:
-    return f"number {failure.number} of contract {failure.job_id}, by worker {failure.worker}"
 
 
 async def _compare_with_chain(
@@ -134,48 +129,17 @@ async def _compare_with_chain(
 
 @receipt.command()
 @click.argument("file", type=click.Path(path_type=Path))
-def show(file: Path) -> None:
-    """Print the fields of the receipt FILE without verifying them. Use `verify` before you trust them."""
+@click.option("--json", "as_json", is_flag=True, help="Print the receipt's own fields, without its signed evidence.")
+def show(file: Path, as_json: bool) -> None:
+    """Summarise the receipt FILE: what was delivered, what it cost, and who verified it. Use `verify` before you trust
+    it."""
+    document = load_receipt(read_receipt(file))
+    if as_json:
+        click.echo(json.dumps({key: value for key, value in document.items() if key not in _PROOFS}))
+        return
     try:
-        click.echo("\n".join(map(plain, _receipt_lines(load_receipt(read_receipt(file))))))
-    except (TypeError, ValueError, AttributeError, KeyError) as error:
+        click.echo("\n".join(receipt_lines(document)))
+    except (TypeError, ValueError, AttributeError, KeyError, OverflowError) as error:
         raise LocalError(
             shortened(f"is malformed ({error})", 200), field="receipt", fix="fetch the file again"
         ) from None
-
-
-def _receipt_lines(fields: dict[str, Any]) -> Iterator[str]:
-    for name in (
-        "job",
-        "status",
-        "reason",
-        "requester",
-        "worker",
-        "completed_in_ms",
-        "open_slot" if is_version_1(fields) else "units",
-    ):
-        yield f"{name:16} {fields[name]}"
-    yield f"{'precision':16} {fields.get('precision', 'float32')}"
-    yield f"{'price':16} {format_cyx(int(fields['price_micro_cyx']))} CYX"
-    with suppress(CyxError):  # Evidence that does not hold gives no split, and `verify` says why.
-        verify_receipt(fields)
-        if (bill := receipt_bill(fields)) is not None and str(bill):
-            yield f"{'paid for':16} {bill}"
-    for name in ("paid", "result", "metrics", "transactions", "timeline_ms"):
-        yield from (f"{name + '.' + key:32} {value}" for key, value in fields[name].items())
-    yield f"{'verified_by':16} {', '.join(fields['verified_by'])}"
-    if "verification" in fields:
-        yield f"{'verification':16} {fields['verification']}"
-    for number, instalment in enumerate(fields.get("instalments", ()), 1):
-        cost = f"{format_cyx(int(instalment['price_micro_cyx']))} CYX"
-        approvals = len(instalment["verified_by"])
-        suffix = "" if approvals else ", not verified"
-        yield f"{f'instalment {number}':16} {instalment['units']} units for {cost}, {approvals} approvals{suffix}"
-    for failure in named_failures(fields):
-        yield f"{'failed claim':16} {_failure_text(failure)}"
-    if len(fields.get("stages", ())) < 2:
-        return
-    for number, stage in enumerate(fields["stages"], 1):
-        units_text = f"{stage['units']['paid']} units after {stage['first_unit']}"
-        yield f"{f'stage {number}':16} {stage['job']}: {units_text}, by {stage['worker']}"
-    yield f"{'total paid':16} {format_cyx(int(fields['total']['paid_micro_cyx']))} CYX"

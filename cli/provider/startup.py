@@ -332,7 +332,7 @@ class Startup:
         profile = self.options.profile
         if peers and not self.options.local:
             try:
-                nodes = await observe(profile.home, profile.rpc, program_id(profile.program), peers, MARKET_WAIT_S)
+                nodes, _ = await observe(profile.home, profile.rpc, program_id(profile.program), peers, MARKET_WAIT_S)
                 market += nodes.values()
             except CyxError as error:
                 self.notify(f"warning: the market could not be read: {error}")

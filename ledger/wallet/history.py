@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+import trio
 from solders.pubkey import Pubkey
 
 from ...protocol.contract.accounts import Config
@@ -17,6 +18,8 @@ from ..contracts.layout import purse_address
 from ..runtime.addresses import associated_token_address
 from .movements import ContractHistory, Movement, movements
 from .words import WalletView, describe_transaction, failure_text, job_account
+
+_SEARCH_PAGE = 25
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +40,14 @@ class HistoryEntry:
     fee: int
     error: str
     moved: tuple[Movement, ...] = ()
+
+    @property
+    def is_routine(self) -> bool:
+        """Whether it succeeded and moved no money apart from its fee, as a juror's check-in does."""
+        has_movement = any(
+            movement.purse or movement.stake or movement.locked or not movement.known for movement in self.moved
+        )
+        return not (self.error or self.micro_cyx or self.lamports + self.fee or has_movement)
 
 
 async def read_history(
@@ -66,6 +77,30 @@ async def read_history(
         _entry(view, transaction, await movements(history, transaction, NodeId(wallet), config))
         for transaction in transactions
     ]
+
+
+async def read_payments(
+    history: ContractHistory, wallet: bytes, config: Config, *, limit: int, before: str | None, within_s: float
+) -> tuple[list[HistoryEntry], bool]:
+    """Read back until `limit` entries have moved money or failed, or for about `within_s`.
+
+    Returns all entries up to there, the routine ones too, and whether there may be older ones.
+    """
+    deadline = trio.current_time() + within_s
+    entries = list[HistoryEntry]()
+    payment_count = 0
+    page_size = limit
+    while True:
+        page = await read_history(history, wallet, config, limit=page_size, before=before)
+        for entry in page:
+            entries.append(entry)
+            payment_count += not entry.is_routine
+            if payment_count == limit:
+                return entries, True
+        if len(page) < page_size or trio.current_time() >= deadline:
+            return entries, len(page) == page_size
+        before = page[-1].signature
+        page_size = _SEARCH_PAGE
 
 
 def merge_signatures(lists: Sequence[Sequence[tuple[str, int]]]) -> list[str]:

@@ -19,6 +19,7 @@ from cyxnode.ledger.client.ledger import LedgerClient
 from cyxnode.ledger.contracts.layout import LOCAL_PROGRAM_ID
 from cyxnode.ledger.runtime.addresses import LOCAL_MINT
 from cyxnode.protocol.contract.instructions import CheckIn
+from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.limits.shared import MICRO
 from cyxnode.protocol.pool_ids import pool_id
 from cyxnode.protocol.units import base58
@@ -97,7 +98,7 @@ def test_money_is_received_sent_and_listed_in_the_history(chain: Chain) -> None:
     (older,) = chain.wallet("history", bob, "--limit", "1", "--before", newest["signature"])
     assert older["signature"] == again["signature"] and older["micro_cyx"] == 2_500_000 and older["fee_lamports"] == 0
     output = chain.run("wallet", "history").stdout
-    assert f"sent 2.500000 CYX to {bob}" in output and "-2.500000 CYX" in output and "(fee 0.000005000)" in output
+    assert f"sent 2.500000 CYX to {bob}" in output and "-2.500000 CYX" in output and "(fee 0.000005000 SOL)" in output
 
 
 def test_invalid_transfers_are_refused_before_sending(chain: Chain) -> None:
@@ -159,6 +160,57 @@ def test_funds_are_deposited_staked_unstaked_and_withdrawn(chain: Chain) -> None
         "unstaked 200.000000 CYX",
         "withdrew 200.000000 CYX from the escrow balance",
     ]
+
+
+def node_home(chain: Chain, folder: Path) -> Chain:
+    """A home whose only key is that of a node, which has a stake of 100 CYX and 20 CYX in its escrow balance."""
+    provider = Chain(folder, chain.rpc)
+    assert provider.run("chain", "airdrop", "--name", "node", "--cyx", "120").returncode == 0
+    provider.wallet("stake", "100")
+    provider.wallet("deposit", "20")
+    return provider
+
+
+def test_a_home_with_only_a_node_uses_its_key(chain: Chain, tmp_path: Path) -> None:
+    provider = node_home(chain, tmp_path)
+    assert provider.wallet("balance")["address"] == provider.address("node")
+    assert provider.wallet("withdraw", "5")["balance_micro_cyx"] == 5 * MICRO
+    assert provider.wallet("withdraw", "all")["balance_micro_cyx"] == 20 * MICRO
+    assert "is empty" in provider.refused("amount", "wallet", "withdraw", "all")
+    assert "withdrew 15.000000 CYX" in provider.run("wallet", "history").stdout
+    assert [path.parent.name for path in tmp_path.glob("*/key.json")] == ["node"]
+
+
+def test_a_home_with_several_keys_lists_all_and_names_the_one_with_the_money(chain: Chain, tmp_path: Path) -> None:
+    provider = node_home(chain, tmp_path)
+    buyer = provider.wallet("balance", "--name", "requester")["address"]
+    assert provider.wallet("balance")["address"] == buyer
+    listing = provider.run("wallet", "balance").stdout
+    assert f"identity     node\naddress      {provider.address('node')}" in listing
+    assert f"identity     requester\naddress      {buyer}" in listing
+    assert buyer not in provider.run("wallet", "balance", "--name", "node").stdout
+    for amount in ("5", "all"):
+        assert "add --name node" in provider.refused("amount", "wallet", "withdraw", amount)
+    assert "--name" not in provider.refused("amount", "wallet", "withdraw", "21")
+    provider.wallet("withdraw", "5", "--name", "node")
+    assert "add --name node" in provider.refused("amount", "wallet", "send", base58(KeyPair.generate().node_id), "5")
+
+
+def test_the_history_finds_payments_behind_check_ins_and_sums_those_up(chain: Chain, tmp_path: Path) -> None:
+    provider = node_home(chain, tmp_path)
+    provider.check_in("node")  # The first may pay rent.
+    provider.wallet("withdraw", "2")
+    provider.wallet("deposit", "1")
+    for _ in range(4):
+        provider.check_in("node")
+    page = provider.run("wallet", "history", "--limit", "2")
+    assert "deposited 1.000000 CYX" in page.stdout and "withdrew 2.000000 CYX" in page.stdout
+    assert "checked in" not in page.stdout and "received" not in page.stdout
+    summary = "4 other transactions, such as check-ins as a juror, moved no CYX and cost 0.000020000 SOL in fees"
+    assert page.stdout.splitlines()[-1] == summary
+    older = provider.run("wallet", "history", "--before", page.stderr.split()[-1])
+    assert "received 120.000000 CYX" in older.stdout and "withdrew" not in older.stdout and not older.stderr
+    assert provider.wallet("history", "--limit", "1")[0]["what"] == ["checked in as a juror"]
 
 
 def test_a_wallet_without_sol_gets_an_error_about_the_fee(chain: Chain) -> None:

@@ -19,7 +19,7 @@ FORGED: dict[str, Any] = {
     **dict.fromkeys((*NEWEST.fields, "digests", "signature"), ""),
     **{name: {} for name in ("paid", "result", "metrics", "transactions", "timeline_ms")},
     "version": NEWEST.version,
-    "price_micro_cyx": 5,
+    "completed_in_ms": 5,
     "verified_by": [],
 }
 
@@ -31,14 +31,18 @@ def show(home: Path, text: str) -> tuple[int, str]:
     return done.returncode, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("field", ["status", "worker", "verified_by", "paid"])
+@pytest.mark.parametrize("field", ["reason", "worker", "verified_by", "metrics"])
 def test_control_characters_in_a_receipt_are_not_printed(tmp_path: Path, field: str) -> None:
-    hostile_value = {"verified_by": ["\x1b[2J"], "paid": {"\x1b[2J": "\x1b[2J"}}.get(field, "\x1b[2J")
+    hostile_value = {"verified_by": ["\x1b[2J"], "metrics": {"final_metrics_micro": {"\x1b[2J": 1}}}.get(
+        field, "\x1b[2J"
+    )
     code, out = show(tmp_path, json.dumps(FORGED | {field: hostile_value}))
     assert code == 0 and "·[2J" in out and "\x1b" not in out
 
 
-@pytest.mark.parametrize("change", [{"paid": [1]}, {"verified_by": 7}, {"price_micro_cyx": "much"}])
+@pytest.mark.parametrize(
+    "change", [{"result": [1]}, {"verified_by": 7}, {"paid": {"worker": "much"}}, {"completed_in_ms": 10**400}]
+)
 def test_a_malformed_receipt_gives_a_one_line_error(tmp_path: Path, change: dict[str, Any]) -> None:
     code, out = show(tmp_path, json.dumps(FORGED | change))
     assert code == 2 and out.startswith("error: receipt: is malformed")
@@ -63,11 +67,29 @@ def test_verify_states_the_precision_and_its_guarantee(tmp_path, pool):
     assert "receipt.precision: does not follow" in in_process(tmp_path, "receipt", "verify", str(path)).stderr
 
 
-def test_show_lists_instalments_and_says_what_is_not_verified(tmp_path):
-    unverified = awarded(instalments=2, min_jury=0).paid(jurors=[]).paid(jurors=[])
-    code, out = show(tmp_path, json.dumps(receipt(unverified)))
-    assert code == 0 and "verification     not verified" in out and "stage" not in out
-    assert "instalment 2     500 units for 0.500000 CYX, 0 approvals" in out
+def rows_of(text: str) -> dict[str, str]:
+    return {line[:13].strip(): line[14:] for line in text.splitlines()}
+
+
+def test_show_has_the_words_and_units_of_a_summary(tmp_path):
+    document = receipt(awarded(instalments=2, min_jury=0).paid(jurors=[]).paid(jurors=[]))
+    code, out = show(tmp_path, json.dumps(document))
+    rows = rows_of(out)
+    assert code == 0 and len(rows) <= 12 and not set("{_") & set(out)
+    assert rows["status"] == "completed, with 1,000 of 1,000 steps"
+    assert rows["cost"] == "1.000000 CYX" and rows["paid to"] == "worker 0.900000, treasury 0.100000"
+    assert rows["verification"].startswith("not verified: ") and "verified by" not in rows
+    fields = json.loads(in_process(tmp_path, "receipt", "show", str(tmp_path / "receipt.json"), "--json").stdout)
+    assert fields["paid"] == document["paid"] and "evidence" not in fields
+
+
+def test_show_calls_neither_a_part_completed_nor_a_changed_file_verified(tmp_path):
+    document = receipt(awarded(instalments=2).paid())
+    rows = rows_of(show(tmp_path, json.dumps(document))[1])
+    assert rows["status"] == "ended early, after 500 of 1,000 steps"
+    assert rows["verification"].startswith("approved by jurors")
+    changed = document | {"paid": document["paid"] | {"worker": 1}}
+    assert "is not valid" in rows_of(show(tmp_path, json.dumps(changed))[1])["verification"]
 
 
 def test_audit_recomputes_the_auction_of_a_receipt(tmp_path):

@@ -145,6 +145,8 @@ def test_the_receipts_of_every_release_get_a_verdict_and_match_their_weights(rel
         expected = "approved by jurors" if document["verified_by"] else "not verified"
         assert report["verification"]["verdict"] == (expected if document["paid"]["worker"] else "nothing paid")
         hashed_results += report["result_checked"]
+        summary = in_process(tmp_path, "receipt", "show", str(path)).stdout
+        assert f"verification  {report['verification']['verdict']}" in summary and "{" not in summary
         if document["version"] > 1:
             paid = document.get("total", document["paid"])
             cost = paid["worker"] + paid["jurors"] + paid["treasury"]

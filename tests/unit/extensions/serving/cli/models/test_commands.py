@@ -228,15 +228,24 @@ class FakePresence:
 
 
 @pytest.mark.parametrize(
-    ("after_s", "until_s"), [((), 8.0), ((1.0,), 1.0 + QUIET_S), ((3.0, 1.0, 1.0), 5.0 + QUIET_S), ((1.0,) * 20, 8.0)]
+    ("after_s", "registered_count", "until_s"),
+    [
+        ((), 0, 8.0),
+        ((1.0,), 1, 1.0 + QUIET_S),
+        ((3.0, 1.0, 1.0), 0, 5.0 + QUIET_S),
+        ((1.0,) * 20, 0, 8.0),
+        ((1.0, 2.0, 2.0), 3, 5.0 + QUIET_S),
+        ((1.0,), 2, 8.0),
+    ],
 )
-async def test_waiting_for_presence_is_bounded(
-    after_s: tuple[float, ...], until_s: float, autojump_clock: MockClock
+async def test_waiting_for_presence_includes_the_registered_nodes_and_is_bounded(
+    after_s: tuple[float, ...], registered_count: int, until_s: float, autojump_clock: MockClock
 ) -> None:
+    registered = {NodeId(bytes([number])) for number in range(registered_count)}
     presence = FakePresence()
     started = trio.current_time()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(presence.appear, *after_s)
-        await wait_for_nodes(cast(PresenceService, presence), 8.0)
+        await wait_for_nodes(cast(PresenceService, presence), registered, 8.0)
         assert trio.current_time() - started == pytest.approx(until_s, abs=0.01)
         nursery.cancel_scope.cancel()
