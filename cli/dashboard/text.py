@@ -130,6 +130,7 @@ def _job_row(job: JobRow) -> tuple[str, ...]:
     name = job.name or job.what
     validation = [point[2] for point in job.curve if point[2] is not None]
     state = job.outcome or (job.job_state and JobState(job.job_state).label) or job.status
+    state = "completed" if state == "paid" else state  # A worker's or juror's row has the status of its contract.
     progress = f" {100 * job.progress:.0f} %" if state == "running" and job.progress else ""
     is_unverified = job.verification is not None and job.verification.verdict == NOT_VERIFIED
     if job.role == "bought":

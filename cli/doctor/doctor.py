@@ -60,9 +60,8 @@ def doctor(
     bootstrap = current_sources(profile.home, profile.rpc, bootstrap)
     if click.get_current_context().get_parameter_source("listen") is click.core.ParameterSource.DEFAULT:
         listen = load_config(profile.home).with_saved(profile.home / profile.name).get(UP, "listen") or listen
-    checks = Examination(profile, bootstrap, listen, send_policy()).checks()
     with runnable_fixes(given_options(click.get_current_context())):
-        results = trio.run(run_checks, checks)
+        results = trio.run(run_checks, Examination(profile, bootstrap, listen, send_policy()).doctor_checks())
     if as_json:
         rows = [
             {"check": check, "level": result.level.value, "text": result.text, "fix": result.fix}

@@ -6,9 +6,11 @@ import shlex
 
 import click
 
+from ...client.network.display import are_prices_requested
 from ...client.network.invite import Invite
 from ...common import wsl
 from ...ledger.client.endpoint import origin
+from ...ledger.private.quotas import MemberLimits
 from ...node.network.addresses import limited_reach
 from ...node.network.start_report import StartReport
 from ..notices import warn
@@ -35,8 +37,6 @@ def _text(report: StartReport, service: str) -> str:
     state = report.state
     invite = report.invite
     ports = report.state.ports
-    limits = state.limits
-    faucet = str(limits) if invite.faucet else "none; fund each member with `cyxnode network grant ADDRESS`"
     is_reachable = any(address.kind not in ("lost", "this PC only") for address in report.addresses)
     status = "is running" if is_reachable else "has started, but members may be unable to reach it"
     control = (
@@ -50,15 +50,25 @@ def _text(report: StartReport, service: str) -> str:
     return f"""\
 The network "{invite.name}" {status}. {control}.
   addresses    {addresses}{router}
-  chain        {origin(invite.rpc)} ({"Solana cluster" if state.cluster_rpc else "private"})
-  bootstrap    {invite.bootstrap[0]}
-  fingerprint  {invite.fingerprint}
-  faucet       {faucet}
+  fingerprint  {invite.fingerprint}{_chain_lines(report)}
   keys         {report.folder.path} (back this folder up, and keep it secret)
 
 1. Open TCP port{"s" * (len(ports) > 1)} {" and ".join(map(str, ports))} in your firewall.{reach}
 {_how_to_join(report)}
 {_when_jobs_start(invite.min_jurors)}"""
+
+
+def _chain_lines(report: StartReport) -> str:
+    """Describe the chain and its money. A group's founder needs neither, unless it has set a limit itself."""
+    state = report.state
+    invite = report.invite
+    if invite.is_group and str(state.limits) == str(MemberLimits()) and not are_prices_requested():
+        return ""
+    faucet = str(state.limits) if invite.faucet else "none; fund each member with `cyxnode network grant ADDRESS`"
+    return f"""
+  chain        {origin(invite.rpc)} ({"Solana cluster" if state.cluster_rpc else "private"})
+  bootstrap    {invite.bootstrap[0]}
+  faucet       {faucet}"""
 
 
 def _join_address(invite: Invite) -> str:

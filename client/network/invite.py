@@ -78,6 +78,11 @@ class Invite(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         digits = sha256(_FINGERPRINT_DOMAIN + identity).hexdigest()[:32]
         return "-".join(digits[offset : offset + 4] for offset in range(0, len(digits), 4))
 
+    @property
+    def is_group(self) -> bool:
+        """Whether the network has a member list and a faucet, so that its money has no value."""
+        return self.faucet and not self.open
+
     def __repr__(self) -> str:
         return f"Invite({self.name!r}, {self.fingerprint})"
 

@@ -27,6 +27,7 @@ from ...protocol.units import base58, parse_id
 from ..config import load_config
 from .address_record import AddressRecord
 from .chain_check import NetworkUnreachable, verify_on_chain
+from .display import are_prices_requested
 from .enrolment import Enrolment, enrolled_name, invite_token, request_enrolment, save_enrolment
 from .invite import Invite, parse_invite, read_invite_bytes
 from .member_file import store_list
@@ -73,13 +74,13 @@ class JoinResult:
     @property
     def details(self) -> list[str]:
         """What a newcomer should know before it stakes or pays: who holds its money, and where to get some."""
-        lines = [] if self.code is None else [f"escrow program: {self.code.summary}"]
+        shows_money = not self.invite.is_group or are_prices_requested()
+        lines = [f"escrow program: {self.code.summary}"] if self.code is not None and shows_money else []
         if self.invite.open:
             lines.append(f"funds: {funds_advice(self.invite)}")
         if self.is_new and not self.is_pinned:
-            lines.append(
-                "Compare the fingerprint with the one that the network's operator sees before you stake or pay."
-            )
+            step = "stake or pay" if shows_money else "go on"
+            lines.append(f"Compare the fingerprint with the one that the network's founder sees before you {step}.")
         return lines
 
 

@@ -62,6 +62,8 @@ class Estimate:
             text += "; starts when the jobs ahead of it have ended"
         elif self.starts_in_s:
             text += f"; starts in about {duration_text(self.starts_in_s)}"
+        if self.needs_consent:  # No script is verified, so that says nothing about this one.
+            return text
         if self.not_verified:
             return f"{text}; not verified: {self.not_verified}"
         return text if self.shows_prices else f"{text}; verified"

@@ -20,7 +20,7 @@ from ...scheduler.buyer.recorder import evaluation_text
 from ...scheduler.buyer.request import JobRequest, JobUpdate, Measured, Stage
 from ...scheduler.contract.stage_facts import StageFacts, stage_detail
 from ...scheduler.contract.start_comparison import StartComparison
-from ...scheduler.legacy.stage_details import with_unit_name, without_prices
+from ...scheduler.legacy.stage_details import in_current_words, without_prices
 from ..limits import ID_SHOWN
 from ..network.display import MARKET, Display
 from ..record.activity import JobActivity, delay_activity
@@ -80,16 +80,19 @@ def stage_text(stage: Stage | RunEvent, display: Display, unit_name: str = "unit
     unit_name = unit_name if stage.name == "checkpoint" or is_time else "units"
     name = stage.outcome or stage.name
     label = stage_label(name, unverified=stage.unverified)
-    is_done_unverified = name == "carried" and stage.unverified and not display.shows_prices
+    if name == "paid":
+        return label, "whatever the job has not spent is back in your escrow balance"
+    if name == "fetched":
+        return label, f"ipfs://{stage.detail}"
     if stage.facts is None:
-        detail = with_unit_name(stage.detail, unit_name)
+        detail = in_current_words(stage.detail, unit_name)
         if not display.shows_prices:
             detail = without_prices(name, detail, unverified=stage.unverified)
     else:
         detail = stage_detail(stage.name, stage.facts, unit_name, shows_prices=display.shows_prices)
-        detail = shortened(detail) or stage.detail + ", not verified" * is_done_unverified
-    if is_done_unverified:
-        label = "ran" if is_time else "done"  # A script that has failed is paid too.
+        detail = shortened(detail) or stage.detail
+    if name == "carried" and is_time:
+        label = "ran"  # A script that has failed is paid too.
     return label, display.with_names(detail) if name in ("awarded", "started", "seated", "declined") else detail
 
 
@@ -217,7 +220,7 @@ class JobProgress:
         """Return whether the next stage deserves a line. New byte counts and estimates wait for `due_lines`."""
         if stage.name == TASK:
             return stage.detail not in ("", self._task)
-        if self.counts_seconds and stage.name in ("not verified", "fetched"):  # The quote and the summary say more.
+        if stage.name == "fetched" or (self.counts_seconds and stage.name == "not verified"):  # The summary says more.
             return False
         if stage.name in MONEY_STAGES and not self.display.shows_prices:
             return False

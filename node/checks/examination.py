@@ -10,9 +10,10 @@ from pathlib import Path
 
 from ...client.network.admission import gate_of, stored_members
 from ...client.network.membership import joined_invite, stored_providers
-from ...client.profile import Profile, load_key, program_id
+from ...client.profile import DEFAULT_RPC, Profile, load_key, program_id
 from ...client.seeds import SeedSources, seeds
 from ...client.world import SystemClock
+from ...common.commands import cyxnode_command
 from ...common.extensions import parts
 from ...common.listen import parse_listen
 from ...common.wsl import is_wsl2
@@ -25,18 +26,20 @@ from ...ledger.client.replacement import check_genesis
 from ...p2p.members.gate import MemberGate
 from ...p2p.transport import Libp2pTransport
 from ...protocol.envelope.identity import KeyPair
-from ...protocol.errors import LocalError
+from ...protocol.errors import CyxError, LocalError
 from ...protocol.hosts import is_on_loopback
 from ...protocol.units import NodeId
 from ..process import NodeProcess
 from . import machine
-from .checkup import Check, in_sequence, in_thread, success
+from .checkup import Check, in_sequence, in_thread, success, warning
 from .discovery import DhtCheck
 from .extension import DoctorChecks
 from .gpu import check_gpu
 from .network import ChainChecks, PeerChecks
 from .reach import ReachChecks
 from .wsl import check_wsl
+
+_NETWORK_CHECKS = frozenset({"rpc", "genesis", "program", "clock", "wallet", "peers", "reach", "dht"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +88,13 @@ class Examination:
             return joined_invite(self.profile.home) is not None and is_on_loopback(self.addresses())
         except LocalError:
             return False  # The `peers` check reports why.
+
+    def has_network(self) -> bool:
+        """Return whether the home has joined a network, or the options name one."""
+        try:
+            return self.profile.rpc != DEFAULT_RPC or bool(self.addresses())
+        except CyxError:
+            return True  # The `peers` check reports why.
 
     def open_rpc(self) -> AbstractAsyncContextManager[JsonRpc]:
         """Connect to the chain's RPC server."""
@@ -140,6 +150,9 @@ class Examination:
         if not port and self.is_network_local():
             check_port = in_thread(lambda: [success("any port will do, since the network is on this machine alone")])
             check_reachability = in_thread(lambda: [success("no other machine needs to reach this node")])
+        elif not port and host == "127.0.0.1" and not self.key_path.exists():
+            check_port = in_thread(lambda: [success("a node chooses its port when it first starts")])
+            check_reachability = in_thread(lambda: [success("a buyer need not be reachable, and no node is set up")])
         core_checks = (
             Check("python", in_thread(machine.check_python)),
             Check("packages", in_thread(machine.check_packages)),
@@ -171,3 +184,14 @@ class Examination:
             for checks_by_name in added_checks:
                 checks += checks_by_name.get(check.name, ())
         return tuple(checks)
+
+    def doctor_checks(self) -> tuple[Check, ...]:
+        """Return the checks for `doctor`. In a home without a network, one warning replaces those that need one."""
+        if self.has_network():
+            return self.checks()
+        fix = (
+            f"join one with `{cyxnode_command('network')} join INVITE`, or start one on this machine with "
+            f"`{cyxnode_command('up --local')}`"
+        )
+        no_network = Check("network", in_thread(lambda: [warning("this home has joined no network yet", fix)]))
+        return *(check for check in self.checks() if check.name not in _NETWORK_CHECKS), no_network

@@ -22,7 +22,6 @@ from packaging.requirements import Requirement
 
 from ...client.profile import load_key
 from ...common import wsl
-from ...common.commands import cyxnode_command
 from ...common.hints import bubblewrap_fix, extra_command, installer_command, pip_command
 from ...common.installer import DEVELOPER_EXTRAS, HERE, PYTHON_MIN, package_name, pinned_versions
 from ...common.records import read_json
@@ -148,12 +147,7 @@ def check_gateway_records(home: Path) -> list[CheckResult]:
 def check_key(path: Path) -> Sequence[CheckResult]:
     """Check that the key file exists and that only its owner can read it."""
     if not path.exists():
-        return [
-            warning(
-                f"there is no key at {path} yet",
-                f"it is created at the first start; or run: {cyxnode_command('keygen')}",
-            )
-        ]
+        return [success(f"{path} will be created when a node first starts")]
     return [success(f"{path} is the key of {base58(load_key(path).node_id)}")]
 
 

@@ -107,12 +107,7 @@ class ChainChecks:
     async def wallet(self) -> Sequence[CheckResult]:
         """Check that the node has SOL for fees, and enough stake to verify and to bid."""
         if self.node is None:
-            return [
-                warning(
-                    "there is no node key yet, so no wallet",
-                    f"`{cyxnode_command('up')}` creates one; a buyer needs none",
-                )
-            ]
+            return [success("no node is set up here, and a buyer needs no stake")]
         async with self.open_rpc() as rpc:
             ledger = LedgerClient(rpc, KeyPair.generate(), self.program)
             config = await ledger.config()

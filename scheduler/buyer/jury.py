@@ -84,7 +84,7 @@ class JuryChoice:
     def warning(self) -> str:
         """The warning for the buyer of a job that has no jury."""
         advice = "" if self.is_waived or self.is_decided else " (--min-jurors 1 refuses this)"
-        return f"{self.cause}, so nobody checks the work and no juror fee is charged{advice}"
+        return f"{self.cause}, so nobody checks the work{advice}"
 
     def refusal(self) -> LocalError | None:
         """Return an error if too few jurors are online for the minimum jury, or else None."""

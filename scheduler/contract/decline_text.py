@@ -82,7 +82,7 @@ DECLINES: Mapping[Reason, DeclineText] = {
     ),
     Reason.ROLL: DeclineText(
         "short of jurors",
-        "start more nodes (--judge-only is enough), or use --no-jury if the network has `--min-jurors 0`",
+        "start more nodes, for which --judge-only is enough, or submit again later",
         "`cyxnode network status` shows who is missing. A juror needs the job's memory, precision or model.",
     ),
     Reason.SLOW: DeclineText(

@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from ...protocol.causes import ID_SHOWN_CHARS
 from ...protocol.problems import Problem
 
+RESULT_ARRIVED = "the whole result has arrived"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StageFacts:
@@ -45,10 +47,10 @@ def problem_facts(problem: Problem, done_units: int | None = None, total_units: 
 def stage_detail(stage: str, facts: StageFacts, unit_name: str = "units", *, shows_prices: bool = True) -> str:
     """Return the stage's detail for a view, or an empty string if the one that it was logged with applies."""
     if facts.is_accepted:
-        return "accepted and paid" if shows_prices else "accepted"
+        return RESULT_ARRIVED
     if facts.worker and not shows_prices:
         worker = facts.worker[:ID_SHOWN_CHARS]
-        return f"to {worker}" if stage == "awarded" else f"worker {worker} started its contract"
+        return f"to {worker}" if stage == "awarded" else f"on {worker}"
     if facts.done_units is None:
         return facts.reason
     total = f"at most {facts.total_units}" if facts.is_total_a_limit else facts.total_units
@@ -59,7 +61,7 @@ def stage_detail(stage: str, facts: StageFacts, unit_name: str = "units", *, sho
         case "carried" if facts.approvals:
             return f"{facts.approvals} juror{'s' * (facts.approvals > 1)} approved the claim: {count}"
         case "carried":
-            return f"the claim was paid unverified: {count}" if shows_prices else f"{count}, not verified"
+            return f"the claim was paid unverified: {count}" if shows_prices else count
         case "going on" if facts.checkpoint_uri:
             return f"{facts.done_units} {unit_name} are done and paid; the last checkpoint is {facts.checkpoint_uri}"
         case "going on":

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from ..contract.stage_facts import RESULT_ARRIVED
+
 
 def without_prices(stage: str, detail: str, *, unverified: bool) -> str:
     """Return a stage's detail for a group, whose members see no bids or payments."""
@@ -9,14 +11,12 @@ def without_prices(stage: str, detail: str, *, unverified: bool) -> str:
         case "awarded":
             return f"to {detail.partition(':')[0]}"
         case "started":
-            return detail.partition(", for ")[0]
+            return f"on {detail.removeprefix('worker ').partition(' ')[0]}"
         case "carried" if unverified:
-            return f"{detail.rpartition(': ')[2]}, not verified"
-        case "completed":
-            return detail.removesuffix(" and paid")
+            return detail.rpartition(": ")[2]
     return detail
 
 
-def with_unit_name(detail: str, unit_name: str) -> str:
-    """Return a detail that counts in `unit_name`, such as "steps", where it was stored with "units"."""
-    return detail.replace(" units", f" {unit_name}")
+def in_current_words(detail: str, unit_name: str) -> str:
+    """Return a stored detail as it is worded now. It counts in `unit_name`, such as "steps", instead of "units"."""
+    return RESULT_ARRIVED if detail == "accepted and paid" else detail.replace(" units", f" {unit_name}")

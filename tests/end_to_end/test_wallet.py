@@ -55,13 +55,13 @@ class Chain:
     def address(self, name: str) -> str:
         return base58(load_key(self.home / name / "key.json").node_id)
 
-    def check_in(self, name: str) -> None:
+    def check_in(self, name: str, memory_mb: int = 8_000) -> None:
         """Register as a juror, as a running node does daily. This locks a part of the stake."""
 
         async def work() -> None:
             async with open_http_rpc(self.rpc) as rpc:
                 ledger = LedgerClient(rpc, load_key(self.home / name / "key.json"), LOCAL_PROGRAM_ID)
-                await ledger.submit(CheckIn(pool_id("float32"), 8_000))
+                await ledger.submit(CheckIn(pool_id("float32"), memory_mb))
 
         trio.run(work)
 
@@ -201,8 +201,8 @@ def test_the_history_finds_payments_behind_check_ins_and_sums_those_up(chain: Ch
     provider.check_in("node")  # The first may pay rent.
     provider.wallet("withdraw", "2")
     provider.wallet("deposit", "1")
-    for _ in range(4):
-        provider.check_in("node")
+    for memory_mb in range(1_000, 1_004):  # Equal transactions within one slot would count once.
+        provider.check_in("node", memory_mb)
     page = provider.run("wallet", "history", "--limit", "2")
     assert "deposited 1.000000 CYX" in page.stdout and "withdrew 2.000000 CYX" in page.stdout
     assert "checked in" not in page.stdout and "received" not in page.stdout

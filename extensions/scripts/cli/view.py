@@ -110,7 +110,7 @@ def script_lines(result: Result, display: Display) -> list[str]:
         rows.append(("not fetched", f"{names}: cyxnode job result {result.job} --checkpoints"))
         if stored_result is not None and stored_result.left_out is not UNSET:
             rows.append(("", f"they stay on the worker until then, or until cyxnode job discard {result.job}"))
-    rows += [*cost_rows(result.money, display), ("verification", str(result.verification))]
+    rows += [*cost_rows(result.money, display), ("verification", "not verified, like every script")]
     if result.outcome is None:
         rows.append(("to see it", f"cyxnode job logs {result.job} --follow"))
         rows.append(("to fetch it", f"cyxnode job result {result.job}"))

@@ -360,7 +360,7 @@ class Sale:
         self._signed_announce = wire.seal(announce)
         await wire.post(trade_topic(announce.pool), self._signed_announce)
         if not repetition:
-            self.on_event(Reached("announced", "to all nodes in the job's pool"))
+            self.on_event(Reached("announced", "to all nodes that can run it"))
         elif not repetition & (repetition + 1):  # Report only repetitions 1, 3, 7, 15 and so on.
             declines = self._auction.declines.latest.values()
             labels = Counter(decline_text(decline.reason.name).label for decline in declines)

@@ -72,7 +72,7 @@ _LABELS = {
     "seated": "jury selected",
     "carried": "approved",
     "left": "unfinished",  # A failover may follow, but not after a cancellation.
-    "paid": "closed",
+    "paid": "refund",
     "fetched": "downloaded",
     "trouble": "problem",
     "going on": "resuming",
@@ -82,7 +82,7 @@ _LABELS = {
 
 def stage_label(stage: str, *, unverified: bool) -> str:
     """Return the display name of a stage."""
-    return "paid" if unverified else _LABELS.get(stage, stage)
+    return "computed" if unverified else _LABELS.get(stage, stage)
 
 
 def phase_after(phase: JobPhase, stage: str) -> JobPhase | None:

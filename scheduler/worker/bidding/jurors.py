@@ -37,6 +37,13 @@ class JurorCount:
         """Return whether a jury can be selected and enough of the candidates are online."""
         return not terms.min_jury or (self.lasting >= terms.min_jury and self.lacking(terms.quorum) <= 0)
 
+    def shortage_text(self, min_jurors: int) -> str:
+        """Say why a node that needs `min_jurors` besides itself does not bid."""
+        if self.live < min_jurors:
+            online = {0: "none is", 1: "1 is"}.get(self.live, f"{self.live} are")
+            return f"a jury needs {min_jurors} provider{'s' * (min_jurors > 1)} besides the worker, and {online} online"
+        return f"{self}, which may be too few for a jury's majority"
+
     def __str__(self) -> str:
         if not self.registered:
             return "no capable juror is online"

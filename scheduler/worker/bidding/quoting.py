@@ -169,7 +169,6 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
     max_upload_s = max_upload_ms(announce) // 1_000
     jurors = situation.count_jurors(terms)
     needed = max(terms.min_jury, situation.judges_least)
-    missing = max(needed - jurors.live, jurors.lacking(terms.quorum))
     memory = "GPU memory" if offer.device == "cuda" else "memory"
     deposit = largest_deposit(terms, situation.config)
     if situation.starts_small:
@@ -254,7 +253,7 @@ def _decline_reason(announce: Announce, offer: Offer, situation: Situation, bid:
         (
             traits(announce.kind).is_verifiable and (jurors.live < needed or not jurors.can_approve(terms)),
             Reason.ROLL,
-            f"{jurors}, but {needed} and a majority are required" + f": {missing} missing" * (missing > 0),
+            jurors.shortage_text(needed),
         ),
         # This check comes last, because it makes the buyer upload the weights.
         (bool(announce.access) and not offer.has_hub_token, Reason.GATED, "this node does not download gated models"),

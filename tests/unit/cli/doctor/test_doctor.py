@@ -1,5 +1,6 @@
 """Which address `cyxnode doctor` examines."""
 
+import json
 import socket
 
 import pytest
@@ -7,6 +8,7 @@ import trio
 
 from cyxnode.client.profile import Profile
 from cyxnode.client.seeds import SeedSources
+from cyxnode.node.checks import machine
 from cyxnode.node.checks.examination import Examination
 from cyxnode.node.process import NodeProcess
 
@@ -19,6 +21,22 @@ def test_the_address_that_up_saved_replaces_only_the_default(command, home, monk
     monkeypatch.setattr(Examination, "checks", lambda self: addresses.append(self.listen) or ())
     command("doctor", *typed)
     assert addresses == [examined]
+
+
+def test_a_fresh_home_has_one_warning_about_its_network_and_no_failure(command, monkeypatch):
+    monkeypatch.setattr(machine, "check_packages", list)
+    monkeypatch.setattr(machine, "check_sandbox", list)
+    monkeypatch.setattr(machine, "check_disk", lambda home: [])
+    result = command("doctor", "--json")
+    levels = {row["check"]: row["level"] for row in json.loads(result.out)}
+    assert result.code == 0 and (levels["key"], levels["port"], levels["network"]) == ("ok", "ok", "warning")
+    assert "rpc" not in levels
+
+
+def test_a_chain_that_was_named_is_checked(tmp_path):
+    profile = Profile(home=tmp_path, name="node", key=None, rpc="http://127.0.0.1:1", program=None)
+    names = {check.name for check in Examination(profile, SeedSources(), "127.0.0.1:0").doctor_checks()}
+    assert "rpc" in names and "network" not in names
 
 
 def test_the_port_of_the_running_node_is_no_warning(tmp_path):

@@ -87,7 +87,7 @@ def test_show_calls_neither_a_part_completed_nor_a_changed_file_verified(tmp_pat
     document = receipt(awarded(instalments=2).paid())
     rows = rows_of(show(tmp_path, json.dumps(document))[1])
     assert rows["status"] == "ended early, after 500 of 1,000 steps"
-    assert rows["verification"].startswith("approved by jurors")
+    assert rows["verification"] == f"{assess(document).verification} (according to the file)"
     changed = document | {"paid": document["paid"] | {"worker": 1}}
     assert "is not valid" in rows_of(show(tmp_path, json.dumps(changed))[1])["verification"]
 

@@ -40,7 +40,7 @@ async def test_an_unverified_claim_is_not_called_approved() -> None:
     view = JobView(Console(file=(text := io.StringIO()), width=200))
     for unverified in (True, False):
         view.observe(Stage("carried", 0, "any wording", unverified=unverified))
-    assert [line.split()[2] for line in text.getvalue().splitlines()] == ["paid", "approved"]
+    assert [line.split()[2] for line in text.getvalue().splitlines()] == ["computed", "approved"]
 
 
 def test_a_refusal_is_left_to_the_order_unless_only_the_estimate_is_asked() -> None:

@@ -1,5 +1,7 @@
 """Stages are worded from their fields, with the text that the records of earlier releases give."""
 
+import re
+
 import pytest
 
 from cyxnode.client.network.display import MARKET, Display
@@ -50,6 +52,18 @@ def test_a_stored_stage_needs_no_text_and_reads_as_before(tmp_path, display):
 def test_only_computed_work_is_counted_in_steps(name, unit):
     """The chain bills a claim that ends at a failing step for more units than it has steps."""
     assert f"4 of 8 {unit}" in stage_text(Stage(name, 0, "", facts=half(approvals=1)), MARKET, "steps")[1]
+
+
+@pytest.mark.parametrize("display", [MARKET, WithoutPrices()])
+def test_a_success_has_one_word(display):
+    stages = [
+        Stage("carried", 0, "", unverified=True, facts=half()),
+        Stage("paid", 0, "paid"),
+        Stage("completed", 0, "", facts=StageFacts(is_accepted=True)),
+    ]
+    lines = [stage_text(stage, display) for stage in stages]
+    assert [label for label, _ in lines] == ["computed", "refund", "completed"]
+    assert not re.search("closed|accepted|settled|^paid", " ".join(text for _, text in lines))
 
 
 def test_a_clamped_loss_is_shown_as_diverged():

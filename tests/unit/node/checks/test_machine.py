@@ -152,7 +152,7 @@ def test_a_journal_that_is_damaged_in_use_or_still_to_come(tmp_path: Path) -> No
 
 async def test_a_key_that_others_may_read(tmp_path: Path) -> None:
     path = tmp_path / "key.json"
-    assert levels(machine.check_key(path)) == [WARNING]
+    assert levels(machine.check_key(path)) == [OK]
     save_key(path, KeyPair(bytes(32)))
     assert levels(machine.check_key(path)) == [OK]
     path.chmod(0o644)

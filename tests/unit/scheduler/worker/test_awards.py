@@ -347,7 +347,7 @@ async def test_a_node_bids_only_while_enough_jurors_are_online(autojump_clock: o
         sales = await market.buyer()
         seller.quoter.is_live = lambda node, disk_mb: node != bytes(32)
         outcome = await sale(sales, announce())[0].run()
-        assert isinstance(outcome, Unsold) and "2 of 3 capable jurors are online" in outcome.why
+        assert isinstance(outcome, Unsold) and "besides the worker, and 2 are online" in outcome.why
         seller.quoter.is_live = lambda node, disk_mb: True
         assert isinstance(await sale(sales, announce(2))[0].run(), Sold)
 

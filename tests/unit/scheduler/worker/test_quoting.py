@@ -229,3 +229,15 @@ def test_a_trial_over_four_times_slower_than_the_bid_is_too_slow() -> None:
 
 def test_a_count_without_registered_jurors_is_said_in_words():
     assert str(JurorCount(registered=0, lasting=0, live=0)) == "no capable juror is online"
+
+
+@pytest.mark.parametrize(
+    ("registered", "live", "text"),
+    [
+        (2, 2, "a jury needs 3 providers besides the worker, and 2 are online"),
+        (5, 0, "a jury needs 3 providers besides the worker, and none is online"),
+        (9, 4, "4 of 9 capable jurors are online, which may be too few for a jury's majority"),
+    ],
+)
+def test_a_shortage_of_jurors_is_counted_once(registered, live, text):
+    assert JurorCount(registered=registered, lasting=registered, live=live).shortage_text(3) == text

@@ -150,7 +150,7 @@ def test_a_paid_script_is_not_called_done_since_it_may_have_failed():
         shows_prices = False
 
     stage = Stage("carried", 0, "", unverified=True, facts=StageFacts(done_units=3, total_units=60))
-    assert [stage_text(stage, WithoutPrices(), unit)[0] for unit in ("seconds", "steps")] == ["ran", "done"]
+    assert [stage_text(stage, WithoutPrices(), unit)[0] for unit in ("seconds", "steps")] == ["ran", "computed"]
 
 
 @pytest.mark.parametrize(
