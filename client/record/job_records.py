@@ -27,7 +27,7 @@ from ...scheduler.buyer.log.phases import Outcome
 from .database import RecordDatabase
 from .entries import RunLink
 from .job_record import JobRecord, Selection, record_id
-from .legacy import stored_ending
+from .legacy.forgotten_runs import stored_ending
 from .reader import RUNS_FOLDER
 from .run_view import known_outcome
 

@@ -30,7 +30,7 @@ from ..record.activity import JobActivity
 from ..record.entries import RunLink
 from ..record.job_record import JobRecord, Selection
 from ..record.job_records import INDEX_FILE, JobRecords
-from ..record.legacy import RESTORED, may_have_forgotten_runs, restore_forgotten_runs
+from ..record.legacy.forgotten_runs import RESTORED, may_have_forgotten_runs, restore_forgotten_runs
 from ..record.store import RunRecord
 from ..record.writer import JobWriter
 from .locations import resolve_location

@@ -8,10 +8,11 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from cyxnode.client.record import job_records, legacy
+from cyxnode.client.record import job_records
 from cyxnode.client.record.entries import RunLink, RunSettings
 from cyxnode.client.record.job_record import Ending, Selection
 from cyxnode.client.record.job_records import INDEX_FILE
+from cyxnode.client.record.legacy import forgotten_runs
 from cyxnode.client.record.store import RunRecord
 from cyxnode.client.requester.job_index import ALL, JobIndex, open_job_index
 from cyxnode.ledger.identity_journal import open_buyer_journal, read_journal
@@ -54,7 +55,7 @@ def job_index(tmp_path, journal):
 
 @pytest.fixture
 def few_logs(monkeypatch):
-    for module in (job_logs, job_records, legacy):
+    for module in (job_logs, job_records, forgotten_runs):
         monkeypatch.setattr(module, "JOB_LOGS_MAX", 4)
 
 

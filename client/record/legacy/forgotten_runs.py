@@ -12,18 +12,18 @@ from pathlib import Path
 
 import msgspec
 
-from ...common.records import report_damage
-from ...protocol.errors import LocalError
-from ...protocol.limits.job import JOB_LOGS_MAX
-from ...protocol.ports.machine import Journal
-from ...protocol.units import JobId, parse_id
-from ...scheduler.buyer.log.costs import ContractRecord, set_pending, write_contract
-from ...scheduler.buyer.log.job_log import JobLog, last_number, number_of, read_job_log, read_job_logs
-from ...scheduler.buyer.log.phases import STAGES, Outcome
-from ...scheduler.contract.events import JobEvent, Named, Placed, Reached, clipped
-from .entries import RunLink
-from .job_record import Ending
-from .reader import DATABASE_FILE, RUNS_FOLDER, RecordedRun
+from ....common.records import report_damage
+from ....protocol.errors import LocalError
+from ....protocol.limits.job import JOB_LOGS_MAX
+from ....protocol.ports.machine import Journal
+from ....protocol.units import JobId, parse_id
+from ....scheduler.buyer.log.costs import ContractRecord, set_pending, write_contract
+from ....scheduler.buyer.log.job_log import JobLog, last_number, number_of, read_job_log, read_job_logs
+from ....scheduler.buyer.log.phases import STAGES, Outcome
+from ....scheduler.contract.events import JobEvent, Named, Placed, Reached, clipped
+from ..entries import RunLink
+from ..job_record import Ending
+from ..reader import DATABASE_FILE, RUNS_FOLDER, RecordedRun
 
 RESTORED = b"runs-restored"
 
