@@ -25,7 +25,7 @@ from ...protocol.evidence.receipt import (
 )
 from ...protocol.evidence.verdict import assess
 from ...protocol.evidence.verification import VERIFIED, FailedClaim
-from ..options.settings import home_option, program_option
+from ..options.settings import buyer_options, program_option
 from .receipt_text import failure_text, receipt_lines
 
 _PROOFS = ("evidence", "digests", "signature")
@@ -48,14 +48,14 @@ def receipt() -> None:
 
 def read_receipt(path: Path) -> bytes:
     """Return the bytes of a receipt file. Raises LocalError if it is unreadable or too large to be a receipt."""
-    with file_errors(path, field="receipt", fix="give the path of a receipt"):
+    with file_errors(path, field="receipt", fix="give the path of a receipt, or a run name of `cyxnode job list`"):
         if path.stat().st_size > RECEIPT_MAX_BYTES:
             raise LocalError("is too large to be a receipt", field="receipt", fix="fetch the file again")
         return path.read_bytes()
 
 
 @receipt.command(epilog=VERIFY_DETAILS)
-@click.argument("file", type=click.Path(path_type=Path))
+@click.argument("source", metavar="RECEIPT", type=click.Path())
 @click.option(
     "--rpc",
     "--url",
@@ -66,25 +66,30 @@ def read_receipt(path: Path) -> bytes:
 @click.option("--on-chain", is_flag=True, help="Also check the receipt against the chain that other commands use.")
 @click.option(
     "--result",
-    type=click.Path(path_type=Path),
+    type=click.Path(),
     metavar="FILE",
-    help="The result file to hash. By default, the job's result beside the receipt.",
+    help="The result file to hash, or the name of its run. By default, the job's result beside the receipt.",
 )
-@home_option
+@buyer_options
 @program_option
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def verify(
-    file: Path, rpc: str | None, on_chain: bool, result: Path | None, home: Path, program: str | None, as_json: bool
+    source: str, rpc: str | None, on_chain: bool, result: str | None, identity: Path, program: str | None, as_json: bool
 ) -> None:
-    """Check the receipt FILE and its result, and print a verdict for the whole job and what was not checked."""
+    """Check a receipt and its result, and print a verdict for the whole job and what was not checked. RECEIPT is a
+    file, or the run name or id of one of your jobs."""
+    from ...client.requester.run_files import path_or_run
     from .receipt_result import check_result
 
+    file = path_or_run(source, "receipt", identity, field="receipt")
+    result_file = None if result is None else path_or_run(result, "result", identity, field="result")
     document = load_receipt(read_receipt(file))
     checks = verify_receipt(document)
-    result_check = check_result(document, file, result)
+    result_check = check_result(document, file, result_file)
     checks += result_check.checked
     if on_chain and rpc is None:
-        rpc = os.environ.get("CYXNODE_RPC") or load_config(home).get(("receipt", "verify"), "rpc") or DEFAULT_RPC
+        configured_rpc = load_config(identity.parent).get(("receipt", "verify"), "rpc")
+        rpc = os.environ.get("CYXNODE_RPC") or configured_rpc or DEFAULT_RPC
     chain_lines, failures = ([], []) if rpc is None else trio.run(_compare_with_chain, document, rpc, program)
     checks += chain_lines
     assessment = assess(document, on_chain=rpc is not None, failures=failures)
@@ -128,12 +133,15 @@ async def _compare_with_chain(
 
 
 @receipt.command()
-@click.argument("file", type=click.Path(path_type=Path))
+@click.argument("source", metavar="RECEIPT", type=click.Path())
+@buyer_options
 @click.option("--json", "as_json", is_flag=True, help="Print the receipt's own fields, without its signed evidence.")
-def show(file: Path, as_json: bool) -> None:
-    """Summarise the receipt FILE: what was delivered, what it cost, and who verified it. Use `verify` before you trust
-    it."""
-    document = load_receipt(read_receipt(file))
+def show(source: str, identity: Path, as_json: bool) -> None:
+    """Summarise a receipt: what was delivered, what it cost, and who verified it. RECEIPT is a file, or the run name or
+    id of one of your jobs. Use `verify` before you trust it."""
+    from ...client.requester.run_files import path_or_run
+
+    document = load_receipt(read_receipt(path_or_run(source, "receipt", identity, field="receipt")))
     if as_json:
         click.echo(json.dumps({key: value for key, value in document.items() if key not in _PROOFS}))
         return

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from functools import partial
+from functools import partial, wraps
 from pathlib import Path
 
 import click
 
-from ...client.profile import DEFAULT_RPC, Profile
+from ...client.profile import DEFAULT_RPC, Profile, identity_folder
 from ...common.files import default_home, protect_home
 from ...common.options import Command, Decorator, Heading, bundled, option, stacked
 from ...protocol.units import parse_cyx
@@ -102,6 +102,16 @@ def name_option(default_name: str) -> Decorator:
 def key_options(default_name: str) -> Decorator:
     """Return a decorator that adds --key and --name."""
     return stacked(key_option, name_option(default_name))
+
+
+def buyer_options(command: Command) -> Command:
+    """Add --home and --name to a command that only reads a buyer's runs, and pass that folder as `identity`."""
+
+    @wraps(command)
+    def with_identity(home: Path, name: str, **options: object) -> object:
+        return command(**options, identity=identity_folder(home, name))
+
+    return stacked(home_option, name_option("requester"))(with_identity)
 
 
 def profile_options(default_name: str) -> Decorator:

@@ -94,7 +94,7 @@ def show_run(
     from ...client.runs.plan import RunPlan
     from .cancelling import cancelling
 
-    results = options.results_folder()
+    options.results_folder()
     _begin_asking()
 
     def observe(update: JobUpdate) -> None:
@@ -109,7 +109,7 @@ def show_run(
             plan = source if isinstance(source, RunPlan) else RunPlan(source)
             if options.replace_after:
                 plan = replace(plan, request=plan.request.with_terms(replace_after_s=options.replace_after))
-            place = partial(session.submit, results=results, detach=options.detach)
+            place = partial(session.submit, results=options.output, detach=options.detach)
             driver = Driver(SessionHost(session, place), view.observe_run)
 
             async def cancel() -> None:

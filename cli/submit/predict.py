@@ -29,7 +29,7 @@ class PredictOptions(SubmitOptions):
     """The options of `cyxnode submit predict`."""
 
     kind = "predict"
-    weights: Path | None
+    weights: str | None
     data: str | None
     size: int | None
     dry_run: bool
@@ -40,8 +40,8 @@ class PredictOptions(SubmitOptions):
 @click.argument("job", type=click.Path(path_type=Path, dir_okay=False))
 @option(
     "--weights",
-    type=click.Path(path_type=Path, dir_okay=False),
-    help="Weights file produced by training JOB. It is needed unless JOB loads weights itself.",
+    type=click.Path(),
+    help="Weights file produced by training JOB, or that run's name. It is needed unless JOB loads weights itself.",
     group=Heading.DATA,
 )
 @option(
@@ -96,6 +96,7 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     """
     from ...client.requester.job_index import open_job_index
     from ...client.requester.results import check_free_space, ensure_writable
+    from ...client.requester.run_files import path_or_run
     from ...client.requester.stored_limits import under_stored_limits
     from ...client.training.last_result import last_result
 
@@ -104,7 +105,12 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
         raise LocalError("a detached job cannot write this file", field="output", fix=fix)
     parse_budget(options.terms.get("budget"))
     check_path(job, "job", "give the path of a Python file")
-    check_path(options.weights, "weights")
+    weights = None
+    if options.weights is not None:
+        weights = path_or_run(options.weights, "weights", options.account.folder, field="weights")
+        if weights.is_dir():
+            raise LocalError(f"{weights} is a folder", field="weights", fix="give a weights file, or a run's name")
+        check_path(weights, "weights", "correct the path, or give a run name of `cyxnode job list`")
     check_data(options.data)
     file = options.output if options.output is not None and options.output.suffix in FORMATS else None
     show_phases()
@@ -117,11 +123,11 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
         from ...prepare.jobs.predictions import read_predictions
     begin_phase(f"reading {job} and its data, and capturing the model")
     earlier = None
-    if options.weights is None:
+    if weights is None:
         with open_job_index(options.profile.home, options.profile.name) as job_index:
             earlier = last_result(job_index, job)
     given, stored = split_stored_limits(options.terms)
-    request = read_predictions(job, options.weights, options.data, options.size, given, options.precision, earlier)
+    request = read_predictions(job, weights, options.data, options.size, given, options.precision, earlier)
     request = replace(request, terms=under_stored_limits(request.terms, stored))
     if options.dry_run:
         from .capturing import dry_run_job

@@ -136,14 +136,14 @@ def export_adapter(plan: str, job: str, results: Path, weights: bytes | memoryvi
     return folder
 
 
-def export_checkpoint(plan: str, job: str, results: Path, step: int, weights: bytes | memoryview) -> None:
-    """Write one checkpoint as an adapter, where `export_adapter` will have it. Raises OSError."""
+def export_checkpoint(plan: str, job: str, results: Path, step: int, weights: bytes | memoryview) -> Path:
+    """Write one checkpoint as an adapter, where `export_adapter` will have it, and return it. Raises OSError."""
     adapter_plan = msgspec.json.decode(plan, type=AdapterPlan)
-    _write_step(adapter_plan.config, weights, adapter_plan.folder_for(job, results), step, job)
+    return _write_step(adapter_plan.config, weights, adapter_plan.folder_for(job, results), step, job)
 
 
-def _write_step(config: dict[str, Any], weights: bytes | memoryview, folder: Path, step: int, job: str) -> None:
-    _write_adapter(config, weights, folder / f"checkpoint-{step}", folder / f"checkpoint-{step}-{job}")
+def _write_step(config: dict[str, Any], weights: bytes | memoryview, folder: Path, step: int, job: str) -> Path:
+    return _write_adapter(config, weights, folder / f"checkpoint-{step}", folder / f"checkpoint-{step}-{job}")
 
 
 def _write_adapter(config: dict[str, Any], weights: bytes | memoryview, folder: Path, fallback: Path) -> Path:

@@ -10,12 +10,14 @@ from ...protocol.errors import file_errors
 from ...protocol.units import base58
 from ...scheduler.buyer.log.job_log import JobLog
 from .job_index import RESULT_FILES, JobIndex
-from .locations import RESULTS_FOLDER
+from .locations import RESULTS_FOLDER, is_run_folder
 
 
 def deletable_paths(job_index: JobIndex, job_log: JobLog) -> list[Path]:
     """Return a job's result, checkpoints, adapter and run record. A folder that `--output` named is its user's own."""
-    folder = job_index.folder / RESULTS_FOLDER
+    folder = job_index.results_folder(job_log)
+    if not is_run_folder(folder, job_index.folder):
+        folder = job_index.folder / RESULTS_FOLDER
     paths = list[Path]()
     for announcement in job_log.jobs:
         job = base58(announcement.job)

@@ -1,12 +1,55 @@
-"""How the journal names the folder of a job's results, so that a home can be moved or copied."""
+"""Where a job's results go, and how the journal names that folder, so that a home can be moved or copied.
+
+Without `--output`, each run gets a folder of its own in the identity's `results`, such as `results/bank`. The files in
+it are named by the job's id. Releases up to 0.8.0 put them directly into `results`, where they stay.
+"""
 
 from __future__ import annotations
 
 import os
+import re
+import time
+import unicodedata
 from collections.abc import Callable
+from contextlib import suppress
+from itertools import count
 from pathlib import Path
 
+from .local_paths import local_paths
+
 RESULTS_FOLDER = "results"
+_NAME_MAX_CHARS = 40  # Less than a job's id, so no folder looks like the file of an earlier release's job.
+
+
+def folder_name(run_name: str) -> str:
+    """Return a run's name as a file name that every system and shell takes, or "" if it has no letter or digit."""
+    characters = unicodedata.normalize("NFC", run_name)
+    name = "".join(char if unicodedata.category(char)[0] in "LMN" or char in "._=+" else "-" for char in characters)
+    name = re.sub("-+", "-", name).lstrip("-._=+")[:_NAME_MAX_CHARS].rstrip("-.")
+    return local_paths([name], folds_case=True)[name]
+
+
+def create_run_folder(identity: Path, run_name: str, kind: str) -> Path:
+    """Create a new run's folder: `bank`, then `bank.2`, or `train-20270108-0930` without a name. Raises OSError."""
+    name = folder_name(run_name) or time.strftime(f"{kind}-%Y%m%d-%H%M")
+    for number in count(1):
+        folder = identity / RESULTS_FOLDER / (name if number == 1 else f"{name}.{number}")
+        with suppress(FileExistsError):
+            folder.mkdir()
+            break
+    return folder
+
+
+def is_run_folder(folder: Path, identity: Path) -> bool:
+    """Return whether a results folder lies where `create_run_folder` puts them, and so is not one of the user's."""
+    return os.path.abspath(folder.parent) == os.path.abspath(identity / RESULTS_FOLDER)
+
+
+def release_if_empty(folder: Path, identity: Path) -> None:
+    """Remove the folder of a run that has left nothing, so that the next run of that name gets it."""
+    if is_run_folder(folder, identity):
+        with suppress(OSError):
+            folder.rmdir()
 
 
 def stored_location(results: Path, identity: Path) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 import tempfile
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict
 from hashlib import sha256
 from pathlib import Path
@@ -26,6 +26,7 @@ from .attaching import with_preprocessing
 from .delivery import deliver
 from .integrity import json_object
 from .job_index import RESULT_FILES, RESULTS
+from .locations import RESULTS_FOLDER
 from .result import Result
 from .saved_checkpoints import checkpoints_json, write_checkpoints
 from .script_results import SCRIPT_FILES
@@ -99,6 +100,12 @@ def save_result(result: JobResult, folder: Path, preprocessing: bytes = b"") -> 
         if result.receipt is not None:
             files["receipt"] = _write_receipt(folder, result.name, result.receipt)
     return files
+
+
+def folder_of_run(jobs: Sequence[Result], identity: Path) -> Path:
+    """Return the folder in which a run's jobs have their results."""
+    receipts = (Path(job.files["receipt"]) for job in jobs if "receipt" in job.files)
+    return next((receipt.parent for receipt in receipts), identity / RESULTS_FOLDER)
 
 
 def save_combined(

@@ -14,7 +14,7 @@ import trio
 
 from ...common.extensions import part_for_kind
 from ...protocol.contract.statements import FLOAT32
-from ...protocol.errors import LocalError, RpcRefused
+from ...protocol.errors import LocalError, RpcRefused, file_errors
 from ...protocol.job_kinds import traits
 from ...protocol.order import SlotOrder, TrainOrder
 from ...protocol.units import Precision, base58, format_cyx, format_sol
@@ -60,7 +60,7 @@ from .finishing import finish, keep_checkpoint
 from .followed import FollowedJob
 from .integrity import set_aside_damaged
 from .job_index import ALL, RESULTS, JobIndex, is_share
-from .locations import RESULTS_FOLDER, stored_location
+from .locations import RESULTS_FOLDER, create_run_folder, release_if_empty, stored_location
 from .queue import NetworkQueue, read_queue, with_own_jobs
 from .removal import handle_removal
 from .result import Result, read_result
@@ -172,11 +172,10 @@ class JobSession:
     async def submit(self, job: JobRequest | Quote, results: Path | None = None, *, detach: bool = False) -> str:
         """Submit a job, and return its id just before it is announced.
 
-        Any error up to that point is raised here. The job's files go to `results`. With `detach`, the job is followed
-        only until a worker has a contract.
+        Any error up to that point is raised here. The job's files go to `results`, or else to a folder that is named
+        after its run. With `detach`, the job is followed only until a worker has a contract.
         """
-        folder = ensure_writable(results or self.folder / RESULTS_FOLDER)
-        check_free_space(folder, Quote.of(job).request.result_bytes)
+        check_free_space(ensure_writable(results or self.folder / RESULTS_FOLDER), Quote.of(job).request.result_bytes)
         request = self._with_record(Quote.of(job).request)
         store_preprocessing(request, self.folder)
         if request.adapter:
@@ -185,6 +184,7 @@ class JobSession:
 
         writer = JobWriter(self.folder, request.run) if request.run else None
         kind_client = part_for_kind(KindClient, request.kind)
+        folder = results or self._run_folder(request)
 
         def on_priced(quote: Quote) -> None:
             if writer is not None and isinstance(quote.request.order, TrainOrder):
@@ -232,6 +232,13 @@ class JobSession:
                 raise timeout
             if job.failure is not None and job.run.job.log.bound is None:
                 raise job.failure
+
+    def _run_folder(self, request: JobRequest) -> Path:
+        """Create the default folder for a job's results. The jobs of a multi-node run share one."""
+        if request.previous_job and (previous := self.job_index.lookup(request.previous_job)) is not None:
+            return self.job_index.results_folder(previous)
+        with file_errors(self.folder / RESULTS_FOLDER, field="output", fix="free some disk space"):
+            return create_run_folder(self.folder, request.terms.name, request.kind)
 
     def _with_record(self, request: JobRequest) -> JobRequest:
         """Give a training job a run record, unless it has one."""
@@ -398,7 +405,8 @@ class JobSession:
 
     async def accept(self, name: str) -> AcceptedWork:
         """Sign for a job's instalments that wait for jurors or were refused. Raises LocalError if there are none."""
-        return await self.service.decisions.accept(self.job_index.find(name))
+        job_log = self.job_index.find(name)
+        return await self.service.decisions.accept(job_log)
 
     async def retry(self, name: str, *, same_workers: bool = False, no_jury: bool = False) -> None:
         """Give up a refused claim, or allow a stopped job another contract. The job is resumed if nobody follows it."""
@@ -586,6 +594,8 @@ class JobSession:
         finally:
             if writer is not None:
                 writer.close()
+            if job.run.job.log.ended or job.run.job.log.job is None:
+                release_if_empty(results, self.folder)
             job.end(failure)
 
 

@@ -29,8 +29,8 @@ from ...scheduler.contract.start_comparison import StartComparison
 from ..record.store import RunRecord
 from ..requester.estimate import Estimate, scale_estimate
 from ..requester.finishing import finish
-from ..requester.locations import RESULTS_FOLDER
 from ..requester.result import Result
+from ..requester.results import folder_of_run
 from .events import Cancelling, Estimated, Note, RoundStarted, RunEvent, Submitted
 from .hosts import Host
 from .plan import Rounds, RunPlan
@@ -330,7 +330,7 @@ class Driver:
             finish,
             result,
             adapter=plan.request.adapter,
-            folder=None if folder is None else folder / RESULTS_FOLDER,
+            folder=None if folder is None else folder_of_run(jobs, folder),
             measure=plan.measure,
         )
         result = await self._host.compute(export)

@@ -8,6 +8,7 @@ import re
 import warnings
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -22,22 +23,24 @@ from ...protocol.errors import LocalError
 from ...protocol.hub import REPOSITORY_PATTERN
 from ..requester.adapter import peft_weights
 from ..requester.locations import RESULTS_FOLDER
+from ..requester.run_files import path_or_run
 
 _RECEIPT_SUFFIX = ".receipt.json"
 _BASE_KEY = "base_model_name_or_path"
 _PRIVATE_FILES = (LIMITATIONS_FILE, TRAINED_FILE, ORIGIN_FILE)  # They quote errors, or identify prompts and runs.
-_ADAPTER_FIX = "give the folder that `cyxnode finetune` wrote"
+_ADAPTER_FIX = "give a run name of `cyxnode job list`, or the folder that `cyxnode finetune` wrote"
 
 
 def push_to_hub(
     adapter: str | os.PathLike[str], repository: str, *, public: bool = False, base: str | None = None
 ) -> str:
-    """Upload an adapter's folder to Hugging Face with a model card and its receipt, and return the repository's URL.
+    """Upload an adapter to Hugging Face with a model card and its receipt, and return the repository's URL.
 
-    A new repository is private, and an existing public one is refused, unless `public` is set. `base` names the base
-    model on the hub, for an adapter that was trained from a local folder. Raises LocalError.
+    `adapter` is a folder, or a fine-tuning's run name or id. A new repository is private, and an existing public one is
+    refused, unless `public` is set. `base` names the base model on the hub, for an adapter that was trained from a
+    local folder. Raises LocalError.
     """
-    folder = Path(adapter).expanduser().absolute()
+    folder = path_or_run(adapter, "adapter", None, field="adapter").expanduser().absolute()
     try:
         files = {name: (folder / name).read_bytes() for name in {CONFIG, WEIGHTS, *adapter_files(folder)}}
     except OSError as error:
@@ -75,7 +78,8 @@ def push_adapter(
 
 def _find_receipts(folder: Path, weights: bytes, config: dict[str, Any]) -> list[Path]:
     """Return the receipt of the job whose result has these weights, since a folder may hold those of other jobs."""
-    for results in (folder, folder.parent, *default_home().glob(f"*/{RESULTS_FOLDER}")):
+    default_folders = (default_home().glob(f"*/{RESULTS_FOLDER}{subfolders}") for subfolders in ("/*", ""))
+    for results in chain((folder, folder.parent), *default_folders):
         for receipt in results.glob(f"*{_RECEIPT_SUFFIX}"):
             result = receipt.with_name(receipt.name.removesuffix(_RECEIPT_SUFFIX) + ".safetensors")
             # Other jobs may have no weights, or those of a whole model.

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 from ...common.hints import example_fix
@@ -40,13 +41,27 @@ def check_path(path: str | os.PathLike[str] | None, field: str, fix: str = "corr
         raise LocalError(f"{path} does not exist", field=field, fix=example_fix(path) or fix)
 
 
+def with_run_adapters(settings: Mapping[str, Any], identity: Path | None) -> dict[str, Any]:
+    """Return a fine-tuning's `model` and `adapter` among `settings` that name a run, with that run's folder."""
+    from ..requester.run_files import model_or_run, path_or_run
+
+    folders = {}
+    if isinstance(model := settings.get("model"), str):
+        folders["model"] = model_or_run(model, identity, field="model")
+    if isinstance(adapter := settings.get("adapter"), str) and adapter:
+        folders["adapter"] = str(path_or_run(adapter, "adapter", identity, field="adapter"))
+    return {name: folder for name, folder in folders.items() if Path(folder) != Path(settings[name])}
+
+
 def check_finetuning(spec: FinetuneSpec) -> None:
     """Raise LocalError for a missing file of a fine-tuning."""
     check_data(spec.validation)
     name = spec.model or ""
     if name.startswith((".", "/", "~")) or name.endswith(".gguf") or name.count("/") > 1:
         check_path(name, "model", "give OWNER/NAME of a model on Hugging Face, or a folder written by save_pretrained")
-    check_path(spec.adapter or None, "adapter", "give the folder of a PEFT adapter")
+    check_path(
+        spec.adapter or None, "adapter", "give the folder of a PEFT adapter, or a run name of `cyxnode job list`"
+    )
     check_data(spec.data)
 
 

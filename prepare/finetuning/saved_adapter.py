@@ -71,7 +71,7 @@ class SavedAdapter:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         if not (folder / CONFIG).is_file():
-            fix = "give the folder that `cyxnode finetune` or PEFT's save_pretrained wrote"
+            fix = "give a run name of `cyxnode job list`, or the folder that PEFT's save_pretrained wrote"
             raise LocalError(f"{folder} has no {CONFIG}", field="adapter", fix=fix)
         self.peft_settings: dict[str, Any] = self._read_json(CONFIG, dict[str, Any])
         self.quantization: BaseQuantization | None = self._read_json(QUANTIZATION_FILE, BaseQuantization)

@@ -217,7 +217,6 @@ def _run(options: ScriptOptions, request: JobRequest, checked: CheckedScript) ->
 
     continues = checked.continues
     are_nodes_named = bool(checked.recipe and checked.recipe.terms.sellers.as_given)
-    results = options.results_folder()
     reader = LogReader(follows=True)
     output = OutputStream(sys.stderr if options.as_json else sys.stdout, reader.filter)
     view = ScriptView(output)
@@ -239,7 +238,7 @@ def _run(options: ScriptOptions, request: JobRequest, checked: CheckedScript) ->
                         quote = await with_consent(session.service, quote, ask, accepts_all=options.yes)
                     if question.cancelled_caught:
                         raise RunCancelled
-                reader.name = await session.submit(quote, results, detach=options.detach)
+                reader.name = await session.submit(quote, options.output, detach=options.detach)
                 return reader.name
 
             driver = Driver(SessionHost(session, place), view.observe_run)

@@ -8,6 +8,7 @@ from typing import Literal
 
 import click
 
+from ....cli.options.settings import buyer_options
 from ....common.screen import showing_phases
 from ....common.text import plain
 from ....protocol.errors import LocalError
@@ -21,7 +22,7 @@ LongRoPE, a context above the model's original one changes short prompts too.
 
 
 @click.command(epilog=DETAILS)
-@click.argument("adapter", type=click.Path(path_type=Path))
+@click.argument("source", metavar="ADAPTER", type=click.Path())
 @click.option(
     "--format",
     "kind",
@@ -48,9 +49,10 @@ LongRoPE, a context above the model's original one changes short prompts too.
     help="Instead of merging, upload the adapter to Hugging Face with a model card and its receipt.",
 )
 @click.option("--public", is_flag=True, help="Let --push create or write to a public repository.")
+@buyer_options
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def export(
-    adapter: Path,
+    source: str,
     kind: Literal["merged", "gguf"],
     output: Path | None,
     quantize: str | None,
@@ -58,10 +60,14 @@ def export(
     base: str | None,
     push: str | None,
     public: bool,
+    identity: Path,
     as_json: bool,
 ) -> None:
-    """Merge the LoRA adapter in the folder ADAPTER into its base model. This runs on your machine, downloads the base
-    model's weights, and never overwrites a file."""
+    """Merge a LoRA adapter into its base model. ADAPTER is a folder, or a fine-tuning's run name or id. This runs on
+    your machine, downloads the base model's weights, and never overwrites a file."""
+    from ....client.requester.run_files import path_or_run
+
+    adapter = path_or_run(source, "adapter", identity, field="adapter")
     if push is not None:
         if output or quantize or dtype or kind != "merged":
             fix = "leave out --output, --format, --quantize and --dtype"

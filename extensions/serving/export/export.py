@@ -65,10 +65,10 @@ def export(
 ) -> ExportedModel:
     """Merge a LoRA adapter into its base model, and write a transformers folder, or a GGUF file and a Modelfile.
 
-    `quantize` is the type of a GGUF file's weights (default `q8_0`), and `dtype` that of a folder's (default: the base
-    model's). A default type that would keep less than 95 % of the adapter's update is replaced by a wider one. `base`
-    replaces the base model that the adapter names. Nothing is overwritten, and a failure leaves nothing behind. Raises
-    LocalError."""
+    `adapter` is a folder, or a fine-tuning's run name or id. `quantize` is the type of a GGUF file's weights (default
+    `q8_0`), and `dtype` that of a folder's (default: the base model's). A default type that would keep less than 95 %
+    of the adapter's update is replaced by a wider one. `base` replaces the base model that the adapter names. Nothing
+    is overwritten, and a failure leaves nothing behind. Raises LocalError."""
     _check_choice("format", format, FORMATS)
     for name, value, required_format in (("quantize", quantize, "gguf"), ("dtype", dtype, "merged")):
         if value is not None and format != required_format:
@@ -85,13 +85,16 @@ def export(
             raise _exists_error(path)
     if format == "gguf":
         _require_gguf("format")
+    from ....client.requester.run_files import path_or_run
+
+    folder = path_or_run(adapter, "adapter", None, field="adapter")
     with _staging(target.parent, "output") as staging:
         begin_phase("loading the adapter")
         from .adapter import Adapter
         from .formats import stop_tokens, write_folder, write_gguf_file
         from .ollama.modelfile import modelfile_for
 
-        loaded_adapter = Adapter(Path(adapter).expanduser(), base)
+        loaded_adapter = Adapter(folder.expanduser(), base)
         tokenizer = loaded_adapter.tokenizer()
         if format == "merged":
             written = write_folder(loaded_adapter, tokenizer, staging / "merged", dtype)

@@ -12,12 +12,12 @@ import msgspec
 import trio
 
 from .....client.limits import CHECKPOINT_POLL_S, ID_SHOWN, JOB_PREFIX_MIN_CHARS
-from .....client.record.entries import RunLink
 from .....client.record.job_record import Selection
 from .....client.requester.adapter import AdapterPlan, plan_of_job, write_adapter_config, write_adapter_weights
 from .....client.requester.integrity import set_aside_damaged
-from .....client.requester.job_index import JobIndex
-from .....client.requester.script_results import adapter_folders, is_script
+from .....client.requester.job_index import JobIndex, is_share
+from .....client.requester.run_files import find_job, has_name_of_base, may_have_adapter, stored_adapter
+from .....client.requester.script_results import is_script
 from .....client.requester.session import JobSession
 from .....common.files import read_or_map
 from .....common.text import plain
@@ -50,14 +50,6 @@ class AdapterName:
         return replace(base_of(adapter) if self.is_base else adapter, name=self.text)
 
 
-def find_job(job_index: JobIndex, source: str) -> JobLog | None:
-    """Return the job with this id, id prefix or run name. A very short prefix is more likely a mistyped model."""
-    job_log = job_index.lookup(source, whole_run=True)
-    if job_log is None or job_log.placed is None:
-        return None
-    return job_log if len(source) >= JOB_PREFIX_MIN_CHARS or job_log.placed.name == source else None
-
-
 def find_adapter_job(job_index: JobIndex, name: AdapterName) -> JobLog | None:
     """Return the job that a model's name stands for. One that cannot have an adapter counts only by its whole id.
 
@@ -65,29 +57,25 @@ def find_adapter_job(job_index: JobIndex, name: AdapterName) -> JobLog | None:
     """
     source = name.source
     if name.text == source and (namesakes := job_index.named(source)):
-        _refuse_name_of_base(job_index, namesakes)
+        _refuse_name_of_base(job_index, source, namesakes)
     try:
         job_log = find_job(job_index, source)
     except LocalError:
         job_logs = job_index.latest(-1, Selection(name=source))
         is_id_prefix = not job_logs and len(source) >= JOB_PREFIX_MIN_CHARS
-        if is_id_prefix or any(map(_may_have_adapter, job_logs)):
+        if is_id_prefix or any(map(may_have_adapter, job_logs)):
             raise
         return None
-    return job_log if job_log is not None and (_may_have_adapter(job_log) or job_index.is_id(source)) else None
+    return job_log if job_log is not None and (may_have_adapter(job_log) or job_index.is_id(source)) else None
 
 
-def _refuse_name_of_base(job_index: JobIndex, namesakes: list[JobLog]) -> None:
+def _refuse_name_of_base(job_index: JobIndex, name: str, namesakes: list[JobLog]) -> None:
     """Raise LocalError if one of these jobs has its base's name, as the fine-tunings up to 0.8.0 had by default.
 
     Whether a node serves the base now is not asked, since the name must not change its meaning when that node is off.
     """
     for job_log in namesakes:
-        if job_log.placed is None or not job_log.placed.adapter:
-            continue
-        name = job_log.placed.name
-        config = msgspec.json.decode(job_log.placed.adapter, type=AdapterPlan).config
-        if name == Path(config.get("base_model_name_or_path") or "").name and not _is_name_chosen(job_index, job_log):
+        if has_name_of_base(job_log) and not _is_name_chosen(job_index, job_log):
             job = job_log.name[:ID_SHOWN]
             fix = (
                 f"give {job} for the fine-tuning; for the base, give {job}:base, or the id of a served model from "
@@ -102,16 +90,6 @@ def _is_name_chosen(job_index: JobIndex, job_log: JobLog) -> bool:
     with closing(record):
         settings = record.settings()
     return settings is not None and bool(settings.given.get("run_name"))
-
-
-def _may_have_adapter(job_log: JobLog) -> bool:
-    return job_log.placed is not None and bool(job_log.placed.adapter or _is_share(job_log) or is_script(job_log.kind))
-
-
-def _is_share(job_log: JobLog) -> bool:
-    """Return whether a job is one node's part of a multi-node run."""
-    run = job_log.placed.run if job_log.placed is not None else None
-    return bool(run and RunLink.decode(run).round_index is not None)
 
 
 def job_of_folder(job_index: JobIndex, folder: Path) -> JobLog | None:
@@ -139,44 +117,20 @@ def with_origin(adapter: HostedModel, job_log: JobLog | None) -> HostedModel:
 async def job_adapter(session: JobSession, job_log: JobLog, name: AdapterName) -> HostedModel:
     """Return a job's adapter or checkpoint, after waiting for it if the job still runs. Raises LocalError."""
     assert job_log.placed is not None
-    if _is_share(job_log):
-        folder = _combined_adapter(session.job_index, job_log, name)
-        adapter = await trio.to_thread.run_sync(read_adapter, folder, name.text)
-    elif job_log.placed.adapter:
-        job = job_log.name
+    job = job_log.name
+    if job_log.placed.adapter and not is_share(job_log):
         weights = await (_result(session, job) if name.step is None else _checkpoint(session, job, name.step))
         plan = plan_of_job(job_log, session.folder)
         adapter = await trio.to_thread.run_sync(_read_result, plan, weights, name.text)
-    elif is_script(job_log.kind):
-        folder = await _script_adapter(session, job_log.name, name.step)
-        adapter = await trio.to_thread.run_sync(read_adapter, folder, name.text)
     else:
-        fix = "give a job of `cyxnode finetune`, or an adapter's folder"
-        raise LocalError(f"job {job_log.name[:ID_SHOWN]} is not a fine-tuning", field="model", fix=fix)
+        if is_script(job_log.kind):
+            await session.result(job, checkpoints=name.step is not None)
+        try:
+            folder = stored_adapter(session.job_index, session.job_index.find(job), name.step)
+        except LocalError as error:
+            raise error.for_field("model") from None
+        adapter = await trio.to_thread.run_sync(read_adapter, folder, name.text)
     return name.select(with_origin(adapter, session.job_index.find(job_log.name)))
-
-
-def _combined_adapter(job_index: JobIndex, job_log: JobLog, name: AdapterName) -> Path:
-    """Return the adapter's folder of a multi-node run, in which each job has trained only a part."""
-    record = job_index.record(job_log)
-    if record is None or name.step is not None or not (folder := record.files().get("adapter")):
-        fix = "give the folder of the run's adapter, once the run has ended"
-        raise LocalError(f"job {job_log.name[:ID_SHOWN]} is one part of a multi-node run", field="model", fix=fix)
-    return Path(folder)
-
-
-async def _script_adapter(session: JobSession, job: str, step: int | None) -> Path:
-    """Return the one adapter that a script has saved outside of its checkpoints, or in the checkpoint of `step`."""
-    result = await session.result(job, checkpoints=step is not None)
-    folders = adapter_folders(result.files)
-    wanted_name = None if step is None else f"checkpoint-{step}"
-    folders = [path for path in folders if (path.name if path.name.startswith("checkpoint-") else None) == wanted_name]
-    if len(folders) == 1:
-        return folders[0]
-    fix = "let the script save a PEFT adapter in safetensors format, or give JOB:checkpoint-STEP"
-    if folders:
-        fix = f"give the folder of one, such as {plain(str(folders[0]))}"
-    raise LocalError(f"job {job[:ID_SHOWN]} has {len(folders) or 'no'} adapters", field="model", fix=fix)
 
 
 async def _result(session: JobSession, job: str) -> Path:

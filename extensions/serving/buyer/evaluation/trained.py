@@ -14,12 +14,13 @@ from .....client.record.lineage import start_of
 from .....client.record.reader import DATABASE_FILE
 from .....client.record.store import RunRecord
 from .....client.requester.job_index import JobIndex
+from .....client.requester.run_files import find_job
 from .....prepare.datasets.eval_cases import TRAINED_DOCUMENT, TrainedPrompts
 from .....prepare.finetuning.lineage import learnt_prompts, run_of_adapter, starting_folder
 from .....prepare.finetuning.settings import CONFIG
 from .....prepare.spec import FinetuneSpec
 from .....protocol.errors import LocalError
-from ..chat.job_adapter import AdapterName, find_job, job_of_folder
+from ..chat.job_adapter import AdapterName, job_of_folder
 
 _DATA_HASH = re.compile(r"^# data: (\S+)$", re.MULTILINE)
 

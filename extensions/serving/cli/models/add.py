@@ -55,9 +55,9 @@ class AddOptions:
     place: str | None = _setting(
         None,
         (
-            "A Hugging Face repository, a transformers folder, a LoRA adapter's folder or a GGUF file (any one of its "
-            "shards), served with llama.cpp (extra llama); or the URL of an OpenAI-compatible server, such as "
-            "http://127.0.0.1:8000/v1."
+            "A Hugging Face repository, a transformers folder, a LoRA adapter's folder, a fine-tuning's run name or a "
+            "GGUF file (any one of its shards), served with llama.cpp (extra llama); or the URL of an "
+            "OpenAI-compatible server, such as http://127.0.0.1:8000/v1."
         ),
         flag="--from",
         metavar="SOURCE",
@@ -69,11 +69,11 @@ class AddOptions:
         metavar="FILE",
         group=Heading.DATA,
     )
-    torch: tuple[Path, Path] | None = _setting(
+    torch: tuple[str, str] | None = _setting(
         None,
-        "A job file and its trained weights. Both are copied into the registry.",
+        "A job file, and its trained weights or the name of their run. Both are copied into the registry.",
         nargs=2,
-        type=click.Path(path_type=Path, dir_okay=False),
+        type=click.Path(),
         group=Heading.DATA,
     )
     ollama: tuple[str, str] | None = _setting(
@@ -188,24 +188,27 @@ def _private_namesake(folder: Path, name: str) -> RegisteredModel | None:
 async def _make_draft(
     options: AddOptions, price: int, on_measurement: Callable[[dict[str, object]], None]
 ) -> ModelDraft:
+    from .....client.requester.run_files import model_or_run, path_or_run
     from ...models.kinds.captured import draft_torch
     from ...models.kinds.llama import draft_gguf
     from ...models.kinds.ollama import draft_ollama
     from ...models.kinds.table import drafter_for
 
+    buyer = options.home / "requester"  # --name is that of a node.
     if options.torch is not None:
+        job_file, source = options.torch
+        weights = path_or_run(source, "weights", buyer, field="torch")
         from ...export.text_model import captured_text_model
 
-        return draft_torch(options.model, *captured_text_model(*options.torch), price)
+        return draft_torch(options.model, *captured_text_model(Path(job_file), weights), price)
     if options.place is not None and (draft := drafter_for(options.place)):
         return await draft(options.model, options.place, price, context=options.context)
     if options.place is not None:
+        place = model_or_run(options.place, buyer, field="from")
         report = partial(click.echo, err=True)
         projector = None if options.mmproj is None else _projector_file(options.mmproj, options.home, report)
         is_default = click.get_current_context().get_parameter_source("quantisation") is ParameterSource.DEFAULT
-        model = servable_model(
-            options.place, options.home / FILES, report, None if is_default else options.quantisation
-        )
+        model = servable_model(place, options.home / FILES, report, None if is_default else options.quantisation)
         on_measurement(measurement_json(model))
         return draft_gguf(options.model, model.path, price, context=options.context, projector=projector)
     assert options.ollama is not None

@@ -60,7 +60,7 @@ async def test_a_deleted_run_leaves_only_its_receipt_and_its_uploads(tmp_path, m
         assert "was deleted" in (await http.get(f"/jobs/{job}/result")).text
         summary = (await http.get(f"/jobs/{job}")).json()
         assert summary["is_deleted"] and summary["cost_micro_cyx"] > 0
-    remaining_files = {path.name for folder in ("results", "runs") for path in (tmp_path / folder).iterdir()}
+    remaining_files = {path.name for pattern in ("results/*/*", "runs/*") for path in tmp_path.glob(pattern)}
     assert remaining_files == {f"{job}.receipt.json", f"{successor_job}.receipt.json"}
 
 

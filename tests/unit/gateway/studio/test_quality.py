@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 import trio
 
+from cyxnode.client.requester.run_files import find_job
 from cyxnode.executor.data.columns import Columns
-from cyxnode.extensions.serving.buyer.chat.job_adapter import find_job
 from cyxnode.gateway.app import GatewayContext
 from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.capture.process import CaptureProcess
