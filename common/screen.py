@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 PHASE_LINES_S = 10.0  # minimum interval between two progress lines of one phase
 BAR_REFRESHES_PER_S = 2
 _start_s: ContextVar[float | None] = ContextVar("start_s", default=None)
+_note_listener: ContextVar[Callable[[str], None] | None] = ContextVar("note_listener", default=None)
 
 Show = Callable[[float, str], None]  # sets a bar's completed fraction (0 to 1) and its caption
 
@@ -41,8 +42,21 @@ def is_watched() -> bool:
 
 def print_notes(notes: Iterable[str]) -> None:
     """Write notes to standard error, whether or not it is a terminal."""
-    for note in notes if sys.stderr is not None else ():
-        sys.stderr.write(f"note: {note}\n")
+    for note in notes:
+        if (listener := _note_listener.get()) is not None:
+            listener(note)
+        if sys.stderr is not None:
+            sys.stderr.write(f"note: {note}\n")
+
+
+@contextmanager
+def listening_to_notes(listener: Callable[[str], None]) -> Iterator[None]:
+    """Also pass each note of `print_notes` to `listener`."""
+    token = _note_listener.set(listener)
+    try:
+        yield
+    finally:
+        _note_listener.reset(token)
 
 
 def elapsed_s() -> float:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from dataclasses import asdict
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,16 +13,19 @@ from ...common.files import write_output
 from ...common.text import plain, unmarked
 from ...executor.program.check import read_program
 from ...executor.program.outline import Layer, outline
-from ...prepare.jobs.job import PreparedJob
 from ...protocol.errors import file_errors
 from .picture import draw, operations_text, shape_text
+
+if TYPE_CHECKING:
+    from ...prepare.jobs.job import PreparedJob
+    from ...prepare.jobs.job_request import CachedJob
 
 LAYERS_MAX = 40  # Above this number, submodules are merged into their parents.
 
 
-def show(prepared: PreparedJob, title: str, diagram: Path | None, *, as_json: bool) -> int:
+def show(job: PreparedJob | CachedJob, title: str, diagram: Path | None, *, as_json: bool) -> int:
     """Print the layers of a training step, and write a diagram to `diagram` if it is given. Nothing is sent."""
-    program = read_program(prepared.captured.document)
+    program = read_program(job.blobs[job.order.program])
     layers = outline(program.document, program.training, LAYERS_MAX)
     if diagram is not None:
         with file_errors(diagram, field="picture", fix="choose another file"):

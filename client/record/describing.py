@@ -20,6 +20,7 @@ from .sources import copy_records, hashed_source
 
 if TYPE_CHECKING:
     from ...prepare.jobs.job import PreparedJob
+    from ...prepare.jobs.job_request import CachedJob
 
 _DATA_SETTINGS = ("data", "dataset_uri", "validation")
 
@@ -32,7 +33,7 @@ def spec_settings(given: JobSpec, resolved: JobSpec) -> RunSettings:
     return RunSettings(kind=resolved.kind, spec=spec, given=given.given(), data=data, release=__version__)
 
 
-def prepared_settings(prepared: PreparedJob, terms: JobTerms, identity: Path | None = None) -> RunSettings:
+def prepared_settings(prepared: PreparedJob | CachedJob, terms: JobTerms, identity: Path | None = None) -> RunSettings:
     """Describe a captured run. The records of a fine-tuning that are only in memory are copied into `identity`."""
     ordered = order_settings(prepared.order)
     if (origin := prepared.origin) is None:

@@ -59,12 +59,13 @@ def _prepare(
     spec = spec_with_stored_limits(home_of(client), spec)
     check_finetuning(spec)
     check_reachable(client)
-    begin_phase("loading PyTorch and transformers")
-    from .finetuning import Finetuning  # the import error says how to install peft
+    from .captures.reuse import Captures
+    from .finetuning import Finetuning
     from .training import Training
 
-    finetuning = Finetuning(spec, client, objects)
-    return Training(finetuning.prepared, terms_of(finetuning.terms)), finetuning
+    captures = Captures(home_of(client), before_capture=lambda: begin_phase("loading PyTorch and transformers"))
+    finetuning = Finetuning(spec, client, objects, captures=captures)
+    return Training(finetuning.job, terms_of(finetuning.terms)), finetuning
 
 
 def _prepare_module(module: nn.Module, data: Any, settings: dict[str, Any], client: Client) -> Training:

@@ -102,12 +102,13 @@ def finetune(
         check_reachable(network)
         begin_phase("loading PyTorch and transformers")
         with hinting_download(network.account, spec) if isinstance(network, Client) else nullcontext():
-            from .finetuning import Finetuning  # the import error says how to install peft
+            from .captures.reuse import Captures
+            from .finetuning import Finetuning
             from .train import run_training
             from .training import checked_terms
 
             checked_terms(spec.given())
-            finetuning = Finetuning(spec, network, objects)
+            finetuning = Finetuning(spec, network, objects, captures=Captures(home_of(network), needs_model=True))
         terms = terms_of(finetuning.terms)
         captured = finetuning.training(folder)
         with finetuning.advising():

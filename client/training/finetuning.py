@@ -1,4 +1,7 @@
-"""Prepares a fine-tuning for the network that will run it, for both the command and Python."""
+"""Prepares a fine-tuning for the network that will run it, for both the command and Python.
+
+It imports torch only when there is something to capture.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +10,10 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import cache
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ...common.phases import reporting_phases
-from ...executor.steps.order import check_order
-from ...prepare.finetuning.lora import lora_job
-from ...prepare.finetuning.precision import GpuPrecision
-from ...prepare.finetuning.resolving import resolved_spec
-from ...prepare.jobs.job import Job, PreparedJob, prepare
+from ...prepare.finetuning.settings import default_run_name
 from ...prepare.jobs.origin import Origin, describe_objects
 from ...prepare.request import training_request
 from ...prepare.spec import FinetuneSpec
@@ -22,19 +21,24 @@ from ...protocol.errors import LocalError, first_error
 from ...protocol.units import Precision
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.request import in_mb
-from ...scheduler.buyer.terms import terms_of
+from ...scheduler.buyer.terms import JobTerms, terms_of
 from ..requester.adapter import AdapterPlan
 from ..requester.client import Client, in_session
 from ..requester.session import JobSession
 from .advice import Candidate, Changes, add_advice
-from .training import Training, check_by_shapes
+from .captures.reuse import Captures
+from .training import Training, with_model
+
+if TYPE_CHECKING:
+    from ...prepare.finetuning.precision import GpuPrecision
+    from ...prepare.jobs.job import PreparedJob
 
 
 class Finetuning:
     """A captured fine-tuning.
 
     `terms` are the job's terms by name, and `config` is the adapter's configuration. `resolved` is `spec` with the
-    defaults and decisions that applied.
+    defaults and decisions that applied. `job` has no model if it comes from the cache.
     """
 
     def __init__(
@@ -45,8 +49,9 @@ class Finetuning:
         *,
         as_flags: bool = False,
         gpu_precision: GpuPrecision | None = None,
+        captures: Captures | None = None,
     ) -> None:
-        """Read the data and capture the model. Raises LocalError.
+        """Read the data and capture the model, unless `captures` has done that before. Raises LocalError.
 
         `objects` are the keywords that a spec cannot hold. The default precision of a large job comes from
         `gpu_precision`, or else from the network of `client`.
@@ -54,43 +59,53 @@ class Finetuning:
         self.spec = spec
         self.objects = dict(objects or {})
         spec.check_complete(self.objects)
-        self._client = client
         self._as_flags = as_flags
-        self._gpu_precision = cache(gpu_precision or self._network_precision)
-        job, self.terms, self.config = self._job(spec)
-        self.prepared = prepare(job)
-        self.resolved = resolved_spec(spec, self.objects, job, self.config)
+        self._gpu_precision = cache(gpu_precision or (lambda: network_precision(client, spec.terms())))
+        captured = (captures or Captures()).get(spec, self.objects, self._gpu_precision)
+        self.config = captured.capture.config
+        self.resolved = FinetuneSpec.parse(captured.capture.resolved)
+        name = spec.terms().name or default_run_name(self.config["base_model_name_or_path"])
+        self.terms = spec.term_values() | {"run_name": name}
         # `resolved` has the plain fields of a recipe.
         objects = {name: value for name, value in self.objects.items() if name != "recipe" and value is not None}
         if (recipe := self.objects.get("recipe")) is not None:
             objects |= {"optimizer": recipe.optimizer, "scheduler": recipe.scheduler}
         descriptions = describe_objects(objects)
         records = {name: objects[name] for name in objects.keys() & {"data", "validation"}}
-        self.prepared = replace(self.prepared, origin=Origin(spec, self.resolved, descriptions, records))
+        self.job = replace(captured.job, origin=Origin(spec, self.resolved, descriptions, records))
+
+    @property
+    def prepared(self) -> PreparedJob:
+        return with_model(self.job)
 
     def training(self, folder: str = "") -> Training:
         """Return the run, which exports its adapter to `folder`, or by default beside its result."""
-        return Training(self.prepared, terms_of(self.terms), AdapterPlan(self.config, folder).encode())
+        return Training(self.job, terms_of(self.terms), AdapterPlan(self.config, folder).encode(), advise=self.advise)
 
     def advise(self, refusal: NoNodeFits) -> LocalError:
         """Return the refusal with the settings that would fit. This captures the job again, up to several times."""
+        from ...executor.steps.order import check_order
+
         if any(isinstance(source, Iterator) for source in self.objects.values()):
             return refusal  # the data cannot be read again
 
-        def candidate(prepared: PreparedJob, terms: Mapping[str, Any], config: Mapping[str, Any]) -> Candidate:
-            request = training_request(prepared, terms_of(terms), quiet=True).with_terms(min_jury=refusal.min_jury)
-            checked = check_order(prepared.order, prepared.blobs)
+        def candidate(finetuning: Finetuning) -> Candidate:
+            job = finetuning.job
+            request = training_request(job, terms_of(finetuning.terms), quiet=True)
+            checked = check_order(job.order, job.blobs)
             shapes = [tensor.shape for step in checked.program.passes for tensor in step.graph.inputs]
             row_tokens = max(shape[-1] for shape in shapes if shape)
-            return Candidate(request, in_mb(checked.frozen.memory_bytes), row_tokens, config["r"])
+            frozen_mb = in_mb(checked.frozen.memory_bytes)
+            return Candidate(
+                request.with_terms(min_jury=refusal.min_jury), frozen_mb, row_tokens, finetuning.config["r"]
+            )
 
         def capture(changes: Changes) -> Candidate:
             with reporting_phases(None), warnings.catch_warnings(action="ignore"):
-                job, terms, config = self._job(self.spec.updated(changes))
-                return candidate(prepare(job), terms, config)
+                spec = self.spec.updated(changes)
+                return candidate(Finetuning(spec, objects=self.objects, gpu_precision=self._gpu_precision))
 
-        job = candidate(self.prepared, self.terms, self.config)
-        return add_advice(refusal, job, self.spec.given(), capture, as_flags=self._as_flags)
+        return add_advice(refusal, candidate(self), self.spec.given(), capture, as_flags=self._as_flags)
 
     @contextmanager
     def advising(self) -> Iterator[None]:
@@ -102,10 +117,7 @@ class Finetuning:
                 raise self.advise(cause) from None
             raise
 
-    def _job(self, spec: FinetuneSpec) -> tuple[Job, dict[str, Any], dict[str, Any]]:
-        objects = dict(self.objects)
-        data = objects.pop("data", spec.data)
-        return lora_job(spec.value("model"), data, spec, objects, check_by_shapes, self._gpu_precision)
 
-    def _network_precision(self) -> Precision:
-        return "bf16" if self._client is None else in_session(self._client, JobSession.gpu_precision, self.spec.terms())
+def network_precision(client: Client | None, terms: JobTerms) -> Precision:
+    """Return the default precision of a GPU-sized job with these terms."""
+    return "bf16" if client is None else in_session(client, JobSession.gpu_precision, terms)

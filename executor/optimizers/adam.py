@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any, ClassVar, Self
-
-import torch
-from torch import Tensor
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from .base import COMMON_RANGES, GroupStep, Ranges
 from .rounding import SETTING_ERROR, TOLERANCE, UNDERFLOW, average_error, with_decay
+
+if TYPE_CHECKING:
+    import torch
+    from torch import Tensor
 
 _STEP_BLOCK_SIZE = 1_024
 
@@ -28,7 +29,7 @@ class Adam(GroupStep):
         "eps": (1e-16, 1.0),
     }
     implied: ClassVar[Mapping[str, float]] = {"eps": 1e-8}
-    torch_class: ClassVar[type[torch.optim.Optimizer]] = torch.optim.Adam
+    torch_class_name = "Adam"
     options = "betas", "eps"
     decoupled: ClassVar[bool] = False
 
@@ -48,6 +49,8 @@ class Adam(GroupStep):
     @classmethod
     def implements(cls, optimizer: torch.optim.Optimizer) -> bool:
         """Match on `decoupled_weight_decay`, since both of PyTorch's classes can use either kind of decay."""
+        import torch
+
         return type(optimizer) in (torch.optim.Adam, torch.optim.AdamW) and all(
             bool(group["decoupled_weight_decay"]) == cls.decoupled for group in optimizer.param_groups
         )
@@ -60,6 +63,8 @@ class Adam(GroupStep):
     def update(
         self, weights: list[Tensor], moments: list[Tensor], squares: list[Tensor], gradient: list[Tensor]
     ) -> None:
+        import torch
+
         kernel = torch._fused_adamw_ if self.decoupled else torch._fused_adam_
         count = _step_counts(weights[0].device, self.step // _STEP_BLOCK_SIZE)[self.step % _STEP_BLOCK_SIZE]
         kernel(
@@ -90,12 +95,14 @@ class Adam(GroupStep):
         decay = self.rate * self.decay if self.decoupled else 0.0
         tolerance = TOLERANCE * (1 + decay) * w0.abs() + (TOLERANCE + error1 + error2 / 2) * update.abs()
         tolerance += UNDERFLOW + UNDERFLOW / denominator
-        return torch.maximum(first, second), (w1 - (1 - decay) * w0 + update).abs_() / tolerance
+        return first.maximum(second), (w1 - (1 - decay) * w0 + update).abs_() / tolerance
 
 
 @lru_cache(maxsize=4)
 def _step_counts(device: torch.device, block: int) -> Tensor:
     """Return a block of step numbers on the device, where the kernel reads them. This saves a launch per step."""
+    import torch
+
     return torch.arange(block * _STEP_BLOCK_SIZE + 1, (block + 1) * _STEP_BLOCK_SIZE + 1, device=device).float()
 
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-import torch
-
 from .adam import Adam
 
 
@@ -13,5 +11,5 @@ from .adam import Adam
 class AdamW(Adam):
     """Adam with decoupled weight decay, which is applied to the weights instead of the gradient."""
 
-    torch_class = torch.optim.AdamW
+    torch_class_name = "AdamW"
     decoupled = True

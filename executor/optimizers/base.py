@@ -1,18 +1,23 @@
-"""The base class of optimizers, which define both an update and the jurors' check of it."""
+"""The base class of optimizers, which define both an update and the jurors' check of it.
+
+Only their methods import torch, since a buyer reads an optimizer's settings without it.
+"""
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 import numpy as np
 from numpy.typing import NDArray
-from torch import Tensor
-from torch.optim import Optimizer
 
 from ...protocol.limits.compute import LEARNING_RATE_NANO_MAX
+
+if TYPE_CHECKING:
+    from torch import Tensor
+    from torch.optim import Optimizer
 
 Matrix = NDArray[np.float64]
 Ranges = Mapping[str, tuple[float, float]]
@@ -29,7 +34,7 @@ class GroupStep(ABC):
     """The optimizer's settings by their `OptimizerTable` names, each with the range in which steps are verifiable."""
     implied: ClassVar[Mapping[str, float]]
     """Default values for the settings that an order without a table has no field for."""
-    torch_class: ClassVar[type[Optimizer]]
+    torch_class_name: ClassVar[str]  # in `torch.optim`
     torch_names: ClassVar[Mapping[str, str]] = {}  # PyTorch's names for settings, where they differ
     options: ClassVar[tuple[str, ...]]  # the `Recipe` fields used, besides learning rate and weight decay
 
@@ -48,9 +53,16 @@ class GroupStep(ABC):
         """Extract the settings in `ranges` from an entry of PyTorch's `param_groups`."""
 
     @classmethod
+    def torch_class(cls) -> type[Optimizer]:
+        import torch
+
+        optimizer_class: type[Optimizer] = getattr(torch.optim, cls.torch_class_name)
+        return optimizer_class
+
+    @classmethod
     def implements(cls, optimizer: Optimizer) -> bool:
         """Return whether this class computes the same updates as `optimizer`."""
-        return type(optimizer) is cls.torch_class
+        return type(optimizer) is cls.torch_class()
 
     @classmethod
     def why_invalid(cls, settings: Mapping[str, Matrix]) -> str:

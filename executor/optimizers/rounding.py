@@ -7,7 +7,10 @@ from 1, which changes `1 - 0.999` by a hundred roundings; the tolerances allow f
 
 from __future__ import annotations
 
-from torch import Tensor
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from torch import Tensor
 
 ROUNDINGS_MAX = 8  # each is 2^-23 of the sum of the terms' magnitudes; calibrated in docs/reference/figures.md
 TOLERANCE = ROUNDINGS_MAX * 2.0**-23

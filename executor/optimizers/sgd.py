@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar, Self
-
-import torch
-from torch import Tensor
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from .base import COMMON_RANGES, GroupStep, Matrix, Ranges
 from .rounding import TOLERANCE, UNDERFLOW, average_error, with_decay
+
+if TYPE_CHECKING:
+    from torch import Tensor
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +25,7 @@ class SGD(GroupStep):
         "nesterov": (0.0, 1.0),
     }
     implied: ClassVar[Mapping[str, float]] = {"dampening": 0.0, "nesterov": 0.0}
-    torch_class = torch.optim.SGD
+    torch_class_name = "SGD"
     torch_names: ClassVar[Mapping[str, str]] = {"beta1": "momentum"}
     options = "momentum", "dampening", "nesterov"
 
@@ -64,6 +64,8 @@ class SGD(GroupStep):
     def update(
         self, weights: list[Tensor], moments: list[Tensor], squares: list[Tensor], gradient: list[Tensor]
     ) -> None:
+        import torch
+
         if self.momentum and (self.dampening or self.nesterov or not weights[0].is_cpu):
             torch._fused_sgd_(
                 weights,

@@ -9,15 +9,18 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 import numpy as np
-from torch import Tensor
 
 from ...protocol.limits.shared import MICRO
 from ...protocol.order import TrainOrder
 from ..optimizers.base import GroupStep
 from ..optimizers.registry import OPTIMIZERS
 from .optimizer_table import OptimizerTable
+
+if TYPE_CHECKING:
+    from torch import Tensor
 
 NANO = 1_000_000_000
 ORDER_FIELDS = {

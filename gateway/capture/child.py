@@ -39,6 +39,7 @@ from .progress import IMPORTING, LOADING_TOKENIZER, ProgressWriter
 
 if TYPE_CHECKING:
     from ...prepare.finetuning.inspection import Inspector
+    from ...prepare.jobs.job import PreparedJob
     from ...prepare.readers.table_kinds import TableKind
 
 GRAPH_JOB_MEMORY_BYTES = 8 * 1024**3
@@ -107,28 +108,34 @@ class ModelService:
     def capture(self, task: CaptureTask) -> CapturedRun:
         begin_phase(IMPORTING)
         from ...client.training.training import Training
-        from ...prepare.datasets.guessing import guessing_metrics
-        from ...prepare.jobs.graph_job import graph_job
-        from ...prepare.jobs.job import prepare
+        from ...prepare.jobs.job_request import CachedJob
         from ...prepare.jobs.recipe import warn
 
         spec = task.spec
         _download_from_ipfs(spec)
         resolved: JobSpec
+        prepared: PreparedJob | CachedJob
+        guessing = {}
         if isinstance(spec, GraphSpec):
+            from ...prepare.datasets.guessing import guessing_metrics
+            from ...prepare.jobs.graph_job import graph_job
+            from ...prepare.jobs.job import prepare
+
             job, terms = graph_job(spec)
             prepared = prepare(job)
             resolved = spec.resolved(precision=prepared.order.precision)
             adapter = ""
+            guessing = guessing_metrics(prepared.train, prepared.held_out, spec.value("loss"), prepared.preprocessing)
         else:
+            from ...client.training.captures.reuse import Captures
             from ...client.training.finetuning import Finetuning
             from .hub_access import check_hub_access
 
             assert isinstance(spec, FinetuneSpec)
             if not task.is_owner:
                 check_hub_access(spec)
-            self._finetuning = Finetuning(spec, None, gpu_precision=lambda: task.gpu_precision)
-            prepared = self._finetuning.prepared
+            self._finetuning = Finetuning(spec, gpu_precision=lambda: task.gpu_precision, captures=Captures(task.home))
+            prepared = self._finetuning.job
             terms = self._finetuning.terms
             resolved = self._finetuning.resolved
             adapter = AdapterPlan(self._finetuning.config).encode()
@@ -139,14 +146,12 @@ class ModelService:
         return CapturedRun(
             self._plan.request,
             spec_settings(spec, resolved),
-            has_final_metrics=bool(prepared.dataset_metrics),
+            has_final_metrics=not isinstance(prepared, CachedJob) and bool(prepared.dataset_metrics),
             rounds=0 if rounds is None else rounds.rounds,
             first_round=[] if rounds is None else rounds.first_round,
-            cases=() if prepared.tokens is None else prepared.tokens.cases,
-            trained_keys=None if prepared.tokens is None else prepared.tokens.trained_keys,
-            guessing={}
-            if adapter
-            else guessing_metrics(prepared.train, prepared.held_out, spec.value("loss"), prepared.preprocessing),
+            cases=prepared.cases,
+            trained_keys=prepared.trained_keys,
+            guessing=guessing,
         )
 
     def advise(self, refusal: NoNodeFits) -> LocalError:

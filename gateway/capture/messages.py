@@ -32,6 +32,7 @@ class CaptureTask:
     spec: JobSpec
     is_owner: bool = False
     gpu_precision: Precision = "bf16"  # the default of a GPU-sized job on this network
+    home: Path | None = None  # whose cache of captures is used
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import asdict, replace
+from copy import deepcopy
+from dataclasses import asdict, dataclass, replace
 from os import PathLike, fspath
 from pathlib import Path
 from typing import Any
@@ -36,6 +37,7 @@ from ..readers.load import load_tokens
 from ..readers.model_columns import model_columns
 from ..spec import UNSET, FinetuneSpec
 from ..spec.finetune import ALL_LINEAR, CLIP, EPOCHS, HOLD_OUT_PROMPTS_MIN, LEARNING_RATE, RANK
+from ..spec.late_settings import ADAPTER_SETTINGS
 from .adapter_files import DOCUMENTS_KEY, SOURCE_KEY, TRAINED_KEY
 from .base_model import BaseModel
 from .batches import plan_batches
@@ -47,12 +49,25 @@ from .loss import with_chunked_loss
 from .objectives import SFT, Objective, ObjectiveChoice
 from .precision import GpuPrecision
 from .reference import add_reference
-from .settings import LIMITATIONS_FILE, QUANTIZATION_KEY, Limitations
+from .settings import LIMITATIONS_FILE, QUANTIZATION_KEY, Limitations, default_run_name
 from .starting_adapter import StartingAdapter, starting_point
 from .targets import lora_targets
 from .text_aliases import text_name
 
 _DEFAULTS = {"learning_rate": LEARNING_RATE, "clip": CLIP, "trim_padding": True}
+
+
+@dataclass(frozen=True, slots=True)
+class LoraData:
+    """A fine-tuning whose data is tokenized and batched, and whose `job` has no model yet."""
+
+    job: Job
+    terms: dict[str, Any]
+    settings: FinetuneSpec  # completed from the starting adapter
+    base: BaseModel
+    objective: Objective
+    starting_adapter: StartingAdapter | None
+    file_entries: dict[str, Any]  # see `inference_files`
 
 
 def lora_job(
@@ -65,10 +80,21 @@ def lora_job(
 ) -> tuple[Job, dict[str, Any], dict[str, Any]]:
     """Return the job, its terms by name, and the adapter's configuration. Raises LocalError.
 
-    `training` holds further keywords of `finetune`, such as Python objects. The settings are validated first and the
-    data next, because loading the model may take minutes. If the weights must be downloaded and then uploaded, `check`
-    is first called with a shapes-only job and its terms.
+    The settings are validated first and the data next, because loading the model may take minutes.
     """
+    prepared_data = lora_data(model, data, settings, training, gpu_precision)
+    job, config = with_lora_model(prepared_data, prepared_data.settings, check)
+    return job, prepared_data.terms, config
+
+
+def lora_data(
+    model: str | PathLike[str],
+    data: Any,
+    settings: FinetuneSpec,
+    training: Mapping[str, Any],
+    gpu_precision: GpuPrecision | None = None,
+) -> LoraData:
+    """Prepare the data. `training` holds further keywords of `finetune`, such as Python objects. Raises LocalError."""
     settings, objects = FinetuneSpec.from_keywords({**settings.given(), **training})
     options = resolve_aliases(settings.keywords() | objects)
     defaults = _DEFAULTS | ({} if options.get("max_steps") else {"epochs": EPOCHS})
@@ -78,7 +104,7 @@ def lora_job(
     device = terms_of(terms).device
     check_gpus(job if job.gives_batch_size else replace(job, batch_size=gpus_of(job.recipe)))
     parse_precision(job.recipe.precision or "float32")
-    seed = whole("seed", job.recipe.seed, 0, 2**53)
+    whole("seed", job.recipe.seed, 0, 2**53)
     begin_phase("loading the model's configuration and tokenizer")
     name, settings, starting_adapter = starting_point(fspath(model), settings)
     base = BaseModel(name, settings.revision or None, starting_adapter.weights if starting_adapter else ())
@@ -87,7 +113,7 @@ def lora_job(
             [f"quantize is not applied: the model is stored in {base.quantization.method}, and is used as it is"]
         )
         settings = settings.updated({"quantize": None})
-    terms = {**terms, "run_name": terms.get("run_name") or f"{Path(base.name).name}-finetune"}
+    terms = {**terms, "run_name": terms.get("run_name") or default_run_name(base.name)}
     if starting_adapter is not None:
         starting_adapter.check_revision(base)
     start = None if starting_adapter is None else starting_adapter.saved
@@ -116,6 +142,23 @@ def lora_job(
         job = replace(job, data=replace(job.data, cases=tuple(cases), trained_keys=keys and learnt.keys))
     if isinstance(job.data, TokenData) or choice.prompting is not None:  # Otherwise `prepare` makes the same check.
         job = _with_notes(job, notes)
+    return LoraData(job, terms, settings, base, objective, starting_adapter, file_entries)
+
+
+def with_lora_model(
+    data: LoraData, adapter_settings: FinetuneSpec, check: Callable[[Job, Mapping[str, Any]], None] | None = None
+) -> tuple[Job, dict[str, Any]]:
+    """Return the job with its model, and the adapter's configuration. Raises LocalError.
+
+    Of `adapter_settings`, only ADAPTER_SETTINGS count. If the weights must be downloaded and then uploaded, `check` is
+    first called with a shapes-only job and its terms.
+    """
+    settings = data.settings.updated({name: getattr(adapter_settings, name) for name in ADAPTER_SETTINGS})
+    job, base, objective, starting_adapter = data.job, data.base, data.objective, data.starting_adapter
+    if starting_adapter is not None:
+        starting_adapter.check_size(settings)
+    seed = job.recipe.seed
+    file_entries = deepcopy(data.file_entries)
     begin_phase("building the model")
     precision = job.recipe.precision or "float32"
     base_module = None if settings.upload_base else base.with_hub_weights(precision)
@@ -123,21 +166,21 @@ def lora_job(
         if check is not None and not base.is_local and base.quantization is None:
             check(
                 replace(job, model=_with_adapter(base.shapes(precision), settings, seed, objective, starting_adapter)),
-                terms,
+                data.terms,
             )
         begin_phase("loading the model's weights" if base.is_local else "downloading the model's weights")
         base_module = base.loaded(precision)
     peft_model = _with_adapter(base_module, settings, seed, objective, starting_adapter)
     limitation_notes = []
     for checks in parts(AdapterChecks):
-        limitations = checks.limitations(base, tokenizer, Path(file_entries[SOURCE_KEY]), peft_model)
+        limitations = checks.limitations(base, job.tokenizer, Path(file_entries[SOURCE_KEY]), peft_model)
         if limitations != Limitations():
             file_entries[DOCUMENTS_KEY][LIMITATIONS_FILE] = asdict(limitations)
         limitation_notes += checks.notes(limitations, base)
     if settings.quantize:
         file_entries[QUANTIZATION_KEY] = nf4_record(peft_model, precision)
     job = _with_notes(replace(job, model=peft_model), limitation_notes)
-    return with_chunked_loss(job), terms, _adapter_config(peft_model, base, file_entries)
+    return with_chunked_loss(job), _adapter_config(peft_model, base, file_entries)
 
 
 def _with_validation(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Literal
 
 CONFIG = "adapter_config.json"
@@ -34,3 +35,7 @@ class Limitations:
 
     gguf: str = ""  # Any conversion to GGUF, and therefore also serving and chatting.
     chat: str = ""  # Serving by a node that is given only the adapter.
+
+
+def default_run_name(base_model: str) -> str:
+    return f"{Path(base_model).name}-finetune"

@@ -61,11 +61,15 @@ class StartingAdapter:
         """The LoRA dropout that the adapter was trained with."""
         return float(self.config.get("lora_dropout", 0))
 
-    def complete_settings(self, settings: FinetuneSpec) -> FinetuneSpec:
-        """Fill in the revision and quantization from the adapter where `settings` leaves them unset."""
+    def check_size(self, settings: FinetuneSpec) -> None:
+        """Check that a rank or an alpha in `settings` is the adapter's."""
         for field, key in (("rank", "r"), ("alpha", "lora_alpha")):
             if (user_value := getattr(settings, field)) not in (UNSET, self.config[key]):
                 raise _conflict(field, user_value, self.config[key])
+
+    def complete_settings(self, settings: FinetuneSpec) -> FinetuneSpec:
+        """Fill in the revision and quantization from the adapter where `settings` leaves them unset."""
+        self.check_size(settings)
         revision = None if Path(self.base).expanduser().exists() and self.base else self.config.get("revision")
         quantize = self.saved.quantization.quantize if self.saved.quantization else None
         return settings.updated(

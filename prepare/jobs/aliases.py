@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from inspect import signature
-from typing import Any, TypedDict
-
-from torch.optim import Optimizer
-from torch.optim.lr_scheduler import LRScheduler
+from typing import TYPE_CHECKING, Any, TypedDict
 
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import TERMS
@@ -17,6 +14,10 @@ from ..spec.aliases import Settings, normal_key, translate
 from ..spec.checks import nearest, whole
 from .optimization import warmup_steps
 from .recipe import Scheduler
+
+if TYPE_CHECKING:
+    from torch.optim import Optimizer
+    from torch.optim.lr_scheduler import LRScheduler
 
 
 class TrainerNames(TypedDict, total=False):

@@ -176,6 +176,19 @@ def read_config(repository: str, revision: str) -> bytes:
         return Path(hf.hf_hub_download(repository, "config.json", revision=revision)).read_bytes()
 
 
+def read_commit(repository: str, revision: str | None) -> tuple[str, bool]:
+    """Return the commit that a revision names now, and whether the repository is gated.
+
+    This does not retry, and does not use the local cache. Raises LocalError or TransientError.
+    """
+    url = hf.hf_hub_url(repository, "config.json", revision=revision)
+    with _errors_explained(repository):
+        try:
+            return hf.get_hf_file_metadata(url, token=False, timeout=HUB_TIMEOUT_S).commit_hash or "", False
+        except errors.GatedRepoError:
+            return hf.get_hf_file_metadata(url, timeout=HUB_TIMEOUT_S).commit_hash or "", True
+
+
 def read_access_key(order: AnyOrder) -> bytes:
     """Compute the key that proves to nodes that the user can read the order's gated files.
 

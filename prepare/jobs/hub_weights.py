@@ -27,7 +27,6 @@ from ...protocol.errors import LocalError
 from ...protocol.hub import HubFile, HubTensor, StoredType
 from ...protocol.limits.data import HUB_FILES_MAX, STORED_MAX_BYTES
 from ...protocol.limits.shared import SPEC_MAX_BYTES
-from ...protocol.order import AnyOrder
 from ..capture.placeholders import LINK, Placeholder, read_values
 from .quantized_checkpoint import QuantizedTensor
 
@@ -143,15 +142,6 @@ def _narrowed(weight: Tensor) -> Tensor:
             if _equal_after_cast(narrow := weight.detach().to("cpu", dtype), weight):
                 return narrow
     return weight
-
-
-def access_key_of(order: AnyOrder) -> bytes:
-    """Return the access key for an order's gated files, or b"" if it has none. Raises LocalError or TransientError."""
-    if not order.gated_files:
-        return b""
-    from .hub_index import read_access_key
-
-    return read_access_key(order)
 
 
 def hub_commit(model: nn.Module, repository: str | None) -> str | None:

@@ -23,6 +23,7 @@ from ..capture.placeholders import stays_shapes_only
 from ..capture.step import TrainingStep as CapturedStep
 from ..capture.substitution import traceable
 from ..capture.untouched import preserve_state
+from ..datasets.eval_cases import EvalCase
 from ..datasets.preprocessing import Preprocessing
 from ..readers.chats import tokenizer_of
 from ..trainers.callbacks import library_callback
@@ -39,14 +40,17 @@ from .fitting import build_step, tensors_of
 from .gpus import split_plan, summing_over_gpus
 from .gradient_reference import gradient_reference
 from .image_text import step_with_images, with_images_by_example
+from .job_request import OrderFacts
 from .lightning import check_trainer_methods
 from .loss import named_loss
 from .metrics import Measure
 from .model_notes import eval_mode_notes, warn_of_incomplete_adapter
+from .optimization import with_optimization
 from .order import order_of
 from .origin import Origin
 from .preview import Preview, preview_of
 from .quantization import with_quantization
+from .recipe import Recipe
 from .sentence_losses import with_sentence_loss
 from .shapes import check_padded_validation, with_few_shapes
 from .verifiability import check_training
@@ -73,6 +77,26 @@ class PreparedJob:
     origin: Origin | None = None
     preprocessing: Preprocessing | None = None
     stops_on_dead_step: bool = False  # see `JobRequest`
+    facts: OrderFacts | None = None  # These are set if the order has been checked already.
+
+    @property
+    def trained_keys(self) -> bytes | None:
+        return None if self.tokens is None else self.tokens.trained_keys
+
+    @property
+    def cases(self) -> tuple[EvalCase, ...]:
+        return () if self.tokens is None else self.tokens.cases
+
+    def with_optimization(self, recipe: Recipe) -> PreparedJob:
+        """Return the job with the optimizer's settings, the schedule and the clipping of `recipe`.
+
+        An optimizer object must have the same parameters as that of the capture. Raises LocalError.
+        """
+        checked = check_order(self.order, self.blobs)
+        trained = [self.captured.parameters.get(name) for name in checked.program.document.names("trained")]
+        steps_per_epoch = checked.batches_per_epoch // self.order.accumulation
+        order, blobs, _ = with_optimization(self.order, self.blobs, recipe, trained, steps_per_epoch)
+        return replace(self, order=order, blobs=blobs, facts=None)
 
 
 def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
@@ -157,7 +181,8 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     if order.precision == "bf16" and not order.hub_files:
         check_training(check_order(order, blobs))
     if not job.recipe.gives("stop_on_dead_gradient"):
-        order = structs.replace(order, reference_entries=gradient_reference(check_order(order, blobs)))
+        unclipped = check_order(structs.replace(order, clip_micro=0), blobs)  # Clipping would change only roundings.
+        order = structs.replace(order, reference_entries=gradient_reference(unclipped))
     return PreparedJob(
         job.model,
         captured,

@@ -47,14 +47,7 @@ def read_job(
     graph, and is parsed instead of run. Unless the job `is_for_training`, the file may train its model itself. Raises
     LocalError with the failing line or setting.
     """
-    overrides = overrides or {}
-    changes = {name: value for name, value in overrides.items() if value is not None and name not in TERMS}
-    if path.suffix.lower() in SUFFIXES:
-        job, terms = graph_job(read_request(path).updated(changes))
-    else:
-        given_terms = {name: overrides[name] for name in TERMS if overrides.get(name) is not None}
-        job, terms = _python_job(path, changes, given_terms, is_for_training)
-    return job, terms_of({**terms, "run_name": terms.get("run_name") or path.stem}).updated(overrides)
+    return JobFile(path, overrides or {}, is_for_training=is_for_training).job(overrides or {})
 
 
 def read_trained_job(path: Path, weights: Path, overrides: Mapping[str, Any] | None = None) -> tuple[Job, JobTerms]:
@@ -72,43 +65,70 @@ def read_trained_job(path: Path, weights: Path, overrides: Mapping[str, Any] | N
     return job, terms
 
 
-def _python_job(
-    path: Path, overrides: Mapping[str, Any], given_terms: Mapping[str, Any], is_for_training: bool
-) -> tuple[Job, dict[str, Any]]:
-    _check_exists(path)
-    overrides = dict(overrides)
-    own_loops = OwnLoops(path, overrides, only_warns=not is_for_training)
-    stepped = set[Optimizer]()
-    with register_optimizer_step_post_hook(lambda optimizer, *_: stepped.add(optimizer)):
-        script = run_file(path, overrides.pop("script_args", ()), load_for_nodes, own_loops.check_step)
-    source = FileSource(path)
-    limits = limits_in(script.variables, source, given_terms)
-    for name in sorted(name for name in source.read_names & script.variables.keys() if name.lower() in limits):
-        if script.variables[name] is limits[name.lower()]:  # The file uses it, so it may not be meant as a limit.
-            limit = f"{name} = {script.variables[name]!r:.60}"
-            print_notes([plain(f"{path}: {limit} limits the job; rename it to _{name} if it is the file's own")])
-    if "patience" in given_terms:  # It decides whether a Trainer or a DataLoader needs a validation set.
-        overrides["patience"] = given_terms["patience"]
-    if script.trainer is not None:
-        check_has_adapter(script.trainer.model)
-        job, terms = job_and_rest({"model": script.trainer, **limits, **overrides}, TERMS)
-        return replace(job, data=replace(job.data, script=script)), terms
-    variables = {name: value for name, value in own_variables(script.variables, source).items() if name != PERMISSION}
-    own_loops.explain_missing(variables)
-    for value in variables.values():
-        if isinstance(value, nn.Module):  # The file looked like a Trainer's script, but is a job file.
-            load_deferred(value.parameters())
-    if callable(variables.get("precision")):  # a function of that name is a metric
-        del variables["precision"]
-    if "auto_preprocess" not in {*variables, *overrides}:  # Then a variable of this name is the file's own.
-        variables = {name: value for name, value in variables.items() if name.lower() != "skip_invalid"}
-    needless_names = () if is_for_training else (*RECIPE_NAMES, "validation")
-    settings = settings_in(variables, [*limits, *given_terms, *overrides, *needless_names], source)
-    if is_for_training:
-        settings |= unnamed_objects(variables, settings, stepped, path)
-    given = {**settings, **overrides, **limits, **given_terms}
-    check_configs(variables, given, source, is_for_training=is_for_training)
-    return job_and_rest(limits | overridden(settings, overrides), TERMS, f"the top level of {path}")
+class JobFile:
+    """A job file that has run once, and gives a job for any overrides. See `read_job` for the arguments."""
+
+    def __init__(self, path: Path, overrides: Mapping[str, Any], *, is_for_training: bool = True) -> None:
+        self._path = path
+        self._is_for_training = is_for_training
+        self._is_graph = path.suffix.lower() in SUFFIXES
+        if self._is_graph:
+            return
+        _check_exists(path)
+        changes = _changes(overrides)
+        self._own_loops = OwnLoops(path, changes, only_warns=not is_for_training)
+        self._stepped = set[Optimizer]()
+        with register_optimizer_step_post_hook(lambda optimizer, *_: self._stepped.add(optimizer)):
+            self._script = run_file(path, changes.get("script_args", ()), load_for_nodes, self._own_loops.check_step)
+
+    def job(self, overrides: Mapping[str, Any]) -> tuple[Job, JobTerms]:
+        changes = _changes(overrides)
+        if self._is_graph:
+            job, terms = graph_job(read_request(self._path).updated(changes))
+        else:
+            changes.pop("script_args", None)
+            given_terms = {name: overrides[name] for name in TERMS if overrides.get(name) is not None}
+            job, terms = self._python_job(changes, given_terms)
+        return job, terms_of({**terms, "run_name": terms.get("run_name") or self._path.stem}).updated(overrides)
+
+    def _python_job(self, overrides: dict[str, Any], given_terms: Mapping[str, Any]) -> tuple[Job, dict[str, Any]]:
+        path = self._path
+        script = self._script
+        is_for_training = self._is_for_training
+        source = FileSource(path)
+        limits = limits_in(script.variables, source, given_terms)
+        for name in sorted(name for name in source.read_names & script.variables.keys() if name.lower() in limits):
+            if script.variables[name] is limits[name.lower()]:  # The file uses it, so it may not be meant as a limit.
+                limit = f"{name} = {script.variables[name]!r:.60}"
+                print_notes([plain(f"{path}: {limit} limits the job; rename it to _{name} if it is the file's own")])
+        if "patience" in given_terms:  # It decides whether a Trainer or a DataLoader needs a validation set.
+            overrides["patience"] = given_terms["patience"]
+        if script.trainer is not None:
+            check_has_adapter(script.trainer.model)
+            job, terms = job_and_rest({"model": script.trainer, **limits, **overrides}, TERMS)
+            return replace(job, data=replace(job.data, script=script)), terms
+        variables = {
+            name: value for name, value in own_variables(script.variables, source).items() if name != PERMISSION
+        }
+        self._own_loops.explain_missing(variables)
+        for value in variables.values():
+            if isinstance(value, nn.Module):  # The file looked like a Trainer's script, but is a job file.
+                load_deferred(value.parameters())
+        if callable(variables.get("precision")):  # a function of that name is a metric
+            del variables["precision"]
+        if "auto_preprocess" not in {*variables, *overrides}:  # Then a variable of this name is the file's own.
+            variables = {name: value for name, value in variables.items() if name.lower() != "skip_invalid"}
+        needless_names = () if is_for_training else (*RECIPE_NAMES, "validation")
+        settings = settings_in(variables, [*limits, *given_terms, *overrides, *needless_names], source)
+        if is_for_training:
+            settings |= unnamed_objects(variables, settings, self._stepped, path)
+        given = {**settings, **overrides, **limits, **given_terms}
+        check_configs(variables, given, source, is_for_training=is_for_training)
+        return job_and_rest(limits | overridden(settings, overrides), TERMS, f"the top level of {path}")
+
+
+def _changes(overrides: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in overrides.items() if value is not None and name not in TERMS}
 
 
 def _check_exists(path: Path) -> None:

@@ -1,24 +1,67 @@
-"""Turns a recipe's optimizer and schedule into the fields of an order, or into a table if those cannot hold them."""
+"""Turns a recipe's optimizer and schedule into the fields of an order, or into a table if those cannot hold them.
+
+Only a scheduler or an optimizer object makes this module import torch.
+"""
 
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
-from torch import Tensor
-from torch.optim import Optimizer
+from msgspec import UNSET, structs
 
 from ...executor.optimizers.base import GroupStep, Matrix
 from ...executor.optimizers.registry import OPTIMIZERS
 from ...executor.steps.optimizer import NANO, ORDER_FIELDS
 from ...executor.steps.optimizer_table import RATE_MIN, OptimizerTable
+from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import STEPS_MAX
-from .optimizers import dummy_optimizer, named_group, optimizer_name, optimizer_object
-from .recipe import Recipe, flag, whole, word
-from .schedulers import check_table_size, scheduled_settings
+from ...protocol.limits.shared import MICRO
+from ...protocol.order import TrainOrder
+from .optimizers import check_options, check_table_size, dummy_optimizer, named_group, optimizer_name, optimizer_object
+from .recipe import Recipe, flag, number, whole, word
+
+if TYPE_CHECKING:
+    from torch import Tensor
+    from torch.optim import Optimizer
+
+Blobs = Mapping[str, bytes | memoryview]
+_DEFAULT_FIELDS = {
+    field.name: field.default
+    for field in structs.fields(TrainOrder)
+    if field.name in ("schedule", "warmup", *(name for name, _ in ORDER_FIELDS.values()))
+}
+
+
+def with_optimization(
+    order: TrainOrder, blobs: Blobs, recipe: Recipe, trained: Sequence[Tensor | None], steps_per_epoch: int
+) -> tuple[TrainOrder, Blobs, OptimizerTable | None]:
+    """Return a new order with the optimizer, schedule and clipping of `recipe`, and its blobs and table.
+
+    The order gets its own secret. See `optimization_of` for the arguments. Raises LocalError.
+    """
+    check_options(recipe)
+    fields, table = optimization_of(recipe, trained, order.steps, steps_per_epoch)
+    table_cid = None
+    if table is not None:
+        table_cid = cid_of(encoded_table := table.encode())
+        blobs = {**blobs, table_cid: encoded_table}
+    order = structs.replace(
+        order,
+        **_DEFAULT_FIELDS | fields,
+        optimizer_table=table_cid or UNSET,
+        clip_micro=clip_micro_of(recipe),
+        secret=os.urandom(32),
+    )
+    return order, {cid: blobs[cid] for cid in order.blobs}, table
+
+
+def clip_micro_of(recipe: Recipe) -> int:
+    return 0 if recipe.clip is None else round(MICRO * number("clip", recipe.clip, 1e-6, 1e6))
 
 
 def optimization_of(
@@ -35,6 +78,8 @@ def optimization_of(
     kind = OPTIMIZERS[name]
     rows = [kind.row_of(group) for group in groups]
     if recipe.scheduler is not None:
+        from .schedulers import scheduled_settings
+
         settings = scheduled_settings(recipe, optimizer or dummy_optimizer(name, groups[0]), steps, steps_per_epoch)
     elif optimizer is None and not (warmup and recipe.warmup_from_zero) and (fields := _exact_fields(kind, rows[0])):
         return {"optimizer": name, "schedule": schedule, "warmup": warmup, **fields}, None

@@ -1,22 +1,27 @@
-"""Reads a recipe's optimizer, given by name or as an object of `torch.optim`. The user's object is never changed."""
+"""Reads a recipe's optimizer, given by name or as an object of `torch.optim`. The user's object is never changed.
+
+An optimizer that is given by name is read without importing torch.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any
-
-import torch
-from torch import Tensor, nn
-from torch.optim import Optimizer
+from typing import TYPE_CHECKING, Any, cast
 
 from ...executor.optimizers.base import Ranges
 from ...executor.optimizers.registry import OPTIMIZERS
+from ...executor.steps.optimizer_table import TABLE_MAX_BYTES
 from ...protocol.errors import LocalError
+from ..readers.sources import is_instance
 from .recipe import OptimizerName, Recipe, flag, number, word
 
+if TYPE_CHECKING:
+    from torch import nn
+    from torch.optim import Optimizer
+
 Group = Mapping[str, Any]  # an entry of `param_groups`
-_CLASSES = tuple(kind.torch_class for kind in OPTIMIZERS.values())
+SCHEDULE_MAX_BYTES = TABLE_MAX_BYTES - 2**20  # One MiB is reserved for the constant settings.
 _OPTIONS = tuple(dict.fromkeys(option for kind in OPTIMIZERS.values() for option in kind.options))
 OPTIMIZER_SETTINGS = {"learning_rate": "lr"} | {name: name for name in ("weight_decay", *_OPTIONS)}
 """Maps the recipe fields that an optimizer object defines itself to their keys in `param_groups`."""
@@ -36,18 +41,18 @@ def optimizer_object(recipe: Recipe) -> Optimizer | None:
     optimizer: Any = recipe.optimizer if scheduler_optimizer is None else scheduler_optimizer
     if isinstance(optimizer, str):
         return None
-    if isinstance(optimizer, type) and optimizer in _CLASSES:
+    classes = [kind.torch_class() for kind in OPTIMIZERS.values()]
+    if isinstance(optimizer, type) and optimizer in classes:
         raise LocalError("is a class", field="optimizer", fix=f"torch.optim.{optimizer.__name__}(model.parameters())")
-    if type(optimizer) not in _CLASSES:
+    if type(optimizer) not in classes:
         kind = optimizer if isinstance(optimizer, type) else type(optimizer)
         message = (
             f"{kind.__module__}.{kind.__name__} is not supported, because jurors verify the optimizer's update rule"
         )
-        *others, last = (optimizer_class.__name__ for optimizer_class in _CLASSES)
+        *others, last = (optimizer_class.__name__ for optimizer_class in classes)
         raise LocalError(message, field="optimizer", fix=f"use one torch.optim.{', '.join(others)} or {last}")
-    assert isinstance(optimizer, Optimizer)
     _check_object(optimizer, recipe)
-    return optimizer
+    return cast("Optimizer", optimizer)
 
 
 def _check_object(optimizer: Optimizer, recipe: Recipe) -> None:
@@ -83,7 +88,7 @@ def _check_object(optimizer: Optimizer, recipe: Recipe) -> None:
 def _plain(value: Any) -> Any:
     if isinstance(value, list | tuple):
         return tuple(map(_plain, value))
-    return value.item() if isinstance(value, Tensor) and value.numel() == 1 else value
+    return value.item() if is_instance(value, "torch", "Tensor") and value.numel() == 1 else value
 
 
 def optimizer_name(recipe: Recipe, optimizer: Optimizer | None) -> OptimizerName:
@@ -123,12 +128,22 @@ def _option(name: str, value: Any, ranges: Ranges) -> Any:
 
 def dummy_optimizer(name: OptimizerName, group: Group) -> Optimizer:
     """Create an optimizer with these settings and no real parameter, for a scheduler to act on."""
-    return OPTIMIZERS[name].torch_class([torch.zeros(())], **group)
+    import torch
+
+    return OPTIMIZERS[name].torch_class()([torch.zeros(())], **group)
 
 
 def table_rows(optimizer: Optimizer) -> list[dict[str, float]]:
     """Return each parameter group's settings under the names that `OptimizerTable` uses."""
     return list(map(OPTIMIZERS[_name(optimizer)].row_of, optimizer.param_groups))
+
+
+def check_table_size(steps: int, columns: int) -> None:
+    """Raise LocalError if `columns` changing settings over `steps` steps are too large to send."""
+    if 8 * steps * columns > SCHEDULE_MAX_BYTES:
+        capacity = SCHEDULE_MAX_BYTES // 8
+        message = f"{columns} settings change over {steps} steps, and nodes accept at most {capacity:,} values"
+        raise LocalError(message, field="scheduler", fix="use fewer parameter groups, or fewer steps")
 
 
 def check_options(recipe: Recipe) -> None:

@@ -43,11 +43,12 @@ from ...scheduler.buyer.request import JobRequest, OrderSize
 from ...scheduler.buyer.terms import EPOCHS_MAX, JobTerms
 from ..capture.capture import CapturedTraining
 from .gpus import gpus_of
-from .hub_weights import access_key_of, frozen_sources
+from .hub_weights import frozen_sources
 from .intervals import intervals_of
-from .optimization import optimization_of
+from .job_request import OrderFacts, checked_request
+from .optimization import clip_micro_of, optimization_of
 from .recipe import Recipe as Recipe
-from .recipe import flag, number, warn, whole
+from .recipe import flag, warn, whole
 
 MEMORY_MIN_MB = 1_024
 _SURCHARGE_WARNING_MIN = 1.01
@@ -99,7 +100,7 @@ def order_of(
         **optimization,
         **intervals_of(recipe, steps, steps_per_epoch, validates=validation is not None),
         optimizer_table=table_cid or UNSET,
-        clip_micro=0 if recipe.clip is None else round(MICRO * number("clip", recipe.clip, 1e-6, 1e6)),
+        clip_micro=clip_micro_of(recipe),
         accumulation=accumulation,
         epochs=epochs,
         steps=steps,
@@ -175,17 +176,13 @@ def state_of(document: ProgramDocument, tensors: Mapping[str, Array]) -> memoryv
 
 
 def request_of(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], terms: JobTerms | None = None) -> JobRequest:
-    """Check an order as nodes do, and return the request to put on the market.
-
-    `terms.patience` counts evaluations, not epochs, and so needs a validation set.
-    """
+    """Check an order as nodes do, and return the request to put on the market."""
     terms = terms or JobTerms()
-    if terms.patience is not None and order.validation is None:
-        raise LocalError(
-            "needs a validation set, because it counts evaluations",
-            field="patience",
-            fix="give validation = 0.2, or no patience",
-        )
+    return checked_request(order, blobs, facts_of(order, blobs, terms), terms)
+
+
+def facts_of(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], terms: JobTerms) -> OrderFacts:
+    """Check an order as nodes do, and estimate its size. Raises LocalError."""
     checked_order = check_order(order, blobs)
     program = checked_order.program
     verified_bytes = memory_bytes(checked_order)
@@ -201,5 +198,10 @@ def request_of(order: TrainOrder, blobs: Mapping[str, bytes | memoryview], terms
         host_launches=order.accumulation * host_launches(program.document, program.training),
         **memory_of(verified_bytes, terms),
     )
-    metrics = program.training.metrics
-    return JobRequest(order, size, terms, blobs=blobs, metrics=metrics, access_key=access_key_of(order))
+    return OrderFacts(
+        size,
+        program.training.metrics,
+        steps_per_epoch=checked_order.batches_per_epoch // order.accumulation,
+        trained_tensors=len(program.document.names("trained")),
+        table_bytes=0 if checked_order.optimizer_table is None else checked_order.optimizer_table.nbytes,
+    )

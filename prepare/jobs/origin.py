@@ -1,4 +1,4 @@
-"""Describes where a prepared job came from, for the record of its run."""
+"""Describes where a prepared job came from, for the record of its run. This module imports no torch."""
 
 from __future__ import annotations
 
@@ -9,14 +9,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from os import PathLike
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from torch import nn
-from torch.optim import Optimizer
-
+from ..readers.sources import is_instance
 from ..spec import JobSpec
-from ..trainers.settings import TrainerData
-from .definition import Job
+
+if TYPE_CHECKING:
+    from .definition import Job
 
 _TEXT_ATTRIBUTES = ("name_or_path", "reduction")
 
@@ -42,6 +41,8 @@ class Origin:
 
 def job_objects(job: Job) -> dict[str, dict[str, Any]]:
     """Describe the settings of a job that are Python objects."""
+    from ..trainers.settings import TrainerData
+
     values = {name: getattr(job, name) for name in ("model", "data", "validation", "loss", "tokenizer")}
     values |= {"optimizer": job.recipe.optimizer, "scheduler": job.recipe.scheduler}
     if isinstance(job.data, TrainerData):
@@ -61,10 +62,10 @@ def describe_objects(values: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
 def describe_object(value: Any) -> dict[str, Any]:
     """Return an object's type and its numeric attributes. Free text is left out, since it may be an access token."""
     description: dict[str, Any] = {"type": value.__qualname__ if inspect.isroutine(value) else type(value).__name__}
-    if isinstance(value, Optimizer):
+    if is_instance(value, "torch.optim", "Optimizer"):
         return description | {"param_groups": [_plain_attributes(group) for group in value.param_groups]}
     attributes = _plain_attributes(getattr(value, "__dict__", {}))
-    if isinstance(value, nn.Module):
+    if is_instance(value, "torch.nn", "Module"):
         attributes.pop("training", None)
     return description | {name: attribute for name, attribute in attributes.items() if name != "type"}
 

@@ -33,8 +33,9 @@ from ..datasets.targets import select_columns, stack_columns
 from ..spec.graph_request import SUFFIXES
 from .data import load_job_data, load_like, load_named, text_options, training_data, training_encoding
 from .fitting import tensors_of
-from .hub_weights import access_key_of, frozen_sources
+from .hub_weights import frozen_sources
 from .job_file import read_job, read_trained_job
+from .job_request import access_key_of
 from .module import accepts_columns, input_conversion, main_output, output_of, read_weights
 from .order import memory_of, named_blobs
 from .quantization import with_quantization

@@ -1,14 +1,11 @@
-"""Defines `Recipe`, the hyperparameters of a training job."""
+"""Defines `Recipe`, the hyperparameters of a training job. This module imports no torch."""
 
 from __future__ import annotations
 
 import warnings
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Literal, cast
-
-from torch.optim import Optimizer
-from torch.optim.lr_scheduler import LRScheduler
+from typing import TYPE_CHECKING, Literal, TypeAlias, cast
 
 from ...protocol.order import OptimizerName as OptimizerName
 from ...protocol.units import Precision
@@ -18,7 +15,11 @@ from ..spec.checks import whole as whole
 from ..spec.checks import word as word
 from ..spec.setting import Default
 
-Scheduler = LRScheduler | Callable[[Optimizer, int], LRScheduler] | Callable[[Optimizer], LRScheduler]
+if TYPE_CHECKING:
+    from torch.optim import Optimizer
+    from torch.optim.lr_scheduler import LRScheduler
+
+Scheduler: TypeAlias = "LRScheduler | Callable[[Optimizer, int], LRScheduler] | Callable[[Optimizer], LRScheduler]"
 
 
 class _OnByDefault(int, Default):

@@ -13,13 +13,11 @@ from torch.optim import Optimizer
 from torch.optim.lr_scheduler import CyclicLR, LRScheduler, OneCycleLR
 
 from ...executor.optimizers.base import Matrix
-from ...executor.steps.optimizer_table import TABLE_MAX_BYTES
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
-from .optimizers import table_rows
+from .optimizers import check_table_size, table_rows
 from .recipe import Recipe, word
 
-SCHEDULE_MAX_BYTES = TABLE_MAX_BYTES - 2**20  # One MiB is reserved for the constant settings.
 _FUNCTION = "scheduler=lambda optimizer, steps: …"
 
 
@@ -61,14 +59,6 @@ def scheduled_settings(recipe: Recipe, optimizer: Optimizer, steps: int, steps_p
     return {
         name: rows if len(rows) == 1 else rows[np.arange(steps) // steps_per_call] for name, rows in history.items()
     }
-
-
-def check_table_size(steps: int, columns: int) -> None:
-    """Raise LocalError if `columns` changing settings over `steps` steps are too large to send."""
-    if 8 * steps * columns > SCHEDULE_MAX_BYTES:
-        capacity = SCHEDULE_MAX_BYTES // 8
-        message = f"{columns} settings change over {steps} steps, and nodes accept at most {capacity:,} values"
-        raise LocalError(message, field="scheduler", fix="use fewer parameter groups, or fewer steps")
 
 
 def _settings(optimizer: Optimizer) -> dict[str, list[float]]:

@@ -58,14 +58,21 @@ def is_trainer(value: object) -> bool:
     return module is not None and isinstance(value, module.Trainer)
 
 
+def is_library_trainer(trainer: Any) -> bool:
+    """Return whether a Trainer's class is a library's own, and not the user's subclass."""
+    return type(trainer).__module__.partition(".")[0] in ("transformers", "trl", "sentence_transformers")
+
+
 def trainer_settings(trainer: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
     """Return the keywords of `cyxnode.train` that train as `trainer.train()` would, changed by `overrides`.
 
-    Warns of everything that is not applied. Raises LocalError for anything that would give other weights.
+    Warns of everything that is not applied. Raises LocalError for anything that would give other weights. If
+    `data` is the `TrainerData` of an earlier call, its batches are used again.
     """
     changes = {name: value for name, value in overrides.items() if value is not None or name in _DISABLED_BY_NONE}
+    recorded = changes.pop("data") if isinstance(changes.get("data"), TrainerData) else None
     try:
-        return _settings_of(trainer, changes)
+        return _settings_of(trainer, changes, recorded)
     except (LocalError, TransientError, Warning):
         raise
     except Exception as error:  # The user's dataset, collator and methods can raise anything.
@@ -88,7 +95,7 @@ def _is_from_own_code(error: Exception) -> bool:
     return not place((frame.f_code.co_filename, line) for frame, line in stack)
 
 
-def _settings_of(original: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
+def _settings_of(original: Any, overrides: Mapping[str, Any], recorded: TrainerData | None) -> dict[str, Any]:
     trainer = copy_with(original, overrides)
     arguments = trainer.args
     if is_dpo(trainer):
@@ -119,12 +126,13 @@ def _settings_of(original: Any, overrides: Mapping[str, Any]) -> dict[str, Any]:
     if settings["clip"] and _trains_outside_model(trainer):
         message = "would also count and clip the loss's own weights, which the Trainer leaves out"
         raise LocalError(message, field="max_grad_norm", fix="set max_grad_norm=0, or give clip=0 (--clip 0)")
-    train = record_training(trainer, original, loader, steps)
+    train = record_training(trainer, original, loader, steps) if recorded is None else recorded.train
     if train.has_filler and any(getattr(module, "track_running_stats", False) for module in trainer.model.modules()):
         message = "does not divide an epoch's batches, so batch norm's statistics would count the last one repeatedly"
         raise LocalError(message, field="gradient_accumulation_steps", fix="set it to 1, or to a number that does")
-    loader = validation_loader(trainer, settings)
-    validation = None if loader is None else record_validation(trainer, original, loader, train)
+    validation = None if recorded is None else recorded.validation
+    if validation is None and (loader := validation_loader(trainer, settings)) is not None:
+        validation = record_validation(trainer, original, loader, train)
     for batches in filter(None, (train, validation)):
         check_packing(trainer.model, batches.columns)
     settings |= {

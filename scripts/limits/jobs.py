@@ -4,7 +4,7 @@ from cyxnode.client.limits import COPIED_RECORDS_MAX_BYTES
 from cyxnode.executor import limits as executor
 from cyxnode.gateway.studio.runs.managing import NAME_MAX_CHARS
 from cyxnode.prepare import limits as prepare
-from cyxnode.prepare.jobs.schedulers import SCHEDULE_MAX_BYTES
+from cyxnode.prepare.jobs.optimizers import SCHEDULE_MAX_BYTES
 from cyxnode.prepare.readers import archives, compression, parquet
 from cyxnode.protocol.limits import compute, data, deal, hosting, job, scripts, trade
 

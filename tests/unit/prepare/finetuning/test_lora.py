@@ -284,7 +284,7 @@ def test_bad_options_get_one_line_before_any_network_is_needed(folder, tmp_path,
 
 
 def test_a_missing_network_is_named_before_the_model_is_captured(folder, tmp_path, monkeypatch):
-    monkeypatch.setattr("cyxnode.client.training.finetuning.prepare", lambda job: pytest.fail("it was captured"))
+    monkeypatch.setattr("cyxnode.prepare.jobs.job.prepare", lambda job: pytest.fail("it was captured"))
     (data := tmp_path / "chats.jsonl").write_bytes(conversations(4))
     assert "no network is known" in in_process(tmp_path, "finetune", str(folder), str(data)).stderr
     with pytest.raises(LocalError, match="no network is known"):
