@@ -31,6 +31,7 @@ _HOMES = {
     "push_to_hub": "client.training.hub_push",
     "run_script": "extensions.scripts.buyer.run_script",
     "simulate": "simulation.sweep.simulate",
+    "sweep": "client.training.sweep",
     "train": "client.training.train",
     # Errors and warnings
     "ChainRejected": "protocol.errors",
@@ -78,6 +79,8 @@ _RETURNED = {
     "StageFacts": "scheduler.contract.stage_facts",
     "StartComparison": "scheduler.contract.start_comparison",
     "Study": "simulation.sweep.study",
+    "Sweep": "client.runs.sweep_table",
+    "SweepRun": "client.runs.sweep_table",
     "Verification": "protocol.evidence.verification",
 }
 _HOMES |= _RETURNED

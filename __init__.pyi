@@ -16,12 +16,15 @@ from .client.requester.queue import QueuedJob as QueuedJob
 from .client.requester.result import Result as Result
 from .client.requester.session import Balance as Balance
 from .client.requester.summary import JobSummary as JobSummary
+from .client.runs.sweep_table import Sweep as Sweep
+from .client.runs.sweep_table import SweepRun as SweepRun
 from .client.training.estimate import estimate as estimate
 from .client.training.finetune import finetune as finetune
 from .client.training.hub_push import push_to_hub as push_to_hub
 from .client.training.predict import Predictions as Predictions
 from .client.training.predict import predict as predict
 from .client.training.run import Run as Run
+from .client.training.sweep import sweep as sweep
 from .client.training.train import train as train
 from .extensions.scripts.buyer.job import ScriptJob as ScriptJob
 from .extensions.scripts.buyer.run_script import run_script as run_script
@@ -117,6 +120,8 @@ __all__ = [
     "StageFacts",
     "StartComparison",
     "Study",
+    "Sweep",
+    "SweepRun",
     "TransientError",
     "Verification",
     "chat",
@@ -132,5 +137,6 @@ __all__ = [
     "push_to_hub",
     "run_script",
     "simulate",
+    "sweep",
     "train",
 ]

@@ -51,3 +51,7 @@ TAIL_MIN_BYTES = 8 * 1024**2  # how far `--tail` looks back, since a progress ba
 TAIL_LINE_BYTES = 1024  # It looks this much further for each line that is asked for,
 TAIL_MAX_BYTES = 32 * 1024**2  # up to this in all.
 LOG_END_TIMEOUT_S = 3.0  # for the rest of the log of a job that has ended without a result
+# Sweeps, and commands for several jobs
+SWEEP_NAME_MAX_CHARS = 56  # A run's number is added to it.
+RUNS_POLL_S = 2.0  # how often their progress is read
+RUNS_LINE_S = 60.0  # between two lines about a job whose state has not changed

@@ -8,3 +8,4 @@ GRAPH_ACTIVATIONS_MAX_BYTES = 2 * 1024**3  # For one batch's forward pass, at fo
 JOB_DOCUMENT_MAX_BYTES = 1024**2  # The size of a JSON or TOML job file.
 LOCAL_STEP_MAX_FLOP = 10**11
 """The largest step that the buyer computes locally as a check: about two seconds on one CPU core."""
+SWEEP_RUNS_MAX = 32  # A member's queue holds 100 jobs of one home, and on a market each waiting run has an auction.

@@ -5,6 +5,9 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -22,45 +25,75 @@ from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from .accounts import account_for, show_session
 from .extension import KindCommands
+from .several import find_jobs, is_one_job, job_ids_argument, report_each, work_on_each
 
 if TYPE_CHECKING:
     from ...client.requester.result import Result
     from ...client.requester.session import JobSession
     from ...scheduler.buyer.log.job_log import JobLog
 
+_COSTS_NOTHING = "no action is needed: it costs nothing more"
+
 
 @click.command()
-@click.argument("job_id")
+@job_ids_argument
 @profile_options("requester")
 @seed_options(IN_HOME)
-def cancel(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
-    """Cancel JOB_ID. The work done so far is kept and paid. For a detached job, the command saves the
-    partial result, or says what that waits for."""
-    from ...client.requester.cancelling import cancellation_text, store_cancellation_of, undelivered_text
+def cancel(job_ids: Sequence[str], profile: Profile, bootstrap: SeedSources) -> int:
+    """Cancel each JOB_ID, or all runs of a sweep. The work done so far is kept and paid. For a detached job, the
+    command saves the partial result, or says what that waits for."""
+    from ...client.requester.cancelling import store_cancellation_of
     from ...client.requester.job_index import open_job_index
 
     with open_job_index(profile.home, profile.name) as job_index:
-        job_log = job_index.find_to_cancel(job_id)
-        running = job_index.running(job_log)
+        is_single = is_one_job(job_index, job_ids)
+        job_logs = find_jobs(job_index, job_ids, job_index.find_to_cancel)
+        named = {job_index.find_to_cancel(text).number for text in job_ids if not job_index.sweep(text)}
+    followed = {job_log.number for job_log in job_logs if job_index.running(job_log)}
+    open_logs = [job_log for job_log in job_logs if not job_log.ended and (job_log.jobs or job_log.number in followed)]
+    if not (named or open_logs):
+        raise LocalError("has no run that is still open", field="job_id", fix=_COSTS_NOTHING)
+    results = dict[str, "Result"]()
+
+    async def cancel_and_wait(session: JobSession, job: str) -> None:
+        await session.cancel(job)
+        results[job] = await session.result(job)
+
+    def cancel_one(job_log: JobLog) -> None:
+        if job_log.name in results:
+            return _show_result(results[job_log.name], job_log)
+        return _cancel_job(profile, bootstrap, job_index.folder, job_log, running=job_log.number in followed)
+
+    if is_single:
+        cancel_one(job_logs[0])
+        return 0
+    batch = [job_log for job_log in open_logs if not traits(job_log.kind).is_interactive]
+    for job_log in batch:  # No job waits for the worker of another.
+        with suppress(LocalError):  # `_cancel_job` reports this, and any error of the session.
+            store_cancellation_of(job_index.folder, job_log.name)
+    work_on_each(profile, bootstrap, [job_log for job_log in batch if job_log.number not in followed], cancel_and_wait)
+    numbers = named.union(job_log.number for job_log in open_logs)
+    return report_each([job_log for job_log in job_logs if job_log.number in numbers], cancel_one)
+
+
+def _cancel_job(profile: Profile, bootstrap: SeedSources, identity: Path, job_log: JobLog, *, running: bool) -> None:
+    from ...client.requester.cancelling import cancellation_text, store_cancellation_of, undelivered_text
+
     if job_log.ended:
-        raise LocalError(
-            f"has ended: {job_log.outcome}", field="job_id", fix="no action is needed: it costs nothing more"
-        )
+        raise LocalError(f"has ended: {job_log.outcome}", field="job_id", fix=_COSTS_NOTHING)
     is_conversation = traits(job_log.kind).is_interactive
     if not running and (is_conversation or job_log.job is None):
-        raise LocalError(
-            "no `submit` of this job is running", field="job_id", fix="no action is needed: it costs nothing more"
-        )
+        raise LocalError("no `submit` of this job is running", field="job_id", fix=_COSTS_NOTHING)
     if is_conversation:
         _interrupt_conversation(job_log)
         return click.echo(f"{job_log.name} is being cancelled: its conversation ends")
-    job_log, running = store_cancellation_of(job_index.folder, job_log.name)
+    job_log, running = store_cancellation_of(identity, job_log.name)
     if not running and job_log.job is not None:
         return _cancel_detached(account_for(profile, bootstrap, job_log), job_log)
     if job_log.job is not None and not _deliver(account_for(profile, bootstrap, job_log), job_log):
         message, fix = undelivered_text(job_log.name)
         raise TransientError(message, fix=fix)
-    return click.echo(f"{job_log.name} is being cancelled: {cancellation_text(job_index.folder, job_log.number)}")
+    return click.echo(f"{job_log.name} is being cancelled: {cancellation_text(identity, job_log.number)}")
 
 
 def _interrupt_conversation(job_log: JobLog) -> None:

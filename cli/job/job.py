@@ -21,7 +21,8 @@ from .watch import watch
 def job() -> None:
     """List, inspect and cancel your jobs, download their results, or watch any job.
 
-    A JOB_ID may be the whole id, a prefix of it, or the name that --run-name gave the job.
+    A JOB_ID may be the whole id, a prefix of it, or the name that --run-name gave the job. The name of a sweep stands
+    for all its runs.
     """
 
 

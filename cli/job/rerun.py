@@ -15,12 +15,14 @@ from ... import __version__
 from ...common.extensions import part_for_kind
 from ...common.options import Heading, option
 from ...common.text import plain
-from ...prepare.spec import UNSET, FinetuneSpec, GraphSpec, TrainSpec
+from ...prepare.spec import SPECS, UNSET, FinetuneSpec, GraphSpec, TrainSpec
+from ...prepare.spec.grid import combinations
 from ...prepare.spec.terms import TERM_SETTINGS
 from ...protocol.errors import LocalError
 from ..options.spec import override_options
 from ..submit.finetune import submit_finetuning
 from ..submit.startup import importing, show_phases
+from ..submit.sweep import Grid, submit_sweep
 from ..submit.train import TrainOptions, submit_training, training_options
 from .extension import KindCommands
 from .script_flags import ScriptFlags, script_flags
@@ -28,6 +30,7 @@ from .script_flags import ScriptFlags, script_flags
 if TYPE_CHECKING:
     from ...client.record.repeating import Rerun
     from ...prepare.jobs.job import PreparedJob
+    from ...protocol.order import TrainOrder
     from ...scheduler.buyer.terms import JobTerms
 
 DETAILS = """
@@ -59,42 +62,59 @@ def rerun(
 ) -> int:
     """Repeat the training or the script of JOB_ID as a new job. The flags of `finetune` and `submit train` change a
     training's settings, and ARGS a script's arguments. The result goes to --output or to the home's results, and never
-    replaces the earlier one."""
+    replaces the earlier one. Several values, as in --lr 1e-4,3e-4, start a sweep."""
     from ...client.record.repeating import Rerun
+    from ...client.record.store import RunRecord
     from ...client.requester.job_index import open_job_index
 
     with open_job_index(options.profile.home, options.profile.name) as job_index:
-        job_log = job_index.find(job_id, whole_run=True)
+        job_log = job_index.lookup(job_id, whole_run=True)
         used_names = job_index.run_names()
-        kind_commands = part_for_kind(KindCommands, job_log.kind)
-        rerunner = None if kind_commands is None else kind_commands.rerunner(job_index, job_log)
+        rerunner = None
+        if job_log is None:  # A run of a sweep has its settings before it has a job.
+            earlier = job_index.find_record(job_id)
+            label, earlier_name, kind = earlier.name, earlier.name, earlier.kind
+            record: RunRecord | None = RunRecord.open(job_index.folder, earlier.id)
+        else:
+            label, earlier_name, kind = job_log.name, job_log.placed.name if job_log.placed else "", job_log.kind
+            record = job_index.record(job_log)
+            if (kind_commands := part_for_kind(KindCommands, kind)) is not None:
+                rerunner = kind_commands.rerunner(job_index, job_log)
     # The home's config.toml replaces no setting of the run. It only adds terms to a training, such as a new cost limit.
     source_of = click.get_current_context().get_parameter_source
     configured = {
         name for name in changes if source_of(name) is ParameterSource.DEFAULT_MAP and changes[name] is not UNSET
     }
+    flags = {name: value for name, value in changes.items() if name not in configured}
     if rerunner is not None:
-        flags = {name: value for name, value in changes.items() if name not in configured}
         return rerunner(script_flags, flags, options, used_names)
-    if job_log.placed is not None and job_log.placed.kind != "train":
+    if kind not in ("train", ""):
         raise LocalError("is not a training job", field="job_id", fix="repeat the command that submitted it")
     script_flags.refuse()
-    record = job_index.record(job_log)
     settings = None if record is None else record.settings()
-    plan = Rerun.of(settings, {name: value for name, value in changes.items() if name not in configured})
-    plan = plan.named_after("" if job_log.placed is None else job_log.placed.name, used_names)
+    grid = combinations(SPECS.get("" if settings is None else settings.kind, TrainSpec), flags)
+    plan = Rerun.of(settings, flags | grid[0])
+    if len(grid) == 1:
+        plan = plan.named_after(earlier_name, used_names)
     new_terms = configured.intersection(TERM_SETTINGS) - plan.earlier.spec.keys() - plan.changed
     plan = replace(plan, spec=plan.spec.updated({name: changes[name] for name in new_terms}))
     modified = plan.modified_sources()
     for name, path in modified.items():
         _check_change(f"{path} has changed since that run", name, is_allowed=allow_changed)
-    click.echo(plain(f"repeating {job_log.name} with {_changes_text(plan)}"), err=True)
+    click.echo(plain(f"repeating {label} with {_changes_text(plan, grid)}"), err=True)
 
-    def on_captured(prepared: PreparedJob) -> PreparedJob:
-        if not modified and (names := plan.differing_inputs(prepared.order)):
+    def check_inputs(order: TrainOrder) -> None:
+        if not modified and (names := plan.differing_inputs(order)):
             message = f"these inputs have changed since that run: {', '.join(names)}"
             # Another release may have prepared the same data differently.
             _check_change(message, "job", is_allowed=allow_changed or plan.earlier.release != __version__)
+
+    if len(grid) > 1:
+        name = plan.spec.terms().name if "run_name" in plan.changed else ""
+        return submit_sweep(plan.spec, grid, options, name, check_order=check_inputs, rerun=plan)
+
+    def on_captured(prepared: PreparedJob) -> PreparedJob:
+        check_inputs(prepared.order)
         assert prepared.origin is not None
         return replace(prepared, origin=replace(prepared.origin, given=plan.given))
 
@@ -140,12 +160,15 @@ def _capture_module(plan: Rerun) -> tuple[PreparedJob, JobTerms]:
     return replace(prepared, trainer=None), terms
 
 
-def _changes_text(plan: Rerun) -> str:
+def _changes_text(plan: Rerun, grid: Grid) -> str:
+    swept = {plan.spec.synonyms().get(key, key): [*dict.fromkeys(run[key] for run in grid)] for key in grid[0]}
+    given = plan.spec.given() | (swept if len(grid) > 1 else {})
+
     def text(settings: dict[str, Any], name: str) -> str:
         return json.dumps(settings[name], ensure_ascii=False)[:200] if name in settings else "unset"
 
     changes = []
     for name in sorted(plan.changed - {"output"}):
         earlier = f" (was {text(plan.earlier.spec, name)})" if name in plan.earlier.spec else ""
-        changes.append(f"{name} {text(plan.spec.given(), name)}{earlier}")
+        changes.append(f"{name} {text(given, name)}{earlier}")
     return ", ".join(changes) or "the same settings"

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -14,15 +15,17 @@ from ...client.profile import Profile
 from ...client.seeds import SeedSources
 from ...common.extensions import part_for_kind
 from ...common.text import plain
-from ...protocol.errors import LocalError
+from ...protocol.errors import CyxError, LocalError
 from ..extension import adapter_hints
 from ..options.display import current_display
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import profile_options
 from ..submit.options import pin_option
-from ..submit.placing import exit_code
+from ..submit.placing import WITHOUT_RESULT, exit_code
+from ..submit.sweep import print_sweep
 from .accounts import account_for, given_rpc, show_session, updated_job_index, wait_for_chain
 from .extension import KindCommands
+from .several import find_jobs, is_one_job, job_ids_argument, report_each, report_runs_without_job, work_on_each
 
 if TYPE_CHECKING:
     from ...client.requester.job_index import JobIndex
@@ -37,53 +40,133 @@ NAME.previous, or to NAME.damaged if they no longer match the receipt.
 
 
 @click.command(epilog=DETAILS)
-@click.argument("job_id")
+@job_ids_argument
 @profile_options("requester")
 @seed_options(IN_HOME)
 @pin_option
 @click.option("--checkpoints", is_flag=True, help="Also download the checkpoint-N folders that a script has written.")
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per job, or one for a sweep.")
 def result(
-    job_id: str, profile: Profile, bootstrap: SeedSources, as_json: bool, pin: bool = False, checkpoints: bool = False
+    job_ids: Sequence[str],
+    profile: Profile,
+    bootstrap: SeedSources,
+    as_json: bool,
+    pin: bool = False,
+    checkpoints: bool = False,
 ) -> int:
-    """Print the paths of the result and receipt of JOB_ID, and download them if needed. If the job is
-    detached or its `submit` has exited, wait for it to end first; Ctrl-C leaves it running."""
-    from ...client.requester.integrity import set_aside_damaged
-    from ...client.requester.job_index import is_share
+    """Print the paths of the result and receipt of each JOB_ID, and download them if needed. If a job is
+    detached or its `submit` has exited, wait for it to end first; Ctrl-C leaves it running. The name of a sweep
+    fetches all its runs, and prints their table."""
+    from ...client.record.run_view import run_name
+    from ...client.requester.job_index import open_job_index
     from ...client.requester.pinning import check_pin
-    from ...client.requester.progress import comparison_lines, loss_lines
-    from ...client.requester.saved_checkpoints import read_index
-    from ...scheduler.buyer.log.phases import JobPhase
 
     check_pin(pin)
+    with open_job_index(profile.home, profile.name) as job_index:
+        is_single = is_one_job(job_index, job_ids)
+    if len(job_ids) == 1 and not is_single:
+        if checkpoints:
+            raise _only_for_scripts()
+        return sweep_result(job_ids[0], profile, bootstrap, as_json=as_json, pin=pin)
+    job_index, job_logs = _updated_jobs(profile, job_ids)
+    show = partial(_show_job, profile, bootstrap, as_json=as_json, pin=pin, checkpoints=checkpoints)
+    if is_single:
+        return show(job_index, job_logs[0])
+    errors = _fetch_all(profile, bootstrap, job_index, job_logs, checkpoints=checkpoints)
+
+    def show_next(job_log: JobLog) -> int:
+        if job_log.number in errors:
+            raise errors[job_log.number]
+        if not as_json:
+            click.echo("\n" * (job_log is not job_logs[0]) + f"name          {plain(run_name(job_log))}")
+        return show(job_index, job_index.find(job_log.name))
+
+    with open_job_index(profile.home, profile.name) as job_index:
+        code = report_each(job_logs, show_next)
+        return WITHOUT_RESULT if report_runs_without_job(job_index, job_ids) else code
+
+
+def sweep_result(
+    name: str, profile: Profile, bootstrap: SeedSources, *, as_json: bool, pin: bool = False, waits: bool = False
+) -> int:
+    """Fetch a sweep's results and print its table. With `waits`, wait also for runs that another process follows."""
+    from ...client.requester.job_index import open_job_index
+    from ...client.runs.sweep_table import sweep_of
+
+    job_index, job_logs = _updated_jobs(profile, [name])
+    job_errors = _fetch_all(profile, bootstrap, job_index, job_logs, waits=waits)
+    errors = {}
+    with open_job_index(profile.home, profile.name) as job_index:
+        records = job_index.sweep(name)
+        for record in records:
+            for job_log in job_index.logs_of(record)[-1:]:
+                try:
+                    if job_log.number in job_errors:
+                        raise job_errors[job_log.number]
+                    if saving_errors := _job_result(profile, bootstrap, job_index, job_log, pin=pin).errors:
+                        raise saving_errors[0]
+                except CyxError as error:
+                    errors[record.id] = error
+        sweep = sweep_of(job_index.folder, [job_index.summary(record) for record in records], errors)
+    return print_sweep(sweep, as_json=as_json, shows_prices=current_display().shows_prices)
+
+
+def _updated_jobs(profile: Profile, texts: Sequence[str]) -> tuple[JobIndex, list[JobLog]]:
+    def select(job_index: JobIndex) -> list[JobLog]:
+        return find_jobs(job_index, texts, job_index.find)
+
     rpc = given_rpc(profile.rpc)
-    job_index, (job_log,) = updated_job_index(
-        profile.home, profile.name, rpc, profile.program, lambda index: [index.find(job_id)], caller_reads_chain=True
+    return updated_job_index(profile.home, profile.name, rpc, profile.program, select, caller_reads_chain=True)
+
+
+def _fetch_all(
+    profile: Profile,
+    bootstrap: SeedSources,
+    job_index: JobIndex,
+    job_logs: Sequence[JobLog],
+    *,
+    checkpoints: bool = False,
+    waits: bool = False,
+) -> dict[int, CyxError]:
+    """Fetch the missing results in one session, and return the errors by job number."""
+    due_logs = [
+        job_log
+        for job_log in job_logs
+        if (waits if job_index.running(job_log) else _needs_fetching(job_index, job_log, is_damaged=False))
+    ]
+    return work_on_each(
+        profile,
+        bootstrap,
+        due_logs,
+        lambda session, job: session.result(job, fetch_again=True, checkpoints=checkpoints),
     )
-    running = job_index.running(job_log)
-    folder = job_index.results_folder(job_log)
-    damage = [] if running else set_aside_damaged(job_index.results(job_log))
-    files = job_index.results(job_log)
-    for note in damage:
-        click.echo(f"warning: {plain(note)}, and is fetched again", err=True)
+
+
+def _only_for_scripts() -> LocalError:
+    return LocalError("applies only to script jobs", field="checkpoints", fix="leave it out")
+
+
+def _show_job(
+    profile: Profile,
+    bootstrap: SeedSources,
+    job_index: JobIndex,
+    job_log: JobLog,
+    *,
+    as_json: bool,
+    pin: bool,
+    checkpoints: bool,
+) -> int:
+    from ...client.requester.job_index import is_share
+    from ...client.requester.progress import comparison_lines, loss_lines
+
     if (kind_commands := part_for_kind(KindCommands, job_log.kind)) is not None:
+        _set_aside_damaged(job_index, job_log)
         return kind_commands.result(
             profile, bootstrap, job_index, job_log, pin=pin, checkpoints=checkpoints, as_json=as_json
         )
     if checkpoints:
-        raise LocalError("applies only to script jobs", field="checkpoints", fix="leave it out")
-    has_result = "receipt" in files and len(files) > 1 and (running or not read_index(folder, job_log.name).missing)
-    can_fetch = not (running or has_result or job_log.is_deleted or job_log.archived or job_log.job is None)
-    is_owed = job_log.phase is JobPhase.SETTLED or job_log.is_unsaved or "receipt" in files
-    if can_fetch and (not job_log.ended or is_owed or damage):
-        account = account_for(profile, bootstrap, job_log)
-        if sys.stderr.isatty():
-            wait_for_chain(account)
-        job_result = show_session(
-            account, lambda session: session.result(job_log.name, pin=pin, fetch_again=True), job_log
-        )
-    else:
-        job_result = _stored_result(job_index, job_log, profile, running=running, pin=pin)
+        raise _only_for_scripts()
+    job_result = _job_result(profile, bootstrap, job_index, job_log, pin=pin)
     code = print_result(job_result, as_json=as_json)
     if is_share(job_log):
         model = plain(job_index.run_weights(job_log)) or "not in this file"
@@ -95,6 +178,40 @@ def result(
         for line in comparison_lines(job_result.start_comparison):
             click.echo(line)
     return code
+
+
+def _set_aside_damaged(job_index: JobIndex, job_log: JobLog) -> bool:
+    """Rename the files of a job that no longer match its receipt, and return whether there were any."""
+    from ...client.requester.integrity import set_aside_damaged
+
+    damage = [] if job_index.running(job_log) else set_aside_damaged(job_index.results(job_log))
+    for note in damage:
+        click.echo(f"warning: {plain(note)}, and is fetched again", err=True)
+    return bool(damage)
+
+
+def _needs_fetching(job_index: JobIndex, job_log: JobLog, *, is_damaged: bool) -> bool:
+    """Return whether the network has more of a job that no process follows than this machine has."""
+    from ...client.requester.saved_checkpoints import read_index
+    from ...scheduler.buyer.log.phases import JobPhase
+
+    files = job_index.results(job_log)
+    folder = job_index.results_folder(job_log)
+    has_result = "receipt" in files and len(files) > 1 and not read_index(folder, job_log.name).missing
+    can_fetch = not (has_result or job_log.is_deleted or job_log.archived or job_log.job is None)
+    is_owed = job_log.phase is JobPhase.SETTLED or job_log.is_unsaved or "receipt" in files
+    return can_fetch and (not job_log.ended or is_owed or is_damaged)
+
+
+def _job_result(profile: Profile, bootstrap: SeedSources, job_index: JobIndex, job_log: JobLog, *, pin: bool) -> Result:
+    running = job_index.running(job_log)
+    is_damaged = _set_aside_damaged(job_index, job_log)
+    if running or not _needs_fetching(job_index, job_log, is_damaged=is_damaged):
+        return _stored_result(job_index, job_log, profile, running=running, pin=pin)
+    account = account_for(profile, bootstrap, job_log)
+    if sys.stderr.isatty():
+        wait_for_chain(account)
+    return show_session(account, lambda session: session.result(job_log.name, pin=pin, fetch_again=True), job_log)
 
 
 def _stored_result(job_index: JobIndex, job_log: JobLog, profile: Profile, *, running: bool, pin: bool) -> Result:

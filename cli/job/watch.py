@@ -37,6 +37,7 @@ from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import chain_options, home_option, name_option
 from ..submit.options import term_options
 from ..submit.placing import WITHOUT_RESULT
+from .result import sweep_result
 
 if TYPE_CHECKING:
     from ...scheduler.buyer.log.job_log import JobLog
@@ -68,12 +69,13 @@ def watch(
     terms: dict[str, Any],
 ) -> int:
     """Follow the contract and progress of JOB_ID until it ends. Another buyer's job needs its full id. Only this home's
-    jobs show losses, which also go to --report-to. The exit code is 7 if this home knows that the job has failed."""
+    jobs show losses, which also go to --report-to. The exit code is 7 if this home knows that the job has failed.
+    The name of a sweep follows all its runs, fetches their results, and ends with their table."""
     from rich.console import Console
 
     from ...client.network.admission import NotAMember, gate_of
     from ...client.network.observer import sharing_peers
-    from ...client.profile import identity_folder, program_id
+    from ...client.profile import Profile, identity_folder, program_id
     from ...client.requester.removal import handle_removal
     from ...client.training.reporters import open_reporters
     from ...client.world import SystemClock, SystemRandomness
@@ -83,6 +85,10 @@ def watch(
     from ..chain.session import open_wallet
     from ..submit.render import JobView
 
+    if _is_sweep(job_id, home, name):
+        if terms:
+            raise LocalError("does not work with a sweep", field="report_to", fix=f"watch a run, such as {job_id}-1")
+        return sweep_result(job_id, Profile(home, name, None, rpc, program), bootstrap, as_json=as_json, waits=True)
     job = _resolve(job_id, home, name)
     key = KeyPair.generate()
     peers = seeds(home, current_sources(home, rpc, bootstrap))
@@ -166,6 +172,15 @@ def watch(
                 raise
             raise trio.run(handle_removal, identity_folder(home, name), rpc, error) from None
     return WITHOUT_RESULT if _own_outcome(job, home, name) in ("failed", "unsold") else 0
+
+
+def _is_sweep(text: str, home: Path, name: str) -> bool:
+    from ...client.requester.job_index import open_job_index
+
+    with suppress(LocalError):
+        return not parse_id(text, field="job_id")  # A whole id needs no journal.
+    with open_job_index(home, name) as job_index:
+        return bool(job_index.sweep(text))
 
 
 def _resolve(text: str, home: Path, name: str) -> JobId:

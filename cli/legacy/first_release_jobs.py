@@ -40,8 +40,9 @@ def _route(handler: Callable[[JobLog, Json], None], proceed: Callback, **paramet
     job_log = None
     # The command itself reports a job that cannot be found.
     with suppress(LocalError), open_job_index(parameters["home"], parameters["name"]) as job_index:
-        job_log = job_index.find(parameters["job_id"])
-    if job_log is None or job_log.archived is None or parameters.get("rerun"):
+        job_logs = filter(None, map(job_index.lookup, parameters.get("job_ids") or [parameters["job_id"]]))
+        job_log = next((job_log for job_log in job_logs if job_log.archived is not None), None)
+    if job_log is None or parameters.get("rerun"):
         return proceed(**parameters)
     return handler(job_log, parameters)
 

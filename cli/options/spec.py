@@ -18,6 +18,7 @@ from ...common.options import AliasOption, Command, Decorator, Heading, grouped,
 from ...prepare.spec import UNSET, JobSpec
 from ...prepare.spec.aliases import TRANSLATED
 from ...prepare.spec.files import config_values, read_template
+from ...prepare.spec.grid import combinations, split_values, takes_one_value
 from ...prepare.spec.overrides import overlay
 from ...prepare.spec.schema import default_text
 from ...prepare.spec.setting import Setting
@@ -52,10 +53,27 @@ class _SettingOption(click.Option):
         return super().consume_value(ctx, {self.name: texts[0]} if texts else {})
 
 
+class _OneOrSeveral(click.ParamType):
+    """The type of a flag that takes one value. It leaves the values of a sweep as text, which the spec checks."""
+
+    def __init__(self, value_type: click.ParamType) -> None:
+        self._value_type = value_type
+        self.name = value_type.name
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return value if isinstance(value, str) and "," in value else self._value_type.convert(value, param, ctx)
+
+    def get_metavar(self, param: click.Parameter, ctx: click.Context) -> str | None:
+        return self._value_type.get_metavar(param, ctx)
+
+    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[Any]:
+        return self._value_type.shell_complete(ctx, param, incomplete)
+
+
 def spec_options(kind: type[JobSpec]) -> Decorator:
     """Give a command an argument for each required setting, a flag for each other one, and --config.
 
-    The command receives them as `spec`.
+    The command receives them as `spec`, and each run's values of the swept settings as `grid`.
     """
     settings = kind.settings()
     required = [name for name, setting in settings.items() if setting.is_required]
@@ -70,13 +88,14 @@ def spec_options(kind: type[JobSpec]) -> Decorator:
                 values = overlay(values, changes, kind.synonyms())
                 stored_names -= {kind.synonyms().get(key, key) for key in changes}
             click.get_current_context().meta[STORED_NAMES] = stored_names
-            spec = kind.parse(values)
+            grid = combinations(kind, values)
+            spec, *_ = (kind.parse(values | swept) for swept in grid)
             for name in required:
                 if getattr(spec, name) is UNSET:
                     raise click.UsageError(
                         f"Missing argument '{name.upper()}'" + f", or {name} in {config}" * bool(config)
                     )
-            return command(**options, spec=spec)
+            return command(**options, spec=spec, grid=grid)
 
         return stacked(
             *(click.argument(name, required=False, type=_click_type(settings[name])) for name in required),
@@ -87,7 +106,7 @@ def spec_options(kind: type[JobSpec]) -> Decorator:
                 group=Heading.JOB,
             ),
             _unset_option,
-            *(setting_option(name, settings[name]) for name in settings if name not in required),
+            *(setting_option(name, settings[name], sweeps=True) for name in settings if name not in required),
             *_alias_options(settings),
         )(with_spec)
 
@@ -104,7 +123,7 @@ def split_stored_limits(values: Mapping[str, Any]) -> tuple[dict[str, Any], dict
 def override_options(*kinds: type[JobSpec]) -> Decorator:
     """Give a command a flag for each setting of these kinds, except `job`.
 
-    The command receives the given ones as `changes`, for `Spec.updated`.
+    The command receives the given ones as `changes`, for `combinations` and `Spec.updated`.
     """
     settings: dict[str, Setting] = {}
     for kind in kinds:
@@ -116,20 +135,22 @@ def override_options(*kinds: type[JobSpec]) -> Decorator:
             configured, flags = _take_values(settings, options)
             return command(**options, changes=configured | flags)
 
-        flags = (setting_option(name, setting, with_default=False) for name, setting in settings.items())
+        flags = (setting_option(name, setting, with_default=False, sweeps=True) for name, setting in settings.items())
         return stacked(_unset_option, *flags, *_alias_options(settings))(with_changes)
 
     return decorate
 
 
-def setting_option(name: str, setting: Setting, *, with_default: bool = True) -> Decorator:
-    """Return the decorator that adds the flag of one setting."""
+def setting_option(name: str, setting: Setting, *, with_default: bool = True, sweeps: bool = False) -> Decorator:
+    """Return the decorator that adds the flag of one setting. With `sweeps`, it lets several values pass."""
     flags = [_flag(name)]
     attributes: dict[str, Any] = {"help": setting.help, "metavar": setting.metavar, "default": None}
     if setting.type.flag_type is bool:
         flags = [f"{_flag(name)}/{_flag(name[3:] if name.startswith('no_') else f'no_{name}')}"]
     else:
         attributes |= {"type": _click_type(setting), "multiple": setting.type.repeats}
+    if sweeps and takes_one_value(setting):
+        attributes["type"] = _OneOrSeveral(click.types.convert_type(attributes["type"]))
     if setting.flag_alias:
         flags.append(_flag(setting.flag_alias))
         attributes["cls"] = _SettingOption
@@ -175,6 +196,8 @@ def _take_values(settings: Mapping[str, Setting], options: dict[str, Any]) -> tu
                 continue
             if name == "chat_template":
                 value = read_template(value)
+            elif isinstance(value, str) and "," in value and takes_one_value(setting):
+                value = split_values(key, value)
             elif isinstance(value, str):
                 value = number_or_text(value) if key != name and key in TRANSLATED else setting.type.from_text(value)
             (configured if source is ParameterSource.DEFAULT_MAP else flags)[key] = value

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from pathlib import Path
 
 import click
@@ -28,7 +29,14 @@ from ...scheduler.buyer.spending import check_max_cost
 TRIAL_UNIT_MAX_MFLOP = 10 * REFERENCE_MFLOP_PER_S  # ten seconds of a CPU core
 
 
-def dry_run_job(request: JobRequest, *, as_json: bool, pack: Path | None = None, preview: Preview | None = None) -> int:
+def dry_run_job(
+    request: JobRequest,
+    *,
+    as_json: bool,
+    pack: Path | None = None,
+    preview: Preview | None = None,
+    more_json: Mapping[str, object] | None = None,
+) -> int:
     """Run the trial that a node runs before it accepts a job, and print the outcome.
 
     Raises LocalError if a node would decline the job. A job with large steps, or with weights on a hub, is only
@@ -62,7 +70,7 @@ def dry_run_job(request: JobRequest, *, as_json: bool, pack: Path | None = None,
         "instalment_s": request.terms.instalment_s,
     }
     if as_json:
-        click.echo(json.dumps(fields | _preview_json(preview)))
+        click.echo(json.dumps({**fields, **_preview_json(preview), **(more_json or {})}))
         return 0
     if preview:
         _print_preview(preview)

@@ -15,6 +15,7 @@ from ...prepare.spec import FinetuneSpec
 from ...scheduler.buyer.terms import terms_of
 from ..options.spec import spec_options
 from .startup import import_transformers, importing, let_idle_threads_sleep, show_phases, without_unused_libraries
+from .sweep import Grid, submit_sweep
 from .train import TrainOptions, submit_training, training_options
 
 if TYPE_CHECKING:
@@ -30,10 +31,15 @@ model, give that model and --adapter; only the shapes are checked. DoRA, PiSSA a
 @click.command(epilog=DETAILS)
 @spec_options(FinetuneSpec)
 @training_options
-def finetune(spec: FinetuneSpec, options: TrainOptions) -> int:
+def finetune(spec: FinetuneSpec, grid: Grid, options: TrainOptions) -> int:
     """Fine-tune a language model with LoRA, and get a PEFT adapter. MODEL is OWNER/NAME on Hugging Face, a model's
     folder, or an adapter's. DATA is a file, a saved dataset or a hub dataset of conversations or texts (SFT), or of
-    preference pairs (DPO); the worker and the jurors can read them."""
+    preference pairs (DPO); the worker and the jurors can read them.
+
+    Several values for a training or LoRA setting, as in --lr 1e-4,3e-4, start a sweep with a run for each combination.
+    """
+    if len(grid) > 1:
+        return submit_sweep(spec, grid, options, spec.terms().name)
     return submit_finetuning(spec, options)
 
 

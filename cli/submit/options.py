@@ -155,6 +155,7 @@ class SubmitOptions(AccountOptions):
     detach: bool = field(default=False, kw_only=True)
     pin: bool = field(default=False, kw_only=True)
     kind: ClassVar[JobKind] = "train"
+    has_draft: bool = field(default=True, kw_only=True)  # A sweep opens one for each run instead.
     start_by_ms: int = field(default=0, kw_only=True)  # The end of --wait, if the command has already waited.
 
     @property
@@ -170,7 +171,7 @@ class SubmitOptions(AccountOptions):
         """List the job from now on, so that another process can cancel it while it is prepared or waits."""
         from ...client.requester.drafts import open_draft
 
-        if not self.estimate:
+        if self.has_draft and not self.estimate:
             self.results_folder()
             name = str(self.terms.get("run_name") or "")
             click.get_current_context().with_resource(open_draft(self.account.folder, self.kind, name))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -23,6 +24,7 @@ from .options import SubmitOptions, detach_option
 from .placing import conclude, estimate_job, show_run
 from .predict import submit_predict
 from .startup import importing, show_phases
+from .sweep import Grid, submit_sweep
 
 if TYPE_CHECKING:
     from ...prepare.jobs.job import PreparedJob
@@ -146,14 +148,21 @@ class _ScriptCommand(click.Command):
 @submit.command("train", cls=_ScriptCommand, epilog=DETAILS)
 @spec_options(TrainSpec)
 @training_options
-def submit_train(spec: TrainSpec, options: TrainOptions) -> int:
+def submit_train(spec: TrainSpec, grid: Grid, options: TrainOptions) -> int:
     """Train a PyTorch module on the network.
 
     JOB is a Python file that defines `model`, `data` and the training settings; it is executed only on this machine. A
     script that calls a Hugging Face `trainer.train()` also works, as does a JSON or TOML file with a model graph. Flags
     override the job file. The worker and its jurors can read the captured model and the data, and so can their
     replacements after a failover. The words after `--` are passed to the Python file.
+
+    Several values for a training setting, as in --lr 1e-4,3e-4, start a sweep with a run for each combination.
     """
+    if len(grid) > 1:
+        _, limits = split_stored_limits(spec.given())
+        own_spec = spec.updated(dict.fromkeys(limits))
+        adjust_terms = partial(under_stored_limits, limits=limits)
+        return submit_sweep(own_spec, grid, options, spec.terms().name, adjust_terms=adjust_terms)
     return submit_job_file(spec, options)
 
 

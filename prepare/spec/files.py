@@ -13,6 +13,7 @@ from ..graphs.documents import UnreadableFile, parse_json, parse_toml, read_text
 from ..limits import JOB_DOCUMENT_MAX_BYTES
 from ..readers.sources import split_sheet
 from .base import Spec
+from .grid import combinations
 from .setting import TABLES, Setting
 
 
@@ -20,8 +21,9 @@ def config_values(kind: type[Spec], path: Path) -> dict[str, Any]:
     """Return the checked entries of a settings file under the keys that it uses, for `overlay`. Raises LocalError."""
     document = _read_document(path)
     try:
-        kind.parse(document)
         values, _ = kind.flatten({"": document})
+        for swept in combinations(kind, values):
+            kind.parse(values | swept if swept else document)  # Errors in the document itself name their table.
         for key, value in values.items():
             name = kind.synonyms().get(key, key)
             if name == "chat_template" and value is not None and "{{" not in value and "{%" not in value:

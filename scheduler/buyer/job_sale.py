@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
-from contextlib import nullcontext
+from collections.abc import AsyncIterator, Collection, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, replace
 
 import trio
@@ -19,7 +19,7 @@ from ...protocol.limits import job as limits
 from ...protocol.limits.deal import LATENESS_FACTOR
 from ...protocol.limits.trade import CHAIN_REREAD_S
 from ...protocol.messages.queue import QueueEntry
-from ...protocol.messages.trade import BUSY_REASONS, Reason
+from ...protocol.messages.trade import BUSY_REASONS, Announce, Reason
 from ...protocol.order import encode_order
 from ...protocol.problems import Problem
 from ...protocol.units import NodeId, format_cyx
@@ -90,8 +90,7 @@ class JobSeller:
         job = self.job
         self._unsold_count = 0
         while True:
-            is_first = not job.log.jobs and self._can_queue
-            async with self.turns.turn(self.party.programs, job.unless_stopped()) if is_first else nullcontext():
+            async with self._turn():
                 outcome = await self._attempt()
             if not isinstance(outcome, _Retry):
                 return outcome
@@ -99,6 +98,23 @@ class JobSeller:
                 job.recorder.set_blocker(outcome.blocker)
             with job.unless_stopped():
                 await trio.sleep(outcome.delay_s)
+
+    @asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        """Enter the context when the job's next attempt may begin. A run of a sweep gets its id without a turn."""
+        job = self.job
+        is_first = not job.log.jobs
+        async with AsyncExitStack() as stack:
+            if self._is_in_sweep:
+                is_first = bool(job.log.jobs) and not job.log.was_awarded
+            if self._is_in_sweep and job.log.jobs:
+                await stack.enter_async_context(self.turns.place_in_line(job.unless_stopped(), self._has_winner))
+            if is_first and self._can_queue:
+                await stack.enter_async_context(self.turns.turn(self.party.programs, job.unless_stopped()))
+            yield
+
+    def _has_winner(self) -> bool:
+        return self.sale is not None and bool(self.sale.admitted)
 
     async def _attempt(self) -> Contract | Unsold | _Retry:
         job = self.job
@@ -117,6 +133,11 @@ class JobSeller:
                 if quote.awaits_juror:
                     return _Retry(_JUROR_AWAY, limits.PROVIDER_POLL_S)
                 await self._prepare(quote)
+                if self._is_in_sweep and not job.log.jobs:  # With an id, any process can resume it while it waits.
+                    announce = await self._name(quote)
+                    self.funds.bookkeeper.offered(job_id(self.party.me, announce.number), announce)
+                    self._void()
+                    return _Retry()
             if job.stop is not None and job.log.jobs:  # A new job still gets its id, from an auction that ends at once.
                 return Unsold("cancelled")
             began_s = trio.current_time()
@@ -151,6 +172,14 @@ class JobSeller:
         return job.is_resumable and not job.plan.cause and self.pricing.network.is_patient(job.request.terms)
 
     @property
+    def _is_in_sweep(self) -> bool:
+        return self.job.is_resumable and self.job.request.terms.is_in_sweep
+
+    @property
+    def _waits_for_busy_nodes(self) -> bool:
+        return self._is_patient or self._is_in_sweep
+
+    @property
     def _waits_for_chain(self) -> bool:
         job = self.job
         return (job.is_resumable and job.log.was_awarded) or self.pricing.network.is_patient(job.request.terms)
@@ -178,6 +207,8 @@ class JobSeller:
         blocker = Blocker.of(cause, f"{unsold.cause}, so the job waits", _who_frees(unsold.reasons.values()))
         lacks_jury = jury_blocker(quote, unsold)
         is_resale = lacks_jury or (job.has_paid_work and not job.plan.was_evicted)
+        if is_busy and self._is_in_sweep:
+            return _Retry(blocker, limits.PROVIDER_POLL_S)
         if is_resale and (self._is_patient or self._unsold_count * limits.RESALE_INTERVAL_S < limits.RESALE_TIMEOUT_S):
             return _Retry(lacks_jury or blocker, max(0.0, limits.RESALE_INTERVAL_S - lasted_s))
         if job.request.task is not None:  # Nothing tells whether a model's server will come online.
@@ -314,7 +345,8 @@ class JobSeller:
                     recorder.set_blocker(self.pricing.network.chain_blocker())
             else:
                 self._clear_chain_blocker()
-                if self._is_patient and self.sale is not None and (blocker := await self._auction_blocker(self.sale)):
+                sale = self.sale if self._waits_for_busy_nodes else None
+                if sale is not None and (blocker := await self._auction_blocker(sale)):
                     recorder.set_blocker(blocker)
 
     async def _auction_blocker(self, sale: Sale) -> Blocker | None:
@@ -334,6 +366,17 @@ class JobSeller:
         if (blocker := self.job.log.blocker) is not None and blocker.cause is BlockerCause.CHAIN:
             self.job.recorder.set_blocker(None)
 
+    async def _name(self, quote: Quote) -> Announce:
+        """Give the job the id of a new contract number, and return the announce for it."""
+        party = self.party
+        number = await self.sales.next_number()
+        job = job_id(party.me, number)
+        min_jury = 0 if traits(quote.request.kind).is_interactive else quote.request.terms.min_jury
+        self.job.recorder.emit(
+            Named(genesis=party.wire.genesis, program=party.ledger.program, job=job, min_jury=min_jury)
+        )
+        return quote.announce(number, job, self.purchases.chain.config.waits.judging)
+
     async def _sell(self, quote: Quote) -> Sold | Unsold:
         """Announce the job under a new contract number, and return the auction's outcome."""
         party = self.party
@@ -346,12 +389,9 @@ class JobSeller:
             backlogs_ms = await self.purchases.chain.ask(providers.backlogs_ms) if self._can_queue else {}
         self.promised_delay = None
         attached_blobs = await self.purchases.records.data.smallest_blobs(request.blobs)
-        number = await self.sales.next_number()
+        announce = await self._name(quote)
         encoded = encode_order(request.order)
-        job = job_id(party.me, number)
-        min_jury = 0 if is_interactive else request.terms.min_jury
-        recorder.emit(Named(genesis=party.wire.genesis, program=party.ledger.program, job=job, min_jury=min_jury))
-        announce = quote.announce(number, job, self.purchases.chain.config.waits.judging)
+        job = job_id(party.me, announce.number)
         sellers = request.terms.sellers
         workers = providers.online(request) if request.offloaded_mb else {}
         if any(map(request.needs_offloading, workers.values())):
@@ -365,7 +405,7 @@ class JobSeller:
         if quote.jury is not None and quote.jury.min_jury and quote.jury.obstacle:
             recorder.warn(quote.jury.obstacle)
         upload = UploadMeter(recorder, request.data_bytes - request.hub_bytes)
-        patience = JobPatience(self._is_patient)
+        patience = JobPatience(self._waits_for_busy_nodes)
         if quote.model_nodes:
             patience = ChatPatience(self._is_patient, model_nodes=quote.model_nodes, is_standby=quote.is_standby)
         sale = Sale(self.sales, announce, encoded, recorder.emit, sellers, upload.add, patience, backlogs_ms)

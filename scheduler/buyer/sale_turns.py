@@ -2,11 +2,14 @@
 
 Each bid then counts the earlier jobs, so a sweep spreads over the providers, and is queued in its order. Deposits do
 not race either.
+
+The runs of a sweep also stand in a line, which the first of them leaves only when its auction has a winner. On a market
+without a free node, one run is therefore announced every second, and not thirty, which the nodes would not all answer.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any
@@ -14,6 +17,7 @@ from typing import Any
 import trio
 
 from ...protocol.limits.job import SALE_TURN_POLL_S, SALE_TURN_S, SALE_TURN_WAIT_S
+from ...protocol.limits.trade import ANNOUNCE_INTERVAL_S
 from ...protocol.ports.programs import Programs
 from ..wire.supervision import plain_nursery
 
@@ -23,6 +27,25 @@ class SaleTurns:
     """A lock that expires after SALE_TURN_S, so that a long upload or an unwanted job does not block the others."""
 
     _turns_over: list[trio.Event] = field(default_factory=list)  # One for each job that has or awaits its turn.
+    _line: trio.Lock = field(default_factory=trio.Lock)
+
+    @asynccontextmanager
+    async def place_in_line(
+        self, wait_scope: AbstractContextManager[None], has_winner: Callable[[], bool]
+    ) -> AsyncIterator[None]:
+        """Enter the context when no earlier run of this process seeks a winner, or when `wait_scope` is cancelled."""
+
+        async def hold(task_status: Any) -> None:
+            async with self._line:
+                task_status.started()
+                while not has_winner():  # noqa: ASYNC110 -- the auction does not exist yet
+                    await trio.sleep(ANNOUNCE_INTERVAL_S)
+
+        async with plain_nursery() as nursery:
+            with wait_scope:
+                await nursery.start(hold)
+            yield
+            nursery.cancel_scope.cancel()
 
     @asynccontextmanager
     async def turn(self, programs: Programs, wait_scope: AbstractContextManager[None]) -> AsyncIterator[None]:

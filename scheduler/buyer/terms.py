@@ -228,6 +228,7 @@ class JobTerms:
     )
     start_by_ms: int = 0  # The Unix time at which `wait_s` ends. It is set when the job is submitted.
     waits_for_provider: bool = False  # Whether a job without `wait_s` waits for a member that is switched off.
+    is_in_sweep: bool = False  # Whether it waits in line for busy nodes, also for those that have no queue.
     is_unattended: bool = False  # Whether a command without a terminal and without `wait_s` has submitted the job.
     allows_slow_worker: bool = False  # Whether a worker may be slower than the jurors of the job's pool must be.
     min_jury: int = JURORS_MIN
