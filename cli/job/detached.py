@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from ...client.requester.job_index import JobIndex
     from ...scheduler.buyer.log.job_log import JobLog
 
+_MAYBE_ENDED = (JobState.UNKNOWN, JobState.STOPPED, JobState.READY)
 WORKER_ASKED_S = 15.0  # the time for joining the network and asking the workers
 
 
@@ -52,8 +53,11 @@ def read_reports(job_index: JobIndex, job_logs: Sequence[JobLog], program: str |
 async def _ask_without_chain(account: Account, job_logs: Sequence[JobLog], reports: dict[int, JobActivity]) -> None:
     from ...client.network.outage import open_without_chain
     from ...client.requester.worker_reports import ask_workers
+    from ...ledger.journal import MemoryJournal
 
     async with open_without_chain(account.profile.home) as presence:
+        for job_log in job_logs:
+            job_log.journal = MemoryJournal()  # Its snapshot is closed, and the workers are asked again next time.
         reports.update(await ask_workers(presence, job_logs, is_chain_off=True))
 
 
@@ -63,9 +67,11 @@ async def _ask_workers(account: Account, job_logs: Sequence[JobLog], reports: di
 
     with trio.fail_after(WORKER_ASKED_S):
         async with open_session(account) as session:
+            for job_log in job_logs:
+                job_log.journal = session.service.party.journal  # It was read from a snapshot.
             reports.update(await ask_workers(session.service.presence, job_logs))
             for job_log in job_logs:
                 report = reports[job_log.number]
-                if report.state in (JobState.UNKNOWN, JobState.STOPPED):  # It may have ended since the chain was read.
+                if report.state in _MAYBE_ENDED:  # It may have ended since the chain was read.
                     await session.service.funds.bookkeeper.try_update(job_log.number)
                     job_log.costs = session.job_index.find(job_log.name).costs

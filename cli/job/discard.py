@@ -24,7 +24,8 @@ from .wire import open_wire
 def discard(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
     """Let the worker of the ended job JOB_ID delete what you have not downloaded, such as its result or a script's
     checkpoints. Nothing is deleted on this machine."""
-    from ...client.requester.job_index import open_job_index
+    from ...client.requester.job_index import JobIndex, open_job_index
+    from ...client.requester.removal import end_discarded_job
     from ...ledger.identity_journal import open_buyer_journal
     from ...scheduler.buyer.log.job_log import set_unsaved
     from ...scheduler.buyer.result_release import release_result
@@ -43,4 +44,6 @@ def discard(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
             await release_result(wire, worker, job)
 
     trio.run(release)
+    with closing(open_buyer_journal(job_index.folder / "journal")) as journal:
+        end_discarded_job(JobIndex(job_index.folder, journal), job_log.name)
     click.echo(f"the worker may now delete the files of {job_log.name}")

@@ -10,7 +10,8 @@ from .cancel import cancel
 from .checkpoint import checkpoint
 from .decide import accept, retry
 from .discard import discard
-from .look import explain, list_jobs, status, trace
+from .listing import list_jobs
+from .look import explain, status, trace
 from .metrics import metrics
 from .rerun import rerun
 from .result import result

@@ -1,4 +1,4 @@
-"""The commands that inspect a buyer's jobs: `cyxnode job list`, `status`, `explain` and `trace`.
+"""The commands that inspect a buyer's jobs: `cyxnode job status`, `explain` and `trace`.
 
 They read a copy of the journal, so they work while `submit` is running. Commands that show costs first update open
 contracts from the chain.
@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ...client.limits import JOBS_LISTED_MAX
 from ...common.extensions import part_for_kind
 from ...protocol.errors import LocalError
 from ...protocol.job_kinds import traits
@@ -23,15 +22,14 @@ from ..options.display import current_display
 from ..options.settings import Command, home_option, name_option, program_option, rpc_option
 from .accounts import endpoint_options, given_rpc, updated_job_index
 from .detached import read_reports
-from .extension import JobDetails, KindCommands
+from .extension import KindCommands
+from .reading import ShownJob, read_jobs
 
 if TYPE_CHECKING:
     from ...client.requester.explanation import Explanation
     from ...client.requester.job_index import JobIndex
     from ...client.requester.summary import JobPart, PhaseSpan
     from ...scheduler.buyer.log.job_log import JobLog
-
-JOBS_LISTED = 20
 
 
 def job_options(help_json: str = "Print one JSON object.") -> Callable[[Command], Command]:
@@ -48,100 +46,58 @@ def now_unix_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def _read_jobs(
-    home: Path, name: str, rpc: str | None, program: str | None, select: Callable[[JobIndex], list[JobLog]]
-) -> tuple[JobIndex, list[JobLog], dict[int, JobDetails]]:
-    """Return what `updated_job_index` does, and the details that need an open journal, by job number."""
-    details = {}
-
-    def select_with_details(job_index: JobIndex) -> list[JobLog]:
-        jobs = select(job_index)
-        for job_log in jobs:
-            if (kind_commands := part_for_kind(KindCommands, job_log.kind)) is not None:
-                details[job_log.number] = kind_commands.details(job_log)
-        return jobs
-
-    return *updated_job_index(home, name, rpc, program, select_with_details), details
-
-
-@click.command("list")
-@job_options("Print one JSON object per job.")
-@click.option(
-    "--limit",
-    default=JOBS_LISTED,
-    show_default=True,
-    type=click.IntRange(1, JOBS_LISTED_MAX),
-    help="Jobs to show.",
-)
-@endpoint_options
-def list_jobs(home: Path, name: str, as_json: bool, limit: int, rpc: str | None, program: str | None) -> None:
-    """List this buyer's jobs, newest first, with what each is doing and the command that it needs next."""
-    from ...client.record.states import JobState
-    from ...client.requester.summary import summarise
-    from .text import list_lines
-
-    job_index, jobs, details = _read_jobs(home, name, rpc, program, lambda index: index.latest(limit))
-    reports = read_reports(job_index, jobs, program)
-    summaries = [
-        summarise(job_log, running=job_index.running(job_log), report=reports.get(job_log.number)) for job_log in jobs
-    ]
-    if as_json:
-        for summary in summaries:
-            fields = asdict(summary)
-            if summary.number in details:
-                fields |= details[summary.number].fields
-            click.echo(json.dumps({**fields, "cancel_pending": summary.job_state == JobState.CANCELLING}))
-    elif summaries:
-        descriptions = {number: job_details.description for number, job_details in details.items()}
-        click.echo("\n".join(list_lines(summaries, current_display(), descriptions)))
-        if len(summaries) == limit:
-            click.echo(f"older ones: --limit {min(JOBS_LISTED_MAX, 10 * limit)}", err=True)
-    else:
-        click.echo(f"{name} has submitted no job yet")
-
-
 @click.command()
-@click.argument("job_id")
-@job_options()
+@click.argument("job_ids", nargs=-1, required=True, metavar="JOB_ID...")
+@job_options("Print one JSON object per job.")
 @endpoint_options
-def status(job_id: str, home: Path, name: str, as_json: bool, rpc: str | None, program: str | None) -> None:
-    """Show a job's status, result, receipt, cost and settings. JOB_ID may be a prefix or a run's name."""
+def status(
+    job_ids: tuple[str, ...], home: Path, name: str, as_json: bool, rpc: str | None, program: str | None
+) -> None:
+    """Show the status, result, receipt, cost and settings of jobs. JOB_ID may be a prefix, or the name of a run or of
+    a sweep."""
+    job_index, jobs = read_jobs(
+        home, name, rpc, program, lambda index: [job for text in job_ids for job in _named_jobs(index, text)]
+    )
+    click.echo(("\n" if as_json else "\n\n").join(_status_text(job_index, job, as_json=as_json) for job in jobs))
+
+
+def _named_jobs(job_index: JobIndex, text: str) -> list[ShownJob]:
+    if not job_index.sweep(text) and (job_log := job_index.lookup(text, whole_run=True)) is not None:
+        record = job_index.record_of(job_log)
+        if record is None or (len(record.numbers) > 1 and text not in (record.name, record.id)):
+            return [ShownJob(None, [job_log])]
+    return [ShownJob(record, job_index.logs_of(record)) for record in job_index.find_records([text])]
+
+
+def _status_text(job_index: JobIndex, job: ShownJob, *, as_json: bool) -> str:
     from ...client.record.views import record_json
     from ...client.requester.job_index import RESULT_FILES, is_share
     from ...client.requester.result import logged_result
-    from ...client.requester.summary import summarise
     from .record_text import record_lines
     from .text import status_lines
 
-    job_index, (job_log,), details = _read_jobs(
-        home, name, rpc, program, lambda index: [index.find(job_id, whole_run=True)]
-    )
-    kind_commands = part_for_kind(KindCommands, job_log.kind)
-    running = job_index.running(job_log)
-    files = job_index.results(job_log)
-    report = read_reports(job_index, [job_log], program).get(job_log.number)
-    record = job_index.record(job_log)
+    summary = job.summary
+    job_log = next((job_log for job_log in job.job_logs if job_log.number == summary.number), None)
+    files = {} if job_log is None else job_index.results(job_log)
+    record = job_index.run_record(summary.record_id) if job_log is None else job_index.record(job_log)
     try:
-        run_fields = record_json(record)
+        fields = record_json(record)
     except LocalError as error:
         click.echo(f"warning: {error}", err=True)
         record = None
-        run_fields = record_json(None)
-    if is_share(job_log):
-        click.echo("note: the state, cost, weights and metrics are those of one job of a multi-node run", err=True)
-    summary = summarise(job_log, running=running, record=record, report=report)
-    if as_json:
-        paths = {label: files.get(label, "") for label in RESULT_FILES}
-        if kind_commands is not None:
-            run_fields |= kind_commands.status_fields(logged_result(job_log, files)) | details[job_log.number].fields
-        click.echo(json.dumps({**asdict(summary), **paths, **run_fields}))
-    else:
-        lines = status_lines(summary, files, current_display())
-        if traits(summary.kind).has_weights:
-            lines += record_lines(record, summary.job_id)
-        if kind_commands is not None:
-            lines += details[job_log.number].lines + kind_commands.status_lines(logged_result(job_log, files))
-        click.echo("\n".join(lines))
+        fields = record_json(None)
+    if job_log is not None and is_share(job_log):
+        facts = "state, cost, weights and metrics" if job.record is None else "weights and metrics"
+        click.echo(f"note: the {facts} are those of one job of a multi-node run", err=True)
+    lines = status_lines(summary, files, current_display())
+    if traits(summary.kind).has_weights:
+        lines += record_lines(record, summary.job_id)
+    if job_log is not None and job.details is not None and (commands := part_for_kind(KindCommands, job_log.kind)):
+        job_result = logged_result(job_log, files)
+        fields |= commands.status_fields(job_result) | job.details.fields
+        lines += job.details.lines + commands.status_lines(job_result)
+    paths = {label: files.get(label, "") for label in RESULT_FILES}
+    return json.dumps({**asdict(summary), **paths, **fields}) if as_json else "\n".join(lines)
 
 
 @click.command()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from datetime import datetime
 from typing import Any
@@ -12,10 +12,12 @@ from rich.table import Table
 
 from ...client.limits import ID_SHOWN
 from ...client.network.display import MARKET, Display
+from ...client.record.differences import setting_text
 from ...client.record.states import JobState
 from ...client.requester.explanation import Explanation
 from ...client.requester.job_index import RESULTS
 from ...client.requester.progress import comparison_lines
+from ...client.requester.standings import Standing
 from ...client.requester.summary import JobPart, JobSummary, PhaseSpan
 from ...common.text import aligned, elapsed_text, plain, unmarked, utc_text
 from ...protocol.evidence.frozen.protocol1 import AuditedAward
@@ -25,6 +27,7 @@ from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.job_log import JobLog
 
 BAR_WIDTH = 40
+DIFFERENCES_SHOWN = 4
 WIDTH = 180
 ACTORS = {"time": "time", "buyer": "you", "owner": "a provider's owner", "founder": "the network's founder"}
 PART_LABELS = {"purse": "deposit", "sale": "auction", "judging": "verification"}
@@ -58,7 +61,10 @@ def wide_console() -> Console:
 
 
 def list_lines(
-    jobs: list[JobSummary], display: Display = MARKET, descriptions: Mapping[int, str] | None = None
+    jobs: Sequence[JobSummary],
+    display: Display = MARKET,
+    descriptions: Mapping[int, str] | None = None,
+    standings: Sequence[Standing] = (),
 ) -> list[str]:
     """Return a table with one row per job. An open job's details and next command get a line below its row.
 
@@ -66,22 +72,28 @@ def list_lines(
     """
     locked = ("locked (CYX)",) if any(summary.locked_micro_cyx for summary in jobs) else ()
     headings = ("cost (CYX)", *locked) if display.shows_prices else ("worker", "verification")
-    rows = [("id", "kind", "state", "submitted", *headings, "what")]
-    for summary in jobs:
+    loss_heading = ("validation loss",) if any(summary.validation_loss is not None for summary in jobs) else ()
+    rows = [("id", "kind", "state", "submitted", *headings, *loss_heading, "what")]
+    for summary, standing in zip(jobs, standings or [Standing()] * len(jobs), strict=True):
         has_ended = summary.outcome is not None
         description = (descriptions or {}).get(summary.number) or summary.what
         if summary.name:
             description = f"{summary.name}: {description}"
+        description += _differences_text(standing.differing_settings)
         if display.shows_prices:
             facts = [_cost_cell(summary), *(format_cyx(summary.locked_micro_cyx) for _ in locked)]
         else:
-            facts = [display.with_names(summary.worker[:8]) or "-", summary.verification.verdict]
+            verdict = "-" if traits(summary.kind).counts_seconds else summary.verification.verdict
+            facts = [display.with_names(summary.worker[:8]) or "-", verdict]
+        if loss_heading:
+            loss = "-" if summary.validation_loss is None else metric_text(summary.validation_loss)
+            facts.append(f"{loss} best" if standing.is_best else loss)
         if display.shows_prices and traits(summary.kind).counts_seconds:
             description += ", not verified"
         if summary.is_deleted:
             description = f"deleted: {description}"
         cells = (
-            summary.job_id[:ID_SHOWN],
+            summary.job_id[:ID_SHOWN] if summary.number else "-",
             summary.kind,
             summary.view.label,
             f"{datetime.fromtimestamp(summary.submitted_at_ms / 1_000):%Y-%m-%d %H:%M}",
@@ -100,9 +112,15 @@ def list_lines(
             next_command = activity.next_command
             if summary.detached and summary.job_state == JobState.CANCELLING:
                 next_command = f"cyxnode job result {summary.job_id[:ID_SHOWN]}"
-            command = "" if summary.waiting else f"({next_command})"
+            command = "" if summary.waiting or not next_command else f"({next_command})"
             lines.append(" " * (ID_SHOWN + 2) + f"{detail}  {command}".strip())
     return [plain(line) for line in lines]
+
+
+def _differences_text(settings: Mapping[str, Any]) -> str:
+    shown = [f"{name}={setting_text(value)}" for name, value in settings.items()][:DIFFERENCES_SHOWN]
+    more = [f"and {len(settings) - len(shown)} more"] if len(settings) > len(shown) else []
+    return f", {' '.join(shown + more)}" if shown else ""
 
 
 def _cost_cell(summary: JobSummary) -> str:
@@ -144,6 +162,10 @@ def status_lines(summary: JobSummary, files: dict[str, str], display: Display = 
     if summary.outcome is not None:
         steps = f", with {summary.steps_done:,} of {summary.steps_ordered:,} steps" if summary.steps_done else ""
         lines.append(f"outcome       {summary.outcome}{steps}")
+    if summary.sweep:
+        lines.append(f"sweep         {summary.sweep}")
+    if summary.parent:
+        lines.append(f"continues     {summary.parent}")
     if summary.name or summary.is_deleted:
         lines.append(f"run           {'deleted' if summary.is_deleted else summary.name}")
     lines += [f"{name:13} {text}" for name, text in money if display.shows_prices]

@@ -6,6 +6,7 @@ run is worse than its start only if the training loss has clearly risen.
 
 from __future__ import annotations
 
+from ...protocol.limits.shared import MICRO
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.contract.start_comparison import StartComparison
 from .entries import RunLink
@@ -34,5 +35,7 @@ def validation_loss_of(job_log: JobLog, record: RunRecord | None = None) -> floa
     if link and RunLink.decode(link).round_index is not None:
         curve = None if record is None else record.curves().get("validation_loss")
         return None if curve is None else curve.values[-1]
+    if (end := job_log.reported_end) is not None:
+        return None if end.validation_micro is None else end.validation_micro / MICRO
     metrics = {} if job_log.worked is None else job_log.worked[1].metrics.named(ended=job_log.ended)
     return metrics.get("final_loss" if "best_step" in metrics else "validation_loss")

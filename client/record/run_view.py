@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from ...common.text import clock_text, duration_text, plain
+from ...common.text import clock_text, plain
 from ...protocol.contract.accounts import Contract
 from ...protocol.job_kinds import traits
 from ...protocol.limits.shared import MICRO
@@ -20,7 +20,7 @@ from .duration import remaining_s
 from .entries import RunLink
 from .states import DELAYS, JobState
 
-KEPT = "kept by its worker until you fetch it"  # How the detail of a ready job begins.
+READY = JobActivity(JobState.READY, "kept by its worker until you fetch it", progress=1.0)
 NEVER_ANNOUNCED = "it was never announced, so submit it again"
 _NEXT_COMMANDS = {
     **dict.fromkeys((*DELAYS, JobState.WORKER_OFFLINE), QUEUE),
@@ -35,14 +35,17 @@ class RunView:
     """The state of a job or a run. Commands, Python, routes and the page show this, and derive none of their own."""
 
     state: JobState
-    outcome: Outcome | None = None  # It is set exactly if the state is ENDED.
+    outcome: Outcome | None = None  # It is set if the state is ENDED, and once the worker of a READY job has told it.
     activity: JobActivity = JobActivity()  # noqa: RUF009 - frozen
 
     @staticmethod
     def of(job_log: JobLog, now_ms: int, *, running: bool, report: JobActivity | None = None) -> RunView:
         """Return a job's view. `running` is whether a process follows it; `report` is used if none does."""
         activity = job_activity(job_log, now_ms, running=running, report=report)
-        return RunView(JobState.CANCELLING if job_log.is_cancelling else activity.state, job_log.outcome, activity)
+        if activity.state is JobState.ENDED and not job_log.ended:
+            return RunView(JobState.ENDED, Outcome.COMPLETED if job_log.account.started else Outcome.UNSOLD, activity)
+        outcome = job_log.outcome if running else known_outcome(job_log)
+        return RunView(JobState.CANCELLING if job_log.is_cancelling else activity.state, outcome, activity)
 
     @property
     def label(self) -> str:
@@ -59,8 +62,9 @@ class RunView:
 
 
 def known_outcome(job_log: JobLog) -> Outcome | None:
-    """Return a job's outcome as far as its log shows it."""
-    return job_log.outcome
+    """Return a job's outcome, which its worker may have reported before the result is fetched."""
+    end = job_log.reported_end
+    return job_log.outcome if end is None or job_log.is_cancelling else end.outcome
 
 
 def run_name(job_log: JobLog) -> str:
@@ -81,6 +85,8 @@ def job_activity(job_log: JobLog, now_ms: int, *, running: bool, report: JobActi
     """Return what a job is doing, whether or not it is being cancelled."""
     if job_log.ended:
         activity = JobActivity(JobState.ENDED, plain(job_log.shortcoming))
+    elif traits(job_log.kind).is_interactive and not running and job_log.account.is_final:
+        activity = JobActivity(JobState.ENDED, "the process that had the chat has exited")
     elif job_log.archived is not None or traits(job_log.kind).is_interactive:
         activity = JobActivity(JobState.RUNNING if running else JobState.STOPPED, next_command=EXPLAIN)
     elif job_log.is_conversation and not running:
@@ -109,32 +115,21 @@ def stored_contract(job_log: JobLog) -> Contract | None:
 
 
 def needs_report(job_log: JobLog) -> bool:
-    """Return whether only its worker knows what a detached job is doing, or why it has stopped."""
+    """Return whether only its worker knows what a detached job is doing, or how it has ended."""
     contract = stored_contract(job_log)
     if job_log.ended or contract is None or job_log.placed is None or job_log.is_conversation:
         return False
-    return not _is_complete(contract, job_log.placed.kind) and "left" not in job_log.details
+    return job_log.reported_end is None and "left" not in job_log.details
 
 
 def contract_activity(contract: Contract, kind: str) -> JobActivity | None:
     """Return a detached job's activity if its contract alone shows that it is ready or has stopped."""
     if _is_complete(contract, kind):
-        detail = KEPT
-        if traits(kind).counts_seconds:
-            detail += f"; {_script_end_text(contract)}"
-        return JobActivity(JobState.READY, detail, progress=1.0)
+        return READY
     if not contract.closed:
         return None
     detail = f"its contract closed with {contract.paid_units:,} of {contract.terms.units:,} units paid"
     return detached_activity(detail)
-
-
-def _script_end_text(contract: Contract) -> str:
-    """Say what a contract shows of a script's end. Its units are seconds, and only the result has the exit code."""
-    duration = duration_text(contract.paid_units)
-    if contract.paid_units == contract.terms.units:
-        return f"the job ran until its time limit of {duration}"
-    return f"the job ended after {duration}, and its result says whether the script succeeded"
 
 
 def detached_activity(detail: str) -> JobActivity:
@@ -193,6 +188,8 @@ def _detached_activity(job_log: JobLog, now_ms: int, report: JobActivity | None)
     blocker = job_log.blocker
     if job_log.job is None:
         return JobActivity(JobState.STOPPED, NEVER_ANNOUNCED)
+    if job_log.reported_end is not None:
+        return READY
     if blocker is not None and blocker.cause in (BlockerCause.STOPPED, BlockerCause.AWAITING_JURY, BlockerCause.UNSOLD):
         activity = with_blocker(JobActivity(reason=plain(job_log.interruption)), replace(blocker, ended_by="buyer"))
         return replace(activity, state=JobState.STOPPED)
@@ -203,8 +200,6 @@ def _detached_activity(job_log: JobLog, now_ms: int, report: JobActivity | None)
     elif closed_activity := contract_activity(contract, job_log.kind):
         if closed_activity.state != JobState.STOPPED:
             return closed_activity
-        if report is not None and report.state == JobState.READY:  # `patience` has ended it.
-            return report
         is_reported = report is not None and report.state == JobState.STOPPED
         return _with_reason(closed_activity, report.reason if report and is_reported else job_log.interruption)
     if job_log.interruption:

@@ -80,12 +80,16 @@ def explain(
     causes = _causes(job_log) if shows_prices or lacks_worker else ()
     view = RunView.of(job_log, now_ms, running=running, report=report)
     activity = view.activity
-    if not job_log.ended and _is_started_conversation(job_log):
+    if not job_log.ended and view.state is JobState.ENDED:
+        explanation = Explanation(f"{activity.detail}, and nothing is left to do{_cost_suffix(job_log, shows_prices)}")
+    elif not job_log.ended and _is_started_conversation(job_log):
         explanation = _explain_conversation(job_log, is_detached=is_detached)
     elif job_log.ended:
         explanation = _explain_ended(job_log, shows_prices)
     elif activity.state == JobState.READY:
         why = f"the work is finished{' and paid' * shows_prices}, and its result is {activity.detail}"
+        if (end := job_log.reported_end) is not None and end.reason:
+            why = f"{end.reason}; its result is {activity.detail}"
         explanation = Explanation(why, advice=(f"download it: cyxnode job result {job_log.name}",))
     elif activity.blocker is not None:
         explanation = _explain_blocker(job_log, activity, activity.blocker, is_detached, shows_prices)

@@ -194,7 +194,11 @@ class JobIndex:
         """Return the record of a job's run, or None if the job is older, trains nothing, or its record was deleted."""
         if job_log.placed is None or not job_log.placed.run:
             return None
-        record = RunRecord.open(self.folder, RunLink.decode(job_log.placed.run).id)
+        return self.run_record(RunLink.decode(job_log.placed.run).id)
+
+    def run_record(self, record_id: str) -> RunRecord | None:
+        """Return the settings, curves and files of a record, or None if it is no training or was deleted."""
+        record = RunRecord.open(self.folder, record_id)
         return record if record.folder.is_dir() else None
 
     def run_weights(self, job_log: JobLog) -> str:

@@ -12,7 +12,8 @@ from ...protocol.errors import CyxError, RpcRefused
 from ...protocol.problems import Problem
 from ...protocol.units import base58
 from ...scheduler.buyer.log.phases import Outcome
-from ...scheduler.contract.events import Reached
+from ...scheduler.buyer.log.reported_end import ReportedEnd
+from ...scheduler.contract.events import Reached, clipped
 from ...scheduler.contract.stage_facts import problem_facts
 from ..network.admission import NotAMember
 from ..network.enrolment import InviteRevoked, request_enrolment
@@ -63,3 +64,12 @@ def end_open_jobs(job_index: JobIndex, invite: Invite) -> None:
         is_open = not (job_log.ended or job_log.is_conversation or job_index.running(job_log))
         if is_here and is_open and RunView.of(job_log, now_ms, running=False).state != JobState.READY:
             job_log.write(now_ms, Reached.of("failed", problem_facts(REMOVED), outcome=Outcome.FAILED.value))
+
+
+def end_discarded_job(job_index: JobIndex, job: str) -> None:
+    """End a detached job whose worker has agreed to delete its result, which it does only for a job that has ended."""
+    job_log = job_index.find(job)
+    if not (job_log.ended or job_index.running(job_log)):
+        end = job_log.reported_end or ReportedEnd(Outcome.CANCELLED)
+        reason = "; ".join(filter(None, (end.reason, "its result was discarded")))
+        job_log.write(SystemClock().unix_ms(), Reached("cancelled", clipped(reason), outcome=end.outcome.value))

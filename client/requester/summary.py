@@ -78,7 +78,7 @@ class JobSummary:
     job_state: JobState = JobState.UNKNOWN
     """The job's state, which is the same in every command and route."""
     outcome: Outcome | None = None
-    """How the job has ended, or None while it is open."""
+    """How the job has ended, or None while it goes on. A `ready` job has one once its worker has been asked."""
     steps_done: int | None = None  # see `Result`
     steps_ordered: int | None = None
     is_deleted: bool = False
@@ -97,8 +97,6 @@ class JobSummary:
     """The `record_id` of the run whose weights this one continues."""
     validation_loss: float | None = None
     """The validation loss of the result, or the latest one of a run that goes on."""
-    exit_code: int | None = None
-    """The exit code of a script that has ended."""
 
     @property
     def view(self) -> RunView:
@@ -117,10 +115,10 @@ def summarise(
     submission = job_log.placed
     contract = job_log.bound
     money = job_log.account.money
-    is_detached = not job_log.ended and not running
     damaged_count = job_log.damaged + job_log.costs.damaged + job_log.is_delay_damaged
     comparison = comparison_of(job_log, record)
     view = RunView.of(job_log, now_ms or SystemClock().unix_ms(), running=running, report=report)
+    is_detached = view.state is not JobState.ENDED and not running
     steps_done, steps_ordered = step_counts(job_log)
     blocker = view.activity.blocker
     waiting = "" if blocker is None else blocker.with_choices(job_log.name[:ID_SHOWN])
@@ -175,7 +173,7 @@ def summarise_record(record: JobRecord, jobs: Sequence[JobSummary]) -> JobSummar
     It has the state of its newest open job, or else of its last one, and the cost of all. While a gateway leads it,
     it is `preparing` before its first job, and `saving` between jobs. A record's own `ending` decides its outcome.
     """
-    open_jobs = [job for job in jobs if job.outcome is None]
+    open_jobs = [job for job in jobs if job.job_state is not JobState.ENDED]
     summary = (open_jobs or jobs)[-1] if jobs else _without_job(record)
     if len(jobs) > 1:
         money = sum((job.money for job in jobs), Money())
@@ -249,6 +247,8 @@ def cost_rows(money: Money, display: Display) -> list[tuple[str, str]]:
 
 def _reason(job_log: JobLog, activity: JobActivity, *, is_detached: bool) -> str:
     """Return one line that says why the job ended early or is not progressing, or an empty string."""
+    if is_detached and job_log.reported_end is not None:
+        return job_log.reported_end.reason
     if is_detached and job_log.interruption:
         return job_log.interruption
     if is_detached:

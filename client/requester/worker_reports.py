@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
+from ...common.text import plain
 from ...protocol.contract.accounts import Contract
 from ...protocol.errors import RemoteError, TransientError
 from ...protocol.job_kinds import kind_of_pool
@@ -16,6 +17,8 @@ from ...protocol.units import NodeId, base58
 from ...scheduler.buyer.log.blocker import Blocker, BlockerCause, chain_blocker
 from ...scheduler.buyer.log.delays import delay_of
 from ...scheduler.buyer.log.job_log import JobLog
+from ...scheduler.buyer.log.phases import Outcome
+from ...scheduler.buyer.log.reported_end import ReportedEnd, write_reported_end
 from ...scheduler.buyer.named_nodes import find_named_nodes
 from ...scheduler.buyer.purchase.status import silence_blocker, worker_blocker
 from ...scheduler.buyer.purchase.unpaid import ask_unpaid, payment_blocker
@@ -24,7 +27,7 @@ from ...scheduler.wire.supervision import plain_nursery
 from ...scheduler.wire.wire import Wire
 from ..record.activity import JobActivity, entry_activity
 from ..record.blockers import with_blocker
-from ..record.run_view import KEPT, detached_activity, stored_contract
+from ..record.run_view import READY, detached_activity, stored_contract
 from ..record.states import JobState
 from .queue import ask_queue
 
@@ -32,11 +35,15 @@ from .queue import ask_queue
 async def ask_workers(
     presence: PresenceService, job_logs: Iterable[JobLog], *, is_chain_off: bool = False
 ) -> dict[int, JobActivity]:
-    """Return a report for each job with a contract, by job number. Silent workers cost one timeout in all."""
+    """Return a report for each job with a contract, by job number. Silent workers cost one timeout in all.
+
+    The outcome of a job that has ended is added to its log.
+    """
     contracts_by_worker = defaultdict[NodeId, dict[int, Contract]](dict)
-    for job_log in job_logs:
+    logs_by_number = {job_log.number: job_log for job_log in job_logs}
+    for number, job_log in logs_by_number.items():
         if (contract := stored_contract(job_log)) is not None:
-            contracts_by_worker[contract.worker][job_log.number] = contract
+            contracts_by_worker[contract.worker][number] = contract
     reports = dict[int, JobActivity]()
 
     async def ask(worker: NodeId, contracts: Mapping[int, Contract]) -> None:
@@ -44,7 +51,9 @@ async def ask_workers(
         try:
             listing = await ask_queue(wire, worker) if wire.policy.queues_jobs and len(contracts) > 1 else None
             for number, contract in contracts.items():
-                reports[number] = await _ask_about(wire, contract, listing, is_chain_off=is_chain_off)
+                reports[number] = await _ask_about(
+                    wire, logs_by_number[number], contract, listing, is_chain_off=is_chain_off
+                )
         except (RemoteError, TransientError) as error:
             report = _unanswered_report(wire, worker, error, is_chain_off=is_chain_off)
             reports.update(dict.fromkeys(contracts.keys() - reports.keys(), report))
@@ -58,7 +67,9 @@ async def ask_workers(
     return reports
 
 
-async def _ask_about(wire: Wire, contract: Contract, listing: QueueList | None, *, is_chain_off: bool) -> JobActivity:
+async def _ask_about(
+    wire: Wire, job_log: JobLog, contract: Contract, listing: QueueList | None, *, is_chain_off: bool
+) -> JobActivity:
     if listing is None or all(entry.job != contract.job for entry in listing.entries):
         listing = await ask_queue(wire, contract.worker, contract.job)  # Only this request lists a closed contract.
     if (entry := next((entry for entry in listing.entries if entry.job == contract.job), None)) is None:
@@ -67,8 +78,10 @@ async def _ask_about(wire: Wire, contract: Contract, listing: QueueList | None, 
         entry = replace(entry, kind=kind)
     now_ms = wire.clock.unix_ms()
     activity = entry_activity(entry, listing.sent_at_ms, now_ms)
-    if entry.ending == "stopped early":
-        return JobActivity(JobState.READY, f"{KEPT}; it has stopped early: {activity.reason}", progress=1.0)
+    if entry.state == "closed" and entry.ending in ("completed", "stopped early", "failed"):
+        job_log.reported_end = ReportedEnd(Outcome(entry.ending), plain(entry.reason), entry.validation_micro)
+        write_reported_end(job_log.journal, contract.job, job_log.reported_end)
+        return READY
     if entry.state == "closed":
         if is_chain_off and entry.ending == "cancelled":  # The contract's end is all that the job still needs.
             return with_blocker(activity, chain_blocker(wire.policy))

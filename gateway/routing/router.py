@@ -292,11 +292,12 @@ class Router:
         """Take a connection to the worker that has a chat's earlier turns, and buy one if that worker has room."""
         pool = self._pool_of(providers)
         worker = pool.affinity.worker_for(task) if any(turn.role == "assistant" for turn in task.turns) else None
-        if worker is None or worker not in providers.nodes or len(providers.nodes) == 1:
+        # A buyer hears of other nodes only now and then, so a live worker may be missing from `providers`.
+        if worker is None or not providers.sellers.admit(worker) or providers.nodes.keys() <= {worker}:
             return None
         sellers = replace(providers.sellers, only=frozenset({worker}))
         connection = pool.take(task, sellers)
-        if connection is None and pool.count(worker) < providers.nodes[worker].at_once:
+        if connection is None and pool.count(worker) < providers.nodes.get(worker, providers.offer).at_once:
             self._buy(pool, request.with_terms(sellers=replace(providers.sellers, first=(worker,))))
             with trio.move_on_after(CACHED_WORKER_WAIT_S):
                 while (connection := pool.take(task, sellers)) is None and pool.awaited_purchases:

@@ -9,7 +9,7 @@ from msgspec import Meta
 from ..limits.compute import GPUS_MAX
 from ..limits.trade import QUEUE_LISTED_MAX
 from ..units import Bytes32, JobKind
-from .fields import Count, JobMessage, Message, Ppm, Text, UInt53, Word
+from .fields import Count, JobMessage, Message, Micro, Ppm, Text, UInt53, Word
 
 QueueState = Literal[
     "uploading",  # The buyer's data is arriving, and the contract has not started.
@@ -31,6 +31,8 @@ QueueEnding = Literal[
     "cancelled",
     "evicted",
     "stopped early",  # The order's `patience` has ended it, and its result is paid.
+    "completed",
+    "failed",  # The script has failed or the order cannot go on, and the result until then is paid.
 ]
 
 
@@ -58,6 +60,9 @@ class QueueEntry(JobMessage, frozen=True):
     slots: Annotated[tuple[Word, ...], Meta(max_length=GPUS_MAX)] = ()  # the names of the slots that it holds
     reason: Text = ""  # why it waits, or why it was closed
     ending: QueueEnding | None = None  # set if the state is "closed"
+    validation_micro: Micro | None = (
+        None  # the validation loss of a closed job's result; only its buyer gets that entry
+    )
 
 
 class QueueList(Message, frozen=True):

@@ -234,8 +234,8 @@ class ContractRun:
             nursery.cancel_scope.cancel()
         await self._free_device()
         self.runner.discard_checkpoints(lambda done: True)
-        if self.backlog.has_stopped_early:  # The chain shows a buyer that was away only that units are left.
-            self._queue.record_ending(self.job, self.contract.requester, "stopped early", str(self.backlog.plateau))
+        if (result_ending := self.backlog.result_ending()) is not None:  # The chain does not show it to the buyer.
+            self._queue.record_ending(self.job, self.contract.requester, *result_ending)
         outcome = ending(self.contract)
         self._party.counts[f"jobs_ended/{outcome.ending}"] += 1
         self._chain.emit(self.job, outcome)

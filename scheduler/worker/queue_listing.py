@@ -53,7 +53,7 @@ class QueueListing:
         return self._list((entry,))
 
     def entry_of(self, job: JobId, turns: Mapping[JobId, ExpectedTurn] | None = None) -> QueueEntry | None:
-        """Return a job's status, or None if it is unknown or its contract has ended as agreed.
+        """Return a job's status, or None if it is unknown.
 
         `turns` saves computing the forecast again for each job of a list.
         """
@@ -62,7 +62,7 @@ class QueueListing:
             return self._with_times(self._run_entry(run), turns)
         if (ending := self.queue.store.ending(job)) is not None:
             entry = self._entry(job, NodeId(ending.buyer), ending.kind, "closed")
-            return replace(entry, reason=ending.reason, ending=ending.ending)
+            return replace(entry, reason=ending.reason, ending=ending.ending, validation_micro=ending.validation_micro)
         if (queued_job := self.queued.jobs.get(job)) is not None:
             return self._with_times(self._queued_entry(queued_job), turns)
         if (award := self.downloading_awards.get(job)) and (download := self._download_of(job)):

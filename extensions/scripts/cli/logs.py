@@ -13,12 +13,14 @@ from ....cli.job.accounts import account_for
 from ....cli.job.wire import open_wire
 from ....cli.options.seeding import IN_HOME, seed_options
 from ....cli.options.settings import profile_options
+from ....cli.submit.placing import WITHOUT_RESULT
 from ....client.limits import ID_SHOWN
 from ....client.profile import Profile
 from ....client.seeds import SeedSources
 from ....common.screen import print_notes
 from ....common.text import plain
 from ....protocol.errors import LocalError
+from ....scheduler.buyer.log.phases import Outcome
 
 if TYPE_CHECKING:
     from ....client.requester.job_index import JobIndex
@@ -27,7 +29,9 @@ if TYPE_CHECKING:
 
 @click.command()
 @click.argument("job_id")
-@click.option("--follow", "-f", is_flag=True, help="Keep printing new output until the script ends.")
+@click.option(
+    "--follow", "-f", is_flag=True, help="Keep printing new output until the script ends, and exit with its code."
+)
 @click.option(
     "--tail",
     "-n",
@@ -37,7 +41,7 @@ if TYPE_CHECKING:
 )
 @profile_options("requester")
 @seed_options(IN_HOME)
-def logs(job_id: str, follow: bool, tail: int | None, profile: Profile, bootstrap: SeedSources) -> None:
+def logs(job_id: str, follow: bool, tail: int | None, profile: Profile, bootstrap: SeedSources) -> int:
     """Print the output of the script job JOB_ID. A name that several scripts share means the newest. This also works
     while a group's chain is off. Ctrl-C leaves the job running."""
     from ....client.requester.job_index import open_job_index
@@ -82,6 +86,14 @@ def logs(job_id: str, follow: bool, tail: int | None, profile: Profile, bootstra
         output.interrupt()
     if not has_output and tail != 0:
         print_notes([f"there is no output so far: see cyxnode job status {reader.name}"])
+    if not follow or output.is_closed:
+        return 0
+    job_log = find(reader.name).job_log
+    if failure := job_log.shortcoming if reader.exit is None else reader.exit.failure:
+        outcome = job_log.outcome or (Outcome.CANCELLED if job_log.is_cancelling else Outcome.FAILED)
+        click.echo(plain(f"{outcome}: {failure}"), err=True)
+        return (reader.exit.code if reader.exit is not None else 0) or WITHOUT_RESULT
+    return 0
 
 
 def _newest_of_name(job_index: JobIndex, text: str) -> str:

@@ -53,6 +53,7 @@ from .commands import forget_command
 from .costs import ContractRecord, CostRecords, Settlement, forget_costs, read_costs
 from .delays import TASK_PREFIX, Delay, delay_blocker, read_delay, write_delay
 from .phases import CANCELLING, FINAL, PHASE_OUTCOMES, JobPhase, Outcome, phase_after
+from .reported_end import ReportedEnd, read_reported_end
 from .stops import Stop, forget_stop, read_stop
 from .verification import failed_claims, payments
 
@@ -112,6 +113,7 @@ class JobLog:
     is_delay_damaged: bool = False  # Unlike `damaged`, this leaves the cost known.
     task: str = ""  # What that worker was doing between two steps, in its own words.
     stop: Stop | None = None  # as it was stored when the log was read
+    reported_end: ReportedEnd | None = None  # Its worker has finished it, and keeps the result.
     interruption: str = ""  # Why its last worker has left it, or why no other took it. A new contract clears this.
     interruption_fix: str = ""
     checkpoint_uri: str = ""  # The last downloaded result of an instalment that left work to do, in any contract.
@@ -508,6 +510,8 @@ def read_job_log(journal: Journal, number: int) -> JobLog | None:
         if job_log.delay is not None and job_log.blocker is None:  # Release 0.6.0 logged its end apart from a wait's.
             job_log.blocker = delay_blocker(job_log.delay)
         job_log.task = (journal.get(TASK_PREFIX + job_log.job) or b"").decode(errors="replace")
+    if job_log.job is not None and not job_log.ended:
+        job_log.reported_end = read_reported_end(journal, job_log.job)
     job_log.stop = read_stop(journal, number)
     job_log.is_unsaved = bool(journal.get(_unsaved_key(number))) and not job_log.is_deleted
     return job_log

@@ -116,13 +116,15 @@ class JobQueue:
             self.leases.by_job[job] = Lease(placement.slots, granted_at_ms=self.store.clock.unix_ms())
             self._stop_waiting(job)
 
-    def record_ending(self, job: JobId, buyer: NodeId, ending: QueueEnding, reason: str) -> None:
+    def record_ending(
+        self, job: JobId, buyer: NodeId, ending: QueueEnding, reason: str, validation_micro: int | None = None
+    ) -> None:
         """Store why this node closes a contract, for a restart and for a buyer that asks later. The first stays."""
         if self.store.ending(job) is not None:
             return
         record = self.records.get(job)
         with suppress(LocalError):  # A full disk must not keep the contract open.
-            self.store.save_ending(job, buyer, record.order if record else b"", ending, reason)
+            self.store.save_ending(job, buyer, record.order if record else b"", ending, reason, validation_micro)
 
     def candidates(self, ticket: Ticket, slots: Sequence[DeviceSlot]) -> tuple[Sequence[DeviceSlot], int]:
         """Return the slots that a job could use, and how many of them it needs."""

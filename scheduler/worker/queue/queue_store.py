@@ -40,6 +40,7 @@ class StoredEnding(msgspec.Struct, frozen=True):
     ending: QueueEnding
     reason: str
     at_ms: int
+    validation_micro: int | None = None
 
 
 class QueueStore:
@@ -74,9 +75,11 @@ class QueueStore:
             except DamagedRecord as error:
                 log.warning("a stored record is corrupted", cause=str(error))
 
-    def save_ending(self, job: JobId, buyer: NodeId, order: bytes, ending: QueueEnding, reason: str) -> None:
+    def save_ending(
+        self, job: JobId, buyer: NodeId, order: bytes, ending: QueueEnding, reason: str, validation_micro: int | None
+    ) -> None:
         kind = decode_order(order).kind if order else "train"
-        record = StoredEnding(buyer, kind, ending, shortened(reason), self.clock.unix_ms())
+        record = StoredEnding(buyer, kind, ending, shortened(reason), self.clock.unix_ms(), validation_micro)
         self._journal.put(ENDINGS + job, stored.encode(record))
 
     def ending(self, job: JobId) -> StoredEnding | None:

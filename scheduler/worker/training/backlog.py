@@ -17,6 +17,7 @@ from ....protocol.job_kinds import traits
 from ....protocol.limits.deal import HISTORY_MAX_BYTES, JUROR_DISK_MIN_BYTES, UNPAID_MAX
 from ....protocol.limits.shared import MICRO
 from ....protocol.limits.verification import CHECKPOINTS_MAX, REBUILT_KEPT
+from ....protocol.messages.queue import QueueEnding
 from ....protocol.order import AnswerOrder, ClaimedOrder, TrainOrder, decode_order
 from ....protocol.units import JobId
 from ...contract import instalments
@@ -98,13 +99,19 @@ class Backlog:
             with suppress(LocalError):  # A full disk must not end the work.
                 self._records.update(self.job, plateau=plateau)
 
-    @property
-    def has_stopped_early(self) -> bool:
-        """Whether `patience` has ended the job, and its last claim is paid."""
-        paid_claim = self._records.of(self.job).find(self._followed.contract.result)
-        return paid_claim is not None and instalments.stops_early(
-            self.order, paid_claim.total_units, paid_claim.claim.plateau
-        )
+    def result_ending(self) -> tuple[QueueEnding, str, int | None] | None:
+        """Return how the job has ended, why, and its validation loss. It is None until the job's last claim is paid."""
+        contract = self._followed.contract
+        if (paid_claim := self._records.of(self.job).find(contract.result)) is None:
+            return None
+        claim = paid_claim.claim
+        if not self.is_last(contract.paid_units, paid_claim):
+            return None
+        is_last_step_returned = getattr(self.order, "result", None) != "best"
+        validation_micro = claim.evaluations[-1][1] if claim.evaluations and is_last_step_returned else None
+        if instalments.stops_early(self.order, paid_claim.total_units, claim.plateau):
+            return "stopped early", str(claim.plateau), validation_micro
+        return "failed" if claim.ended else "completed", claim.ended, validation_micro
 
     def next_to_claim(self) -> Instalment:
         return self._instalment(self._followed.contract.paid_units, self.paid_claim())

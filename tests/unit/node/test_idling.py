@@ -68,7 +68,7 @@ async def test_renewals_read_no_registry_and_are_booked_without_being_fetched(au
             fees_before = (await observer.sync.earnings()).lifetime.fee_lamports
             choose_place = spy(monkeypatch, ledger_client, "choose_place")
             read_transaction = spy(monkeypatch, observer.sync.rpc, "transaction")
-            await trio.sleep(90)
+            await trio.sleep(120)  # A registration is renewed every 40 s.
             await observer.sync.update(0)
             assert (await observer.sync.earnings()).lifetime.fee_lamports - fees_before == 3 * 5_000
             assert choose_place.call_count == read_transaction.call_count == 0

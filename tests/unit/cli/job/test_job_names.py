@@ -106,9 +106,12 @@ def test_the_name_of_a_multi_node_run_works_where_the_whole_run_is_meant(command
     def run(text):
         return command("job", subcommand, text, *(["--output", str(home / "out")] * (subcommand == "checkpoint")))
 
-    if subcommand in ("status", "metrics", "rerun"):
+    if subcommand == "status":
+        assert f"job id        {ID}" in run("team").out
+        assert "the weights and metrics are those of one job" in run("team").err
+        assert "the state, cost, weights and metrics are those of one job" in run(ID).err
+    elif subcommand in ("metrics", "rerun"):
         assert run("team") == run(ID)
-        assert ("one job of a multi-node run" in run("team").err) == (subcommand == "status")
     else:
         assert "matches 2 jobs of one run" in run("team").err
     assert "matches 2 jobs (fix" in run("sweep").err

@@ -90,9 +90,9 @@ async def test_a_detached_job_that_has_stopped_early_is_ready(autojump_clock, tm
         await trio.sleep(30)
         session = (await scene.start_process()).session
         summary = await session.summary(name)
-        assert summary.job_state == "ready"
+        assert (summary.job_state, summary.outcome) == ("ready", "stopped early")
         why = explain(session.job_index.find(name), 0, running=False, report=summary.activity).why
-        assert "its result is kept by its worker until you fetch it; it has stopped early: validation loss" in why
+        assert why.startswith("validation loss") and why.endswith("result is kept by its worker until you fetch it")
         result = await session.result(name)
         assert (result.outcome, scene.paid_steps) == ("stopped early", LAST_STEP)
 

@@ -1,0 +1,63 @@
+"""Compares the runs of a list: in which settings they differ, and which has the best validation loss."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from ...common.records import report_damage
+from ...protocol.errors import LocalError
+from ..record.differences import differing_settings
+from ..record.entries import RunSettings
+from ..record.store import RunRecord
+from .summary import JobSummary
+
+_NOT_OF_THE_TRAINING = ("output", "tensorboard", "budget", "max_cost")
+
+
+@dataclass(slots=True)
+class Standing:
+    """How a run compares with the others in its list."""
+
+    differing_settings: dict[str, Any] = field(default_factory=dict)
+    """The settings in which it differs from other runs of the same model or job file."""
+    is_best: bool = False
+    """Whether it has the lowest validation loss of several successful runs that were scored on the same rows."""
+
+
+def standings(identity: Path, jobs: Sequence[JobSummary]) -> list[Standing]:
+    """Return the standing of each job. Only trainings have anything to compare."""
+    results = [Standing() for _ in jobs]
+    specs_by_model = defaultdict[object, dict[int, dict[str, Any]]](dict)
+    losses_by_rows = defaultdict[str, dict[int, float]](dict)
+    for index, job in enumerate(jobs):
+        if (settings := _settings_of(identity, job)) is None:
+            continue
+        spec = {name: value for name, value in settings.spec.items() if name not in _NOT_OF_THE_TRAINING}
+        specs_by_model[job.sweep or (settings.kind, str(spec.get("model") or spec.get("job")))][index] = spec
+        rows = job.sweep or settings.captured.get("validation data")
+        if rows and job.validation_loss is not None and job.outcome is not None and job.outcome.is_success:
+            losses_by_rows[rows][index] = job.validation_loss
+    for specs in specs_by_model.values():
+        for index, differences in zip(specs, differing_settings(list(specs.values())), strict=True):
+            results[index].differing_settings = differences
+    for losses in losses_by_rows.values():
+        if len(losses) > 1:
+            results[min(losses, key=losses.__getitem__)].is_best = True
+    return results
+
+
+def _settings_of(identity: Path, job: JobSummary) -> RunSettings | None:
+    record = RunRecord.open(identity, job.record_id)
+    if not (job.record_id and record.folder.is_dir()):
+        return None
+    try:
+        with closing(record):
+            return record.settings()
+    except LocalError as error:  # One damaged record must not hide the list.
+        report_damage(error)
+        return None

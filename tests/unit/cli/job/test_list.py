@@ -1,0 +1,88 @@
+"""`job list` says what has failed and why, which settings differ, and which run is best. It can be filtered."""
+
+import json
+from contextlib import closing
+
+import pytest
+from msgspec.structs import replace
+
+from cyxnode.client.record.entries import RunLink, RunSettings
+from cyxnode.client.record.store import RunRecord
+from cyxnode.ledger.identity_journal import open_buyer_journal
+from cyxnode.scheduler.buyer.log.job_log import last_number
+from cyxnode.scheduler.contract.events import Worked
+from cyxnode.scheduler.contract.training_metrics import TrainingMetrics
+from support.market.chronicles import NAMED, PLACED, STATES, write
+
+
+@pytest.fixture
+def add(home):
+    def add(name, state="settled", *, loss=None, rows="rows", sweep="", kind="train", **spec):
+        link = ""
+        if kind == "train":
+            run = RunRecord.create(home / "requester", sweep=sweep)
+            spec = {"model": "tiny", "run_name": name, "output": f"out/{name}", "rank": 8} | spec
+            run.set_settings(RunSettings(kind="finetune", spec=spec, captured={"validation data": rows}))
+            link = RunLink(run.id, 64).encode()
+        with closing(open_buyer_journal(home / "requester" / "journal")) as journal:
+            job = bytes([100 + last_number(journal)]) * 32
+            events = [replace(event, job=job) if event == NAMED else event for event in STATES[state][1:]]
+            if loss is not None:
+                metrics = TrainingMetrics(batch_micro={"loss": 1}, validation_micro={"loss": round(loss * 1e6)})
+                events.append(Worked(progress_ppm=1, epoch=0, loss_micro=1, metrics=metrics))
+            write(journal, (replace(PLACED, name=name, run=link, kind=kind), *events))
+
+    return add
+
+
+def listed(command, *options):
+    return {job["name"]: job for job in map(json.loads, command("job", "list", "--json", *options).out.splitlines())}
+
+
+def test_the_list_names_the_failed_run_the_differences_and_the_best(command, add):
+    add("slow", loss=0.9, learning_rate=1e-4)
+    add("good", loss=0.5, learning_rate=3e-4)
+    add("wild", "failed", loss=0.1, learning_rate=1.0)
+    add("other", loss=0.2, rows="other rows", model="large", learning_rate=5e-5)
+    _, other, wild, good, slow = command("job", "list").out.splitlines()
+    assert "failed" in wild and "learning_rate=1.0 (8 workers left it" in wild
+    assert "0.5 best" in good and good.endswith("learning_rate=0.0003")
+    assert "best" not in other + wild + slow and "=" not in other
+    jobs = listed(command)
+    assert (jobs["good"]["is_best"], jobs["good"]["differing_settings"]) == (True, {"learning_rate": 3e-4})
+
+
+@pytest.mark.parametrize(
+    ("options", "names"),
+    [
+        (["--state", "failed"], ["old"]),
+        (["--state", "failed", "--state", "unsold"], ["shell", "old"]),
+        (["--state", "completed", "--limit", "1"], ["rates-2"]),
+        (["--state", "stopped"], ["left"]),
+        (["--kind", "script"], ["shell"]),
+        (["--sweep", "rates"], ["rates-2", "rates-1"]),
+        (["--sweep", "%"], []),
+    ],
+)
+def test_the_list_is_filtered(command, add, options, names):
+    add("old", "failed")
+    add("rates-1", sweep="rates")
+    add("rates-2", sweep="rates")
+    add("shell", "unsold", kind="script")
+    add("left", "draft")
+    add("chat", kind="converse")
+    assert list(listed(command, *options)) == names
+
+
+def test_status_takes_several_jobs_and_a_sweep(command, add):
+    add("alone")
+    add("rates-1", sweep="rates")
+    add("rates-2", "failed", sweep="rates")
+    jobs = map(json.loads, command("job", "status", "rates", "alone", "--json").out.splitlines())
+    assert [(job["name"], job["outcome"]) for job in jobs] == [
+        ("rates-1", "completed"),
+        ("rates-2", "failed"),
+        ("alone", "completed"),
+    ]
+    refusal = command("job", "status", "alone", "missing")
+    assert (refusal.code, refusal.out) == (2, "")
