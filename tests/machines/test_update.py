@@ -64,11 +64,11 @@ def test_a_running_job_finishes_after_the_update(machines):
     pc, buyer, buyer_release = machines
     buyer.cyxnode(f"network join {HOME / '.cyxnode/network/friends.invite'}")
     write_job(buyer.folder, epochs=60)
-    with buyer.running("submit train job.py --run-name long", until=" evaluated ") as job:
+    with buyer.running("submit train job.py --run-name long --output result", until=" evaluated ") as job:
         output = pc.as_friend(f"cd clone && git pull --quiet && {OFFLINE} python3 install.py --update")
         job.process.kill()
     shutil.rmtree(buyer_release)  # The buyer updates too.
-    buyer.cyxnode("job result long --output result")
+    buyer.cyxnode("job result long")
     assert list((buyer.folder / "result").glob("*.safetensors"))
     assert f"cyxnode {__version__} is installed, in place of 0.8.0" in output
     journal = pc.as_root(JOURNAL)
