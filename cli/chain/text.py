@@ -119,11 +119,15 @@ def entry_json(entry: HistoryEntry, jobs: Mapping[bytes, Money]) -> dict[str, An
 
 def history_lines(entries: Sequence[HistoryEntry], jobs: Mapping[bytes, Money]) -> list[str]:
     """Return the transactions that moved money or failed as lines of text, and one line for all others."""
+    from ...ledger.wallet.words import CHECKED_IN
+
     lines = [line for entry in entries if not entry.is_routine for line in _entry_lines(entry, jobs)]
     if routine := [entry for entry in entries if entry.is_routine]:
         count = _counted(len(routine), "other transaction" if lines else "transaction")
         fees = format_sol(sum(entry.fee for entry in routine))
-        lines.append(f"{count}, such as check-ins as a juror, moved no CYX and cost {fees} SOL in fees")
+        check_ins = sum(CHECKED_IN in entry.what for entry in routine)
+        share = f" ({_counted(check_ins, 'check-in')} as a juror)" if check_ins else ""
+        lines.append(f"{count}{share} moved no CYX, and cost {fees} SOL in fees")
     return lines
 
 

@@ -25,6 +25,7 @@ from ...protocol.units import format_cyx
 from ...scheduler.buyer.log.account import highest_price
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.spending import check_max_cost
+from ..options.display import current_display
 
 TRIAL_UNIT_MAX_MFLOP = 10 * REFERENCE_MFLOP_PER_S  # ten seconds of a CPU core
 
@@ -87,12 +88,13 @@ def dry_run_job(
     if order.ranks > 1:
         outcome += "" if unit_ms is None else ", which computes the ranks one after another"
         outcome += f"\nit needs one node with {order.ranks} free GPUs or CPU slots of {request.memory_mb} MB each"
+    costs = f"{_cost_limits_text(request)}\n" if current_display().for_terms(request.terms).shows_prices else ""
     click.echo(
         f"{outcome}\n"
         f"a node would download {size_text(request.data_bytes - request.hub_bytes)} of model and data, and report "
         f"{reported_values}\n"
         f"precision {order.precision}: {fields['guarantee']}\n"
-        f"{_cost_limits_text(request)}\n"
+        f"{costs}"
         f"Nothing was sent{f'; the job was written to {pack}' if pack else ''}"
     )
     return 0

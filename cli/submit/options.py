@@ -177,12 +177,13 @@ class SubmitOptions(AccountOptions):
             click.get_current_context().with_resource(open_draft(self.account.folder, self.kind, name))
 
     def check_network(self) -> Self:
-        """Raise for a wrong key, an unwritable folder or a missing network, before the job is prepared.
+        """Raise for a wrong key, an unwritable folder or a missing or too small network, before the job is prepared.
 
         At a terminal or with --wait, a joined network is waited for. The returned options record that wait.
         """
         begin_phase("checking the network")
         from ...client.compose import check_network
+        from ...client.network.provider_count import check_provider_count
         from ...client.requester.network_wait import wait_for_network
         from ...client.world import SystemClock
 
@@ -191,9 +192,12 @@ class SubmitOptions(AccountOptions):
         terms = terms_of({"wait": self.terms.get("wait")})
         if not self.estimate and (terms.wait_s or sys.stderr.isatty()):
             start_by_ms = trio.run(wait_for_network, self.account, terms, SystemClock(), begin_phase)
-            return replace(self, start_by_ms=start_by_ms)
-        trio.run(check_network, self.account)
-        return self
+        else:
+            start_by_ms = 0
+            trio.run(check_network, self.account)
+        if self.kind in ("train", "predict") and not (self.estimate or terms.wait_s):
+            trio.run(check_provider_count, self.account)
+        return replace(self, start_by_ms=start_by_ms)
 
     def results_folder(self) -> Path:
         """Return the folder for results.

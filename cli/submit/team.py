@@ -8,7 +8,7 @@ import click
 
 from ...client.requester.progress import comparison_lines
 from ...client.requester.result import Result
-from ...client.requester.results import check_free_space, money_json, save_combined
+from ...client.requester.results import check_free_space, folder_of_run, money_json, save_combined
 from ...client.requester.summary import cost_rows
 from ...client.training.chart import VALIDATION_PREFIX
 from ...client.training.following import end_metrics, follow, tracking
@@ -59,6 +59,7 @@ def train_team(options: SubmitOptions, training: Training, record: Record) -> in
     result = run.result
     jobs = run.jobs
     assert result.weights is not None
+    folder = options.output or folder_of_run(jobs, options.account.folder)
     by_job = {job.job: job.receipt for job in jobs if job.receipt is not None}
     weights, receipts = save_combined(result.job, result.weights, by_job, folder)
     if run.record is not None:

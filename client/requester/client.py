@@ -323,6 +323,11 @@ def home_of(client: BaseClient | None) -> Path | None:
     return client.account.profile.home if isinstance(client, BaseClient) else None
 
 
+def identity_of(client: BaseClient | None) -> Path | None:
+    """Return the folder of a client's identity, or None as `home_of` does."""
+    return client.account.folder if isinstance(client, BaseClient) else None
+
+
 def check_reachable(client: Client) -> None:
     """Raise the error that connecting would raise, without connecting. This is for use before slow preparations."""
     if isinstance(client, Client) and client._session is None:  # a program may pass a wrapper of its own

@@ -12,11 +12,11 @@ from ...prepare.datasets.homes import datasets_in
 from ...prepare.spec import FinetuneSpec
 from ...protocol.errors import LocalError
 from ...scheduler.buyer.terms import terms_of
-from ..requester.client import Client, check_reachable, home_of, in_session
+from ..requester.client import Client, check_reachable, home_of, identity_of, in_session
 from ..requester.estimate import Estimate, no_fit
 from ..requester.session import JobSession
 from ..requester.stored_limits import TRAIN, spec_with_stored_limits, with_stored_limits
-from .preflight import check_data, check_finetuning, check_settings
+from .preflight import check_data, check_finetuning, check_settings, with_run_adapters
 
 if TYPE_CHECKING:
     from torch import nn
@@ -55,7 +55,8 @@ def _prepare(
 ) -> tuple[Training, Finetuning | None]:
     if not isinstance(model, str | PathLike):
         return _prepare_module(model, data, settings, client), None
-    spec, objects = FinetuneSpec.from_keywords({"model": model, "data": data, **settings})
+    keywords = {"model": model, "data": data, **settings}
+    spec, objects = FinetuneSpec.from_keywords(keywords | with_run_adapters(keywords, identity_of(client)))
     spec = spec_with_stored_limits(home_of(client), spec)
     check_finetuning(spec)
     check_reachable(client)

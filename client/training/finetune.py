@@ -18,11 +18,11 @@ from ...protocol.errors import LocalError
 from ...scheduler.buyer.request import JobUpdate
 from ...scheduler.buyer.terms import terms_of
 from ..requester.adapter import prepare_adapter_folder
-from ..requester.client import Client, check_reachable, home_of
+from ..requester.client import Client, check_reachable, home_of, identity_of
 from ..requester.progress import loss_lines
 from ..requester.stored_limits import spec_with_stored_limits
 from .early_download import hinting_download
-from .preflight import check_finetuning
+from .preflight import check_finetuning, with_run_adapters
 from .reporters import check_reporters
 
 if TYPE_CHECKING:
@@ -57,8 +57,8 @@ def finetune(
     0.1). `output` is the adapter's folder; by default it is created beside the job's result.
 
     `rank`, `alpha`, `dropout` and `target_modules` configure LoRA. The default is rank 8 on all linear layers, with an
-    alpha of twice the rank. To continue training an existing adapter, pass its PEFT folder as `adapter` or as `model`.
-    `quantize="nf4"` trains on a 4-bit base model (QLoRA).
+    alpha of twice the rank. To continue training an existing adapter, pass its PEFT folder or its run's name as
+    `adapter` or as `model`. `quantize="nf4"` trains on a 4-bit base model (QLoRA).
 
     `revision` selects a branch or commit on Hugging Face. Nodes download the base weights from there, unless
     `upload_base` sends them from this machine. `chat_template` replaces the model's Jinja template, and `max_length`
@@ -91,7 +91,7 @@ def finetune(
         tensorboard=tensorboard,
         **training,
     )
-    spec, objects = FinetuneSpec.from_keywords(keywords)
+    spec, objects = FinetuneSpec.from_keywords(keywords | with_run_adapters(keywords, identity_of(client)))
     with datasets_in(home_of(client)):
         check_finetuning(spec)
     folder = str(prepare_adapter_folder(Path(spec.output))) if spec.output else ""

@@ -12,7 +12,7 @@ from ...prepare.spec import FinetuneSpec, JobSpec, TrainSpec
 from ...prepare.spec.grid import combinations
 from ...protocol.errors import ExecutionFailed, LocalError
 from ..network.display import Display
-from ..requester.client import Client, check_reachable, connected, home_of, in_session
+from ..requester.client import Client, check_reachable, connected, home_of, identity_of, in_session
 from ..requester.pinning import check_pin
 from ..requester.session import JobSession
 from ..requester.stored_limits import spec_with_stored_limits
@@ -20,7 +20,7 @@ from ..runs.plan import RunPlan
 from ..runs.several import JobsProgress
 from ..runs.sweep_driver import SweepDriver
 from ..runs.sweep_table import Sweep
-from .preflight import check_data
+from .preflight import check_data, with_run_adapters
 from .sweep_plans import check_sweep, sweep_plans
 
 if TYPE_CHECKING:
@@ -44,7 +44,8 @@ def sweep(model: nn.Module | str | PathLike[str], data: Any, *, client: Client |
     if len(grid) < 2:
         raise LocalError("no setting has several values", field="sweep", fix="give one as a list, such as seed=[0, 1]")
     spec: JobSpec
-    spec, objects = kind.from_keywords({"model": model, "data": data, **settings, **grid[0]})
+    keywords = {"model": model, "data": data, **settings, **grid[0]}
+    spec, objects = kind.from_keywords(keywords | with_run_adapters(keywords, identity_of(client)))
     for swept in grid:
         spec.updated(swept)
     network = client or Client()

@@ -33,8 +33,7 @@ from ...scheduler.buyer.request import JobUpdate
 from ...scheduler.buyer.terms import JobTerms, TermKeywords
 from ..requester.client import Client, check_reachable, home_of
 from ..requester.finishing import warn_if_worse, warn_of_errors
-from ..requester.locations import RESULTS_FOLDER
-from ..requester.results import ensure_writable, save_combined
+from ..requester.results import ensure_writable, folder_of_run, save_combined
 from ..requester.stored_limits import TRAIN, with_stored_limits
 from ..runs.driver import RunOutcome
 from ..runs.hosts import ClientHost
@@ -213,5 +212,5 @@ def _with_saved_weights(outcome: RunOutcome, folder: Path | None) -> RunOutcome:
     result = outcome.result
     if folder is None or result.weights is None:
         return outcome
-    path, _ = save_combined(result.job, result.weights, {}, folder / RESULTS_FOLDER)
+    path, _ = save_combined(result.job, result.weights, {}, folder_of_run(outcome.jobs, folder))
     return replace(outcome, result=replace(result, files={**result.files, "weights": path}))

@@ -35,6 +35,7 @@ from ..runtime.calls import PastInstruction
 from ..runtime.token import MINT_TO, TRANSFER, TRANSFER_CHECKED
 from .movements import CONTRACT_AT
 
+CHECKED_IN = "checked in as a juror"
 _SILENT = {bytes(program) for program in (COMPUTE_BUDGET_PROGRAM, ED25519_PRECOMPILE, MEMO_PROGRAM)}
 _AMOUNT = struct.Struct("<B7xQ")
 _SIGNED_AMOUNT = struct.Struct("<B7xq")
@@ -167,7 +168,7 @@ def _stake(view: WalletView, transaction: PastTransaction, instruction: PastInst
 
 def _check_in(view: WalletView, transaction: PastTransaction, instruction: PastInstruction) -> str:
     memory_mb = _CHECK_IN.unpack_from(instruction.data)[2]
-    return "checked in as a juror" if memory_mb else "left the juror registry"
+    return CHECKED_IN if memory_mb else "left the juror registry"
 
 
 def _start(view: WalletView, transaction: PastTransaction, instruction: PastInstruction) -> str:
@@ -223,7 +224,7 @@ _DESCRIBERS: dict[int, _Describer] = {
     opcodes.JUDGE: _template("jurors approved a claim of {job}"),
     opcodes.ACCEPT: _accept,
     opcodes.NOTICE: _template("gave notice on {job}"),
-    opcodes.CLOSE: _template("closed {job}"),
+    opcodes.CLOSE: _template("ended the contract of {job}"),
     opcodes.RELEASE: _template("deleted the account of {job}, whose rent returned to the escrow account"),
     opcodes.CONVERT: _template("the upgrade of the Solana program closed {job}"),
 }

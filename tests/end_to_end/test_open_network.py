@@ -15,7 +15,7 @@ import pytest
 
 from cyxnode.client.profile import identity, make_key
 from cyxnode.protocol.evidence.verification import VERIFIED
-from cyxnode.protocol.units import base58
+from cyxnode.protocol.units import base58, format_cyx
 from support.harness.patience import HANG_S
 from support.models.small_model import REPOSITORY, small_gguf
 from support.models.tiny_model import save_tiny_model
@@ -145,6 +145,12 @@ def test_newcomers_join_and_jobs_are_paid_after_the_founder_has_left(hosts, tmp_
     result = json.loads(hosts.run("client", *finetune, "--max-steps", "4", "--wait", "10m", "--json"))
     assert (result["outcome"], result["verification"]["verdict"]) == ("completed", VERIFIED)
     assert "jurors were selected and paid" in hosts.run("client", "receipt", "verify", result["receipt"], "--on-chain")
+    receipt_fields = json.loads(hosts.run("client", "receipt", "show", result["job_id"], "--json"))
+    worker = PEERS[[node["node"] for node in nodes].index(receipt_fields["worker"])]
+    earned = f"{format_cyx(result['paid']['worker'])} CYX"
+    assert f"escrow       {earned}" in hosts.run(worker, *hosts.command("wallet balance"))
+    assert f"earned {earned} as the worker" in hosts.run(worker, *hosts.command("wallet history"))
+    assert f"withdraw {earned}" in hosts.run(worker, *hosts.command("withdraw all"))
 
     # Both are behind a NAT, so they meet at the second bootstrap node, whose address nobody was given.
     until(lambda: "a relay carries" in hosts.log("newcomer", run).read_text(), "the newcomer has a relay")

@@ -206,7 +206,7 @@ def test_the_history_finds_payments_behind_check_ins_and_sums_those_up(chain: Ch
     page = provider.run("wallet", "history", "--limit", "2")
     assert "deposited 1.000000 CYX" in page.stdout and "withdrew 2.000000 CYX" in page.stdout
     assert "checked in" not in page.stdout and "received" not in page.stdout
-    summary = "4 other transactions, such as check-ins as a juror, moved no CYX and cost 0.000020000 SOL in fees"
+    summary = "4 other transactions (4 check-ins as a juror) moved no CYX, and cost 0.000020000 SOL in fees"
     assert page.stdout.splitlines()[-1] == summary
     older = provider.run("wallet", "history", "--before", page.stderr.split()[-1])
     assert "received 120.000000 CYX" in older.stdout and "withdrew" not in older.stdout and not older.stderr

@@ -4,6 +4,7 @@ import json
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -12,10 +13,11 @@ from msgspec.structs import replace
 from cyxnode.client.account import find_account
 from cyxnode.client.network.following import AddressFollower
 from cyxnode.client.network.invite import sign_invite
-from cyxnode.client.network.joining import join_network
+from cyxnode.client.network.joining import JoinResult, join_network
 from cyxnode.client.network.membership import joined_invite
 from cyxnode.client.network.open_settings import SETTINGS_PROTOCOL, SettingsAnswer
 from cyxnode.client.network.peer_file import PEERS_FILE
+from cyxnode.client.network.provider_count import check_provider_count
 from cyxnode.client.seeds import SeedSources, seeds
 from cyxnode.client.world import SystemClock, SystemRandomness
 from cyxnode.ledger.deployment import program_code
@@ -90,6 +92,16 @@ def test_any_member_lets_a_newcomer_join_and_is_not_needed_afterwards(tmp_path, 
     (home / PEERS_FILE).write_bytes(b"\xff{")
     account = find_account(home=home, bootstrap=[f"{address}#{invite.fingerprint.upper()}"])
     assert (account.profile.rpc, seeds(home, account.bootstrap)) == (invite.rpc, (address,))
+
+
+def test_a_network_with_too_few_providers_stops_a_job_at_its_first_check(tmp_path, invite):
+    home = tmp_path / "home"
+    (job := tmp_path / "job.py").write_text("raise SystemExit('the job file is not read')")
+    with member_of(replace(invite, min_jurors=3), tmp_path) as address:
+        assert in_process(home, "network", "join", address).returncode == 0
+        refusal = in_process(home, "submit", "train", str(job))
+    assert refusal.returncode == 2 and "sells jobs once 4 providers are online, and none is" in refusal.stderr
+    trio.run(check_provider_count, find_account(home=home))  # If no peer answers, the count is unknown.
 
 
 def test_a_member_never_serves_the_invite_of_a_network_that_is_not_open(tmp_path, invite):
@@ -182,3 +194,14 @@ def test_a_silent_bootstrap_node_is_named_when_the_local_chain_is_used_instead(t
     warning, error = in_process(tmp_path, "market", "nodes", "--bootstrap", ABSENT_FOUNDER).stderr.splitlines()
     assert warning.startswith("warning: no network was joined, so the local chain is used: the peer at /ip4/")
     assert error.startswith("error: rpc: ")
+
+
+@pytest.mark.parametrize(
+    ("changes", "prices", "shows_money"),
+    [({"open": False, "faucet": True}, "", False), ({"open": False, "faucet": True}, "1", True), ({}, "", True)],
+)
+def test_a_groups_newcomer_hears_of_money_only_on_request(invite, monkeypatch, changes, prices, shows_money):
+    monkeypatch.setenv("CYXNODE_PRICES", prices)
+    code = SimpleNamespace(summary="this release's code")
+    text = " ".join(JoinResult(replace(invite, **changes), is_new=True, code=code).details)
+    assert "Compare the fingerprint" in text and ("escrow" in text) == ("stake" in text) == shows_money

@@ -426,7 +426,9 @@ def test_step_zero_is_evaluated_and_a_worse_result_says_so(tmp_path):
 
 
 def test_the_command_names_each_round_and_the_verification(tmp_path, capsys):
-    options = SimpleNamespace(results_folder=lambda: tmp_path, client=lambda: nullcontext(Market()), as_json=False)
+    options = SimpleNamespace(
+        output=tmp_path, results_folder=lambda: tmp_path, client=lambda: nullcontext(Market()), as_json=False
+    )
     train_team(options, team_of(nodes=2, rounds=2), lambda row: None)
     summary, log = capsys.readouterr()
     assert "\nverification  " in summary

@@ -158,7 +158,7 @@ SIGNED = ((WORKER, bytes(64)),)
         (ix.Judge(JOB, SIGNED), f"jurors approved a claim of {NAME}"),
         (ix.Accept(JOB, 10, bytes(64)), f"the buyer accepted the first 10 units of {NAME}"),
         (ix.Notice(JOB), f"gave notice on {NAME}"),
-        (ix.Close(JOB), f"closed {NAME}"),
+        (ix.Close(JOB), f"ended the contract of {NAME}"),
         (ix.Release(JOB), f"deleted the account of {NAME}, whose rent returned to the escrow account"),
     ],
 )
