@@ -42,20 +42,21 @@ from .routes.serving import Suppliers, bind, shared
 from .routing.market import Market
 from .routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
 from .routing.router import Router
+from .runs.catalogue import Catalogue
 from .runs.key_models import KeyModels, StoredAdapters
+from .runs.legacy import migrate_runs
 from .runs.runner import Runner
-from .runs.stored import KeyRuns, StoredRun
+from .runs.stored import KeyRuns
+from .runs.training import KeyRun, Training
 from .studio.chat.chats import Chats
 from .studio.finetune.previews import Previews
 from .studio.finetune.quotes import Quotes
 from .studio.graph_data import GraphProcesses
 from .studio.group import GroupContext
-from .studio.runs.catalogue import Training
 from .studio.runs.evaluations import Evaluations
 from .studio.runs.routes import RunsScreen
 from .studio.setup.home_setup import HomeSetup
 from .studio.workspace import Workspaces
-from .tuning.legacy import migrate_tunings
 
 LOCAL_ORIGINS = r"https?://(localhost|127\.0\.0\.1|\[::1\])(:\d+)?"
 
@@ -159,16 +160,17 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
         Caches: lambda _: caches,
         Answer: lambda request: partial(context.answer, request.scope["key"]),
         Market: lambda request: context.market_of(request.scope["key"]),
-        VisibleJobs: lambda request: VisibleJobs(session, context.keys, request.scope["key"]),
+        VisibleJobs: lambda request: VisibleJobs(session, runs_screen.catalogue(request)),
         Key: lambda request: request.scope["key"],
         KeyRuns: runs_of,
         Files: lambda request: runs_of(request).files,
-        StoredRun: lambda request: runs_of(request).records.get(request.path_params["name"]),
+        Catalogue: runs_screen.catalogue,
+        KeyRun: lambda request: runs_screen.catalogue(request).run(request.path_params["name"]),
         Training: runs_screen.find,
     }
     offline_message = session.message if isinstance(session, OfflineSession) else None
     app.routes.extend(bind(declaration, suppliers, offline_message) for declaration in DECLARATIONS)
-    migrate_tunings(context.keys)
+    migrate_runs(context.keys, session.job_index)
     if resume:
         runs_screen.exporter.resume()
     if resume and offline_message is None:

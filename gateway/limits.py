@@ -71,7 +71,6 @@ TICKET_TTL_S = 60.0  # how long a download link is valid
 KEY_TICKETS_MAX = 32  # unused download links per key
 KEYS_MAX = 256
 KEY_CACHE_TTL_S = 3_600.0  # how long an API key's record is cached
-KEY_JOBS_MAX = 10_000  # recent jobs that stay visible to a key
 KEY_RATE_MAX = 100_000  # requests in a minute
 CHOICES_MAX = 32  # responses per request, over all its prompts
 TEXTS_MAX = 2_048  # texts per embedding request

@@ -38,13 +38,19 @@ class JobRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     kind: str = "train"  # the kind of its jobs
     name: str = ""
     key: str = ""  # the digest of the gateway key that has submitted it, or "" for the home's owner
+    alias: str = ""  # the id, such as `ftjob-…`, under which a gateway lists it as a run
     parent: str = ""  # the id of the record whose weights it continues
     rerun_of: str = ""  # the id of the record whose settings it repeats
     sweep: str = ""  # the name of its sweep
     is_led: bool = False  # A gateway still has to prepare it, follow it or store its result.
     is_cancelled: bool = False  # Its user has cancelled it in that gateway.
+    is_deleted: bool = False  # Its files are gone, and only its cost and its receipt remain.
     ending: Ending | None = None
     numbers: tuple[int, ...] = ()  # Its jobs in the journal, oldest first. The index fills this in.
+
+    @property
+    def is_listed(self) -> bool:
+        return bool(self.numbers or self.is_led or self.sweep or self.ending)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,6 +63,9 @@ class Selection:
     sweep: str | None = None
     outcome: Outcome | None = None
     is_open: bool | None = None  # A job is open until its result is fetched.
+    is_deleted: bool | None = None
+    has_alias: bool | None = None
+    is_tuning: bool | None = None  # whether its alias is that of a fine-tuning
     before: str | None = None  # the id of the last record of the previous page
 
 

@@ -35,7 +35,7 @@ INDEX_FILE = "index.sqlite3"
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS records (
     id TEXT PRIMARY KEY, entry BLOB NOT NULL, created_at_ms INTEGER, kind TEXT, name TEXT, key TEXT, sweep TEXT,
-    outcome TEXT, is_open INTEGER, is_listed INTEGER
+    outcome TEXT, is_open INTEGER, is_listed INTEGER, is_deleted INTEGER, has_alias INTEGER, is_tuning INTEGER
 );
 CREATE TABLE IF NOT EXISTS jobs (
     number INTEGER PRIMARY KEY, record TEXT, outcome TEXT, is_open INTEGER NOT NULL, last_ms INTEGER NOT NULL
@@ -45,6 +45,8 @@ CREATE INDEX IF NOT EXISTS by_time ON records (created_at_ms);
 CREATE INDEX IF NOT EXISTS by_kind ON records (kind, created_at_ms);
 CREATE INDEX IF NOT EXISTS by_key ON records (key, created_at_ms);
 CREATE INDEX IF NOT EXISTS by_key_and_kind ON records (key, kind, created_at_ms);
+CREATE INDEX IF NOT EXISTS by_alias ON records (key, has_alias, created_at_ms);
+CREATE INDEX IF NOT EXISTS by_tuning ON records (key, is_tuning, created_at_ms);
 CREATE INDEX IF NOT EXISTS by_name ON records (name, created_at_ms);
 CREATE INDEX IF NOT EXISTS by_sweep ON records (sweep, created_at_ms);
 CREATE INDEX IF NOT EXISTS by_outcome ON records (outcome, created_at_ms);
@@ -113,24 +115,30 @@ class JobRecords:
         with self._database.transaction() as connection:
             return next(iter(_select(connection, "id = (SELECT record FROM jobs WHERE number = ?)", number)), None)
 
-    def newest(self, selection: Selection, limit: int) -> list[JobRecord]:
-        """Return up to `limit` records, newest first. A negative limit returns all."""
+    def newest(self, selection: Selection, limit: int, *, is_reversed: bool = False) -> list[JobRecord]:
+        """Return up to `limit` records, newest first, unless `is_reversed`. A negative limit returns all."""
         values = {column: value for column, value in asdict(selection).items() if value is not None}
+        comparison, order = (">", "ASC") if is_reversed else ("<", "DESC")
+        # SQLite does not know that few records have a name or are open. A plus keeps it from using another index.
+        rare = next((column for column in ("name", "sweep", "is_open") if values.get(column)), None)
         conditions = [
-            "(created_at_ms, rowid) < (SELECT created_at_ms, rowid FROM records WHERE id = ?)"
+            f"(created_at_ms, rowid) {comparison} (SELECT created_at_ms, rowid FROM records WHERE id = ?)"
             if column == "before"
-            else f"{column} = ?"
+            else f"{'+' * (rare not in (None, column))}{column} = ?"
             for column in values
         ]
-        query = f"{' AND '.join(['is_listed', *conditions])} ORDER BY created_at_ms DESC, rowid DESC LIMIT ?"
+        query = f"{' AND '.join(['is_listed', *conditions])} ORDER BY created_at_ms {order}, rowid {order} LIMIT ?"
         with self._database.transaction() as connection:
             return _select(connection, query, *map(_column_value, values.values()), limit)
 
-    def names(self) -> set[str]:
-        """Return the names of all runs and sweeps."""
-        query = "SELECT name FROM records WHERE is_listed UNION SELECT sweep FROM records WHERE is_listed"
+    def names(self, key: str | None = None) -> set[str]:
+        """Return the names of all runs and sweeps, or of those of one key."""
+        listed = "FROM records WHERE is_listed AND coalesce(key = :key, 1)"
         with self._database.transaction() as connection:
-            return {name for (name,) in connection.execute(query)}
+            return {
+                name
+                for (name,) in connection.execute(f"SELECT name {listed} UNION SELECT sweep {listed}", {"key": key})
+            }
 
     def numbers_with_prefix(self, prefix: str) -> dict[str, int]:
         """Return the numbers of the jobs whose current or earlier ids begin with `prefix`, by id."""
@@ -173,6 +181,7 @@ class JobRecords:
             created_at_ms=job_log.placed_at_ms,
             kind=job_log.kind,
             name="" if submission is None else submission.name,
+            is_deleted=job_log.is_deleted,
         )
         if submission is not None and submission.run:
             link = RunLink.decode(submission.run)
@@ -180,7 +189,7 @@ class JobRecords:
             if link.round_index is not None:
                 ending = stored_ending(folder, job_log.ended_at_ms) if job_log.ended else None
                 record = replace(record, id=link.id, ending=ending)
-            elif folder.is_dir():
+            elif folder.is_dir() or self.get(link.id) is not None:
                 record = replace(record, id=link.id)
         return _IndexedJob(record, ids, known_outcome(job_log), not job_log.ended or (job_log.is_draft and is_recent))
 
@@ -229,7 +238,10 @@ def _store(connection: sqlite3.Connection, record: JobRecord) -> None:
         "sweep": record.sweep,
         "outcome": outcome,
         "is_open": record.is_led or any(is_open for _, is_open in jobs),
-        "is_listed": bool(jobs or record.is_led or record.sweep or ending),
+        "is_listed": bool(jobs) or replace(record, numbers=()).is_listed,
+        "is_deleted": record.is_deleted,
+        "has_alias": bool(record.alias),
+        "is_tuning": record.alias.startswith("ftjob-"),
     }
     # Unlike a replacement, an update keeps the rowid, which orders the records of one millisecond.
     connection.execute(
@@ -247,10 +259,11 @@ def _indexed_job(connection: sqlite3.Connection, number: int) -> _IndexedJob:
 
 
 def _differs(job: _IndexedJob, stored: _IndexedJob) -> bool:
-    def identity(record: JobRecord | None) -> tuple[str, str, str] | None:
-        return None if record is None else (record.id, record.kind, record.name)
+    def identity(record: JobRecord | None) -> tuple[object, ...] | None:
+        return None if record is None else (record.id, record.kind, record.alias or record.name, record.is_deleted)
 
-    return job[1:] != stored[1:] or identity(job.record) != identity(stored.record)
+    alias = "" if stored.record is None else stored.record.alias  # The name of a gateway's run is not its jobs'.
+    return job[1:] != stored[1:] or identity(job.record and replace(job.record, alias=alias)) != identity(stored.record)
 
 
 def _store_job(connection: sqlite3.Connection, number: int, job: _IndexedJob, last_ms: int) -> None:
@@ -268,7 +281,8 @@ def _store_job(connection: sqlite3.Connection, number: int, job: _IndexedJob, la
     if record is not None and (known := _read(connection, record.id)) is not None:
         is_first_job = known.numbers[0] == number and not (known.is_led or known.ending)
         created_at_ms = record.created_at_ms if is_first_job else known.created_at_ms
-        record = replace(known, kind=record.kind, name=record.name, created_at_ms=created_at_ms)
+        name = known.name if known.alias else record.name
+        record = replace(known, kind=record.kind, name=name, created_at_ms=created_at_ms, is_deleted=record.is_deleted)
     if record is not None:
         _store(connection, record)
 

@@ -3,26 +3,39 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
 
 from ...prepare.finetuning.adapter_files import DOCUMENTS_KEY, adapter_files
+from ...prepare.finetuning.lineage import run_of_adapter, starting_folder
 from ...prepare.finetuning.settings import CONFIG, ORIGIN_FILE
+from ...prepare.spec import FinetuneSpec
 from ...protocol.errors import file_errors
 from ..requester.adapter import AdapterPlan
+from .entries import RunSettings
+from .job_records import JobRecords
 from .store import RunRecord
 
 _START_FOLDER = "start"
 
 
-def keep_start(record: RunRecord, adapter: Path) -> None:
-    """Copy a run's starting adapter into its record, since its folder or its run may be deleted. Raises LocalError."""
+def link_start(record: RunRecord, settings: RunSettings) -> None:
+    """Store the parent of a run that continues an adapter, and a copy of that adapter. Raises LocalError.
+
+    The copy is what the run is compared with, since the adapter's folder or its run may be deleted.
+    """
+    if settings.kind != FinetuneSpec.kind or (adapter := starting_folder(settings.spec)) is None:
+        return
     with file_errors(record.folder, field="home", fix="free some disk space"):
         for name in sorted(adapter_files(adapter), key=lambda name: name == CONFIG):  # It marks a complete copy.
             copy = record.folder / _START_FOLDER / name
             copy.parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(adapter / name, copy)
+    with closing(JobRecords(record.folder.parent.parent)) as records:
+        if (parent := records.get(run_of_adapter(adapter))) is not None:
+            records.update(record.id, parent=parent.id)
 
 
 def start_of(record: RunRecord | None) -> Path | None:

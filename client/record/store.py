@@ -19,7 +19,7 @@ from .config_copy import write_config
 from .entries import Level, RunEvent, RunLink, RunSettings, metrics_row, validation_row
 from .job_record import Ending
 from .job_records import JobRecords
-from .reader import DEAD_STEP_SETTING, RUNS_FOLDER, RecordedRun, decode_event
+from .reader import DATABASE_FILE, DEAD_STEP_SETTING, RUNS_FOLDER, RecordedRun, decode_event
 
 CASES_DOCUMENT = "held_out_cases"
 T = TypeVar("T")
@@ -33,8 +33,13 @@ class RunRecord(RecordedRun):
         """Start an empty record in the folder of a buyer's identity. `fields` are those of its `JobRecord`."""
         with closing(JobRecords(identity)) as records:
             record = RunRecord.open(identity, records.create(**fields).id)
-        record._database.create()
+        record.create_files()
         return record
+
+    def create_files(self) -> None:
+        """Create the run's folder and its database, unless it has one."""
+        if not (path := self.folder / DATABASE_FILE).exists() or not path.stat().st_size:
+            self._database.create()
 
     @staticmethod
     def open(identity: Path, run_id: str) -> RunRecord:

@@ -322,8 +322,14 @@ class JobSession:
         if (cached_summary := self.statuses.get(number)) is not None:
             return cached_summary
         await trio.lowlevel.checkpoint()  # a long listing must not starve other tasks
-        if (job_log := read_job_log(self.service.party.journal, number)) is None:
-            return None
+        job_log = read_job_log(self.service.party.journal, number)
+        return None if job_log is None else self.job_summary(job_log)
+
+    def job_summary(self, job_log: JobLog) -> JobSummary:
+        """Summarise one job without asking anybody. For a detached job, a recent report of its worker counts."""
+        number = job_log.number
+        if (cached_summary := self.statuses.get(number)) is not None:
+            return cached_summary
         running = self._is_running(job_log)
         record = self.job_index.record(job_log) if is_share(job_log) else None
         now_ms = self.service.party.wire.clock.unix_ms()

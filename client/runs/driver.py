@@ -329,7 +329,7 @@ class Driver:
         export = partial(
             finish,
             result,
-            adapter=plan.request.adapter,
+            adapter=self._recording.named(plan.request.adapter),
             folder=None if folder is None else folder_of_run(jobs, folder),
             measure=plan.measure,
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 
 import structlog
@@ -12,6 +13,7 @@ from ...protocol.errors import LocalError
 from ...protocol.order import TrainOrder
 from ...scheduler.buyer.request import JobRequest
 from ..record.describing import order_settings
+from ..record.lineage import link_start, with_run_id
 from ..record.store import RunRecord
 from ..requester.result import Result
 from .hosts import Host
@@ -35,7 +37,9 @@ class Recording:
         if self.record is None and self._host.folder is not None:
             self.record = RunRecord.create(self._host.folder)
         if self.record is not None and self.record.settings() is None:
-            self.record.set_settings(await self._host.compute(plan.describe or partial(order_settings, order)))
+            settings = await self._host.compute(plan.describe or partial(order_settings, order))
+            await self._host.compute(partial(link_start, self.record, settings))
+            self.record.set_settings(settings)
             if plan.trained_keys is not None:
                 self.record.set_documents({TRAINED_DOCUMENT: plan.trained_keys})
             for note in plan.shown_notes:
@@ -47,10 +51,15 @@ class Recording:
         """Return the requests of a round's nodes, or a run's only request, linked to the record."""
         if self.record is None:
             return requests
+        requests = [replace(request, adapter=self.named(request.adapter)) for request in requests]
         return [
             self.record.attach(request, node=node, round_index=round_index, steps_before=steps_before)
             for node, request in enumerate(requests)
         ]
+
+    def named(self, adapter_plan: str) -> str:
+        """Return an encoded `AdapterPlan` whose adapter names this run."""
+        return adapter_plan if self.record is None else with_run_id(adapter_plan, self.record.id)
 
     def add_final_metrics(self, result: Result, steps: int) -> None:
         """Store the result's validation metrics at its best step, or else at the last step that was trained."""

@@ -18,14 +18,15 @@ import msgspec
 
 from ...common.files import write_atomically
 from ...common.frequent_writes import write_counters
-from ...common.records import read_json, read_stored, reporting_damage
-from ...ledger.store_format import StoreFormat
-from ...protocol.errors import DamagedRecord, LocalError, file_errors
+from ...common.records import read_json, reporting_damage
+from ...ledger.store_format import StoreFormat, records_unchanged
+from ...protocol.errors import LocalError, file_errors
 from ...protocol.units import MicroCyx
-from ..limits import KEY_JOBS_MAX, KEYS_MAX
+from ..limits import KEYS_MAX
 
 PREFIX = "cyx-"
-GATEWAY_FORMAT = StoreFormat("gateway store")  # keys and budgets, and their files, batches and fine-tuning jobs
+GATEWAY_FORMAT = StoreFormat("gateway store", (records_unchanged,))
+"""Keys and budgets, and their files, batches and runs. `migrate_runs` leads from version 1 to 2."""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 
@@ -43,6 +44,11 @@ class Key(msgspec.Struct, frozen=True, kw_only=True):
     def has_quota(self) -> bool:
         """Whether what it stores is limited. Only the disk limits the owner."""
         return not self.sees_all
+
+    @property
+    def record_key(self) -> str:
+        """The `key` of the records of its jobs. All owner keys share that of the home's own commands."""
+        return "" if self.sees_all else self.digest
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,20 +116,6 @@ class Keys:
     def folder_of(self, key: Key) -> Path:
         """Return the folder for a key's files and batches. The folder of the owner keys outlives them."""
         return self.folder / ("own" if key.sees_all else key.digest)
-
-    def record_job(self, key: Key, job: str) -> None:
-        """Record that `key` submitted a job, which lets the key see it."""
-        if not key.sees_all:
-            self.write(f"{key.digest}.jobs", "\n".join([*self.jobs(key), job][-KEY_JOBS_MAX:]).encode())
-
-    def jobs(self, key: Key) -> list[str]:
-        """Return the ids of the jobs that `key` submitted, oldest first."""
-        path = self.folder / f"{key.digest}.jobs"
-        job_ids = read_stored(path, lambda data: data.decode(errors="replace").split()) or []
-        with reporting_damage():
-            if not all(job_id.isascii() and job_id.isprintable() for job_id in job_ids):
-                raise DamagedRecord(f"a line of {path}", "it is not a job id", fix="correct or delete that line")
-        return job_ids
 
     def is_damaged(self, secret: str) -> bool:
         """Return whether `secret` belongs to a key whose record cannot be read."""

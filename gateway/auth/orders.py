@@ -68,7 +68,9 @@ class Orders:
             job_id = await self.session.submit(quote.with_terms(max_cost=max_cost))
             self.budgets.owe(key, job_id, reserved)
         self._follow(key, job_id)
-        self.budgets.keys.record_job(key, job_id)
+        job_index = self.session.job_index
+        if (entry := job_index.record_of(job_index.find(job_id))) is not None and entry.key != key.record_key:
+            job_index.records.update(entry.id, key=key.record_key)
         return job_id
 
     def _check_covered(self, key: Key, cost: int) -> None:

@@ -78,10 +78,16 @@ class RecordStore(Generic[T]):
             return self.get(record_id)
         return None
 
-    def all(self) -> list[T]:
-        """Return all readable records, newest first. Damaged ones are logged."""
+    def existing(self, record_id: str) -> list[T]:
+        """Return a list with the record of this id, which is empty if that is missing or damaged."""
+        with reporting_damage():
+            return [self.get(record_id)] if self.has(record_id) else []
+        return []
+
+    def all(self, id_pattern: str = "*") -> list[T]:
+        """Return all readable records whose ids match a glob pattern, newest first. Damaged ones are logged."""
         records = []
-        for path in self.folder.glob("*.json"):
+        for path in self.folder.glob(f"{id_pattern}.json"):
             with reporting_damage():
                 if (record := read_json(path, self.kind)) is not None:
                     records.append(record)

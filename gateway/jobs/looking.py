@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
+from msgspec import Meta, Struct
 from starlette.requests import Request
 from starlette.responses import FileResponse, Response
 from starlette.types import ASGIApp
 
 from ...client.limits import JOBS_LISTED_MAX
-from ...client.record.reader import with_dead_step_rule
 from ...client.record.states import JobState
 from ...client.record.store import RunRecord
 from ...client.requester.job_index import RESULTS
@@ -22,21 +21,24 @@ from ...client.requester.queue import NetworkQueue, QueuedJob
 from ...client.requester.session import JobSession
 from ...client.requester.summary import JobSummary
 from ...client.requester.worker_figures import saved_worker_figures
-from ...protocol.errors import LocalError
-from ...scheduler.buyer.log.job_log import JobLog
-from ...scheduler.buyer.log.phases import JobPhase
+from ...scheduler.buyer.log.job_log import JobLog, read_job_log
+from ...scheduler.buyer.log.phases import JobPhase, Outcome
 from ...scheduler.buyer.receipts import Receipt
 from ...scheduler.buyer.request import JobUpdate, Stage
 from ...scheduler.contract.stage_facts import StageFacts
-from ..auth.keys import Key, Keys
 from ..dialects.reply import SendEvents, encode_event, event_stream
 from ..refusals import Refused
 from ..routes.declaration import BINARY, EVENTS, route
-from ..routes.responses import Items
-from ..runs.objects import CurvePoints
+from ..routes.responses import Listing
+from ..runs.catalogue import Catalogue
+from ..runs.objects import WAITING_STATES, CurvePoints
 from ..runs.serving import NodeQuery, read_curves
-from ..runs.stored import KeyRuns
 from .objects import Job, JobDetail, JobStatus
+
+
+class JobQuery(Struct, kw_only=True):
+    limit: Annotated[int, Meta(ge=1, le=JOBS_LISTED_MAX)] = 100
+    after: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,64 +46,51 @@ class VisibleJobs:
     """The jobs of a session that one API key may see."""
 
     session: JobSession
-    keys: Keys
-    key: Key
+    catalogue: Catalogue
 
-    async def summaries(self) -> list[JobSummary]:
-        """Return the visible jobs, newest first."""
-        return self._filter_visible(await self.session.summaries(JOBS_LISTED_MAX))
-
-    def _filter_visible(self, summaries: Iterable[JobSummary]) -> list[JobSummary]:
-        own_ids = set(self.keys.jobs(self.key))
-        return [
-            summary
-            for summary in summaries
-            if self.key.sees_all or not own_ids.isdisjoint((summary.job_id, *summary.earlier_ids))
-        ]
+    async def summary(self, name: str) -> JobSummary:
+        """Return the job with this id or id prefix, or the record with this id. Raises Refused if it is not visible."""
+        summary = None
+        if (entry := self.session.job_index.records.get(name)) is not None:
+            if entry.is_listed and self.catalogue.may_see(entry):
+                summary = next(iter(await self.session.record_summaries([entry])), None)
+        elif self.catalogue.runs.key.sees_all:
+            summary = await self.session.summary(name)
+        elif len(numbers := list(self.catalogue.entries_of_jobs(name))) == 1:
+            job_log = read_job_log(self.session.service.party.journal, numbers[0])
+            summary = None if job_log is None else await self.session.summary(job_log.name)
+        if summary is None:
+            raise Refused(404, f"there is no job {name[:64]}", field="job_id", fix="see GET /v1/jobs")
+        return summary
 
     async def find(self, request: Request) -> JobSummary:
-        """Return the job whose id or id prefix is in the request's path.
-
-        Raises Refused with 404 if it is not visible.
-        """
-        name = request.path_params["name"]
-        own_ids = [name] if self.key.sees_all else [job for job in self.keys.jobs(self.key) if job.startswith(name)]
-        try:
-            summary = await self.session.summary(own_ids[0] if len(own_ids) == 1 else name)
-        except LocalError as error:
-            if self.key.sees_all or error.field != "job_id":
-                raise
-            summary = None  # The error of an ambiguous name lists the jobs of all keys.
-        if summary is None or not self._filter_visible([summary]):
-            raise Refused(404, f"there is no job {name[:64]}", field="job_id", fix="see GET /v1/jobs")
+        """Return the job that the request's path names. Raises Refused if it is not visible, or a run without a job."""
+        summary = await self.summary(request.path_params["name"])
+        if not summary.number:
+            raise Refused(409, "is a run that has ordered no job", field="job_id", fix="see GET /v1/runs")
         return summary
 
     def record(self, summary: JobSummary) -> RunRecord | None:
         """Return the record of a job's run, if it has one."""
         return self.session.job_index.record(self.session.job_index.find(summary.job_id))
 
-    def with_settings(self, job: JobDetail) -> JobDetail:
-        """Add a training job's settings and data hashes. The settings are None if they are not recorded."""
-        record = self.record(job)
-        if record is None or (settings := record.settings()) is None:
-            return replace(job, settings=None, data_hashes={})
-        hashes = {name: source.hash for name, source in settings.data.items()}
-        spec = with_dead_step_rule(settings.spec, record)
-        return replace(job, settings=KeyRuns(self.keys, self.key).public_settings(spec), data_hashes=hashes)
-
 
 @route("GET", "/v1/jobs")
-async def list_jobs(visible_jobs: VisibleJobs) -> Items[Job]:
-    """List jobs, newest first."""
-    return Items(data=[_job_object(summary) for summary in await visible_jobs.summaries()])
+async def list_jobs(visible_jobs: VisibleJobs, query: JobQuery) -> Listing[Job]:
+    """List jobs, newest first, as `cyxnode job list` does. `after` is the last `job_id` of the previous page."""
+    session = visible_jobs.session
+    before = session.job_index.find_record((await visible_jobs.summary(query.after)).job_id).id if query.after else None
+    summaries = await session.summaries(query.limit + 1, visible_jobs.catalogue.visible(before=before))
+    return Listing(data=list(map(_job_object, summaries[: query.limit])), has_more=len(summaries) > query.limit)
 
 
 @route("GET", "/v1/queue")
 async def show_queue(visible_jobs: VisibleJobs) -> NetworkQueue:
     """Get the queue of each provider. Only an owner key sees the ids, names and members of other keys' jobs."""
     queue = await visible_jobs.session.queue()
-    if not visible_jobs.key.sees_all:
-        own_ids = {summary.job_id for summary in await visible_jobs.summaries()}
+    if not visible_jobs.catalogue.runs.key.sees_all:
+        open_jobs = visible_jobs.session.job_index.latest(-1, visible_jobs.catalogue.visible(is_open=True))
+        own_ids = {job_log.name for job_log in open_jobs}
 
         def visible(job: QueuedJob) -> QueuedJob:
             return job if job.job_id in own_ids else replace(job, job_id="", member="", name="", own=False)
@@ -119,16 +108,18 @@ async def show_job(visible_jobs: VisibleJobs, request: Request) -> JobDetail:
     nothing waits. A stopped job keeps its part of the key's budget until it is retried or cancelled. Its run stays
     `running`, but a run with `nodes` cancels the job and goes on without it.
     """
-    summary = await visible_jobs.find(request)
+    summary = await visible_jobs.summary(request.path_params["name"])
     session = visible_jobs.session
+    job_log = session.job_index.lookup(summary.job_id)
     job = JobDetail(
         **_fields_of(_job_object(summary)),
         metrics=session.metrics.get(summary.number),
-        started_at=_iso_time(session.job_index.find(summary.job_id).stages.get("started")),
+        started_at=_iso_time(None if job_log is None else job_log.stages.get("started")),
     )
     if summary.kind == "train":
-        job = visible_jobs.with_settings(job)
-    if session.job_index.find(summary.job_id).phase is JobPhase.SETTLED:
+        training = visible_jobs.catalogue.training(session.job_index.find_record(summary.job_id))
+        job = replace(job, settings=training.applied_settings, data_hashes=training.data_hashes)
+    if job_log is not None and job_log.phase is JobPhase.SETTLED:
         files = session.job_index.results(await session.ended(summary.job_id))
         job = replace(job, receipt_id=summary.job_id if "receipt" in files else None, **saved_worker_figures(files))
         if "answers" in files:
@@ -235,14 +226,14 @@ def _encode_job_event(job_event: JobUpdate) -> bytes:
 
 
 def _job_object(summary: JobSummary) -> Job:
-    return Job(**_fields_of(summary), status=_status(summary), completed_at=_iso_time(summary.completed_at_ms))
+    status = _status(summary.job_state, summary.outcome)
+    return Job(**_fields_of(summary), status=status, completed_at=_iso_time(summary.completed_at_ms))
 
 
-def _status(summary: JobSummary) -> JobStatus:
-    if summary.outcome is not None:
-        return "completed" if summary.outcome.is_success else "failed"
-    is_pending = not summary.worker or summary.activity.state in (JobState.QUEUED, JobState.DOWNLOADING)
-    return "pending" if is_pending else "running"
+def _status(state: JobState, outcome: Outcome | None) -> JobStatus:
+    if outcome is not None:
+        return "completed" if outcome.is_success else "failed"
+    return "pending" if state in (JobState.PREPARING, *WAITING_STATES) else "running"
 
 
 def _fields_of(summary: JobSummary) -> dict[str, Any]:

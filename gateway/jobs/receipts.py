@@ -56,10 +56,9 @@ def keep_receipt(party: Party, key: Key, response: CompletedResponse) -> None:
 
 
 @route("GET", "/v1/answers/{name}/receipt")
-async def show_answer_receipt(visible_jobs: VisibleJobs, request: Request) -> Receipt:
+async def show_answer_receipt(visible_jobs: VisibleJobs, key: Key, request: Request) -> Receipt:
     """Get the receipt of a response, which anyone can check with `cyxnode receipt verify`."""
     name = request.path_params["name"]
-    key = visible_jobs.key
     service = visible_jobs.session.service
     data = service.party.journal.get(BY_ID + name.encode(errors="replace"))
     stub = stored.decode(data, _Stub, "the journal's record of this answer") if data else None

@@ -108,13 +108,12 @@ async def _submit_graph(runner: Runner, key: Key, fields: dict[str, Any]) -> Sub
         raise LocalError("splits training into several jobs, but this route submits only one", field="nodes", fix=fix)
     active_run = runner.create(key, spec, route="jobs")
     await active_run.placed.wait()
-    run = active_run.run
-    if active_run.error is not None and not run.jobs:
-        runner.remove(key, run)
+    if active_run.error is not None and not active_run.jobs:
+        runner.remove(active_run.current)
         raise active_run.error
-    job = _accepted(runner, run.jobs[0], active_run.starts_in_s)
+    job = _accepted(runner, active_run.jobs[0], active_run.starts_in_s)
     job.notes = active_run.notes
-    job.run_id = run.id
+    job.run_id = active_run.run.id
     return job
 
 

@@ -26,8 +26,8 @@ from ...node.status.page.web import (
 )
 from ...node.status.status import Status
 from ...protocol.problems import Problem, fixes_by_text
-from ..jobs.looking import VisibleJobs
 from ..routes.declaration import route
+from ..runs.catalogue import Catalogue
 from ..studio.setup.home_setup import HomeSetup
 
 DAMAGE_NOTES_MAX = 5
@@ -61,19 +61,21 @@ async def show_licenses(request: Request) -> Response:
 
 
 @route("GET", STATUS_PATH, headers=HEADERS)
-async def status(reader: HomeReader, visible_jobs: VisibleJobs, setup: HomeSetup | None, query: StatusQuery) -> Status:
+async def status(reader: HomeReader, catalogue: Catalogue, setup: HomeSetup | None, query: StatusQuery) -> Status:
     """Return the dashboard's status report, restricted to what the request's API key may see."""
-    name = visible_jobs.session.folder.name
+    session = catalogue.session
+    runs = catalogue.runs
+    name = session.folder.name
     limit = query.limit
-    if visible_jobs.key.sees_all:
+    if runs.key.sees_all:
         report = await reader.status(limit)
         if setup is not None and setup.check_sharing_stopped():
             report = _without_node_outage(report, is_fresh=reader.network is not None and reader.network.is_fresh)
-        damage = known_damage(visible_jobs.session.folder) | known_damage(visible_jobs.keys.folder)
+        damage = known_damage(session.folder) | known_damage(runs.keys.folder)
         return _with_damage(replace(report, gateway=name), list(damage.values()))
-    damage = known_damage(visible_jobs.keys.folder_of(visible_jobs.key))
+    damage = known_damage(runs.folder)
     fix = "delete it, or ask the gateway's owner to restore it"
-    summaries = await visible_jobs.summaries()
+    summaries = await session.summaries(limit + 1, catalogue.visible())
     jobs = tuple(bought_row(summary, name) for summary in summaries[:limit])
     report = Status(at_ms=now_ms(), jobs=jobs, more_jobs=len(summaries) > limit, gateway=name)
     report = _with_damage(report, [Problem.with_fix(path.stem, fix) for path in damage])

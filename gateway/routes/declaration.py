@@ -6,7 +6,7 @@
 The handler's signature is part of the declaration. Its `query` struct is parsed from the query string, and its other
 arguments are supplied by their types. It returns the struct that its response schema is generated from, or None for
 status 204. Only a route that declares `media` returns an ASGI application, such as a file or a stream.
-Arguments are supplied in their order, and a `StoredRun` or a `Training` is the one that the path names.
+Arguments are supplied in their order, and a `KeyRun` or a `Training` is the one that the path names.
 The handler's docstring is written for users: it appears in the OpenAPI document.
 
 A handler reads its own body, because some choose the parser by the body's content. A key of a response that may be

@@ -1,4 +1,4 @@
-"""Connects one run's driver to its key: charges the key's budget, and keeps the run's state and files current."""
+"""Connects one run's driver to its key: charges the key's budget, and stores the run's files and its ending."""
 
 from __future__ import annotations
 
@@ -7,12 +7,15 @@ import shutil
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import structlog
 import trio
 from msgspec.structs import replace
 
+from ...client.record.job_record import Ending
+from ...client.record.lineage import link_start
 from ...client.record.reader import DEAD_STEP_SETTING, with_dead_step_rule
 from ...client.record.store import CASES_DOCUMENT, RunRecord
 from ...client.requester.adapter import plan_of_folder, plan_of_job
@@ -27,19 +30,22 @@ from ...extensions.serving.models.home_registry import home_identities, register
 from ...prepare.datasets.eval_cases import TRAINED_DOCUMENT
 from ...prepare.spec import SPECS, FinetuneSpec, JobSpec
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
+from ...protocol.problems import Problem
 from ...scheduler.buyer.auction.sellers import Sellers
 from ...scheduler.buyer.capacity import NoNodeFits
-from ...scheduler.buyer.log.blocker import RUNNING, JobPaused
+from ...scheduler.buyer.draft import RunCancelled
+from ...scheduler.buyer.log.blocker import JobPaused
 from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.buyer.request import JobRequest, Measured, Stage
 from ..auth.orders import Orders
 from ..capture.messages import CapturedRun
 from ..routing.market import Market
 from .adapters import model_name
+from .catalogue import Catalogue
 from .planning import ModelSlots, Planner
 from .results import new_checkpoint, store_checkpoint, store_result
-from .stored import KeyRuns, StoredRun
-from .verdicts import with_applied_settings
+from .stored import GUESSING_DOCUMENT, STEPS_DOCUMENT
+from .training import KeyRun
 
 log = structlog.get_logger()
 
@@ -47,22 +53,29 @@ log = structlog.get_logger()
 class ActiveRun:
     """A run that the gateway is working on. `placed` is set once it has a job, or has ended without one."""
 
-    def __init__(self, run: StoredRun, runs: KeyRuns, market: Market, orders: Orders, slots: ModelSlots) -> None:
-        self.run = run
+    def __init__(self, run: KeyRun, market: Market, orders: Orders, slots: ModelSlots) -> None:
+        self.run = run.stored
+        self.jobs = run.facts.jobs
         self.placed = trio.Event()
         self.notes = list[str]()
         self.error: CyxError | None = None
         self.starts_in_s = 0.0
-        self._runs = runs
+        self._is_cancelled = run.entry.is_cancelled
+        self._runs = run.runs
         self._market = market
         self._orders = orders
         self._slots = slots
         self._session = orders.session
-        self._record = RunRecord.open(self._session.folder, run.record)
-        self._planner = Planner(runs, run.id, market, slots, self._warn)
+        self._record = RunRecord.open(self._session.folder, run.entry.id)
+        self._planner = Planner(run.runs, run.id, market, slots, self._warn)
         self._host = SessionHost(self._session, place=self._place, capture_spec=self._capture)
         self._driver = Driver(self._host, self._observe, self._record)
         self._job_count = 1
+
+    @property
+    def current(self) -> KeyRun:
+        """The run as routes show it now."""
+        return Catalogue(self._session, self._runs).run_of(self.run)
 
     def reuse(self, captured: CapturedRun, notes: Sequence[str]) -> None:
         """Order the job that a quote has captured, with that capture's warnings. Call this before `execute` begins."""
@@ -73,6 +86,7 @@ class ActiveRun:
     async def execute(self) -> None:
         """Start or resume the run, and lead it to its end. Cancelling the task leaves it to the next gateway."""
         try:
+            self._record.create_files()  # Its folder may have been deleted while no gateway ran.
             await self._conclude(await self._follow())
         except CyxError as error:
             self.fail(error)
@@ -85,7 +99,8 @@ class ActiveRun:
 
     async def cancel(self) -> None:
         """Cancel the run. Completed work is paid, and its result is stored later."""
-        self._update(status="cancelled", finished_at=int(time.time()))
+        self._is_cancelled = True
+        self._write_record(lambda record: record.update(is_cancelled=True))
         await self._driver.cancel()
 
     def fail(self, error: CyxError, outcome: Outcome | None = None) -> None:
@@ -93,15 +108,11 @@ class ActiveRun:
         if isinstance(error, LocalError):
             error = self._runs.public_error(error, self.run.spec)
         self.error = error
-        fix = error.fix or self.run.fix
-        if self.run.status != "cancelled":
-            self._write_record(lambda record: record.add_note(str(self.error), "error"))
-        self._end(
-            outcome or (Outcome.CANCELLED if self.run.status == "cancelled" else Outcome.FAILED),
-            status="failed",
-            error={"code": "failed", "message": str(error), "param": getattr(error, "field", None), "fix": fix},
-            fix=fix,
-        )
+        if self._is_cancelled or isinstance(error, RunCancelled):
+            return self._end(Outcome.CANCELLED, "cancelled")
+        self._write_record(lambda record: record.add_note(str(error), "error"))
+        self._update(error_field=getattr(error, "field", None))
+        self._end(outcome or Outcome.FAILED, str(error), error.fix)
 
     @property
     def _spec(self) -> JobSpec:
@@ -111,9 +122,9 @@ class ActiveRun:
         """Follow the run to its end. If its one job stops and asks, wait until the buyer retries or cancels it."""
         while True:
             try:
-                return await (self._resume() if self.run.jobs else self._start())
+                return await (self._resume() if self.jobs else self._start())
             except JobPaused as pause:
-                job = self.run.jobs[-1]
+                job = self.jobs[-1]
                 if self.run.spec.get("nodes") or not self._session.job_index.find(job).decision:
                     raise
                 self._warn(f"{pause.message}; go on with POST /v1/jobs/{job}/retry, or cancel the run")
@@ -121,7 +132,7 @@ class ActiveRun:
             self._driver.running_jobs.clear()
 
     async def _start(self) -> RunOutcome:
-        if self.run.status == "cancelled":
+        if self._is_cancelled:
             await self._driver.cancel()
         try:
             return await self._driver.start(self._spec)
@@ -130,15 +141,17 @@ class ActiveRun:
 
     async def _resume(self) -> RunOutcome:
         if nodes := self.run.spec.get("nodes"):
-            for job in self.run.jobs[-nodes:]:
+            for job in self.jobs[-nodes:]:
                 await self._session.cancel(job)
             raise ExecutionFailed("the gateway was restarted, which ends a run on several nodes; rerun it")
         folder = self._runs.work_folder(self.run.id)
-        if self.run.settings is None:  # An earlier release submitted the job, without adapter plan and run record.
+        if (
+            self._record.settings() is None
+        ):  # An earlier release submitted the job, without adapter plan and run record.
             self._host.adapter = plan_of_folder(folder).encode()
-        if self.run.status == "cancelled":
+        if self._is_cancelled:
             await self._driver.cancel()
-        outcome = await self._driver.resume(self.run.jobs[-1], None if self._host.adapter else self._spec)
+        outcome = await self._driver.resume(self.jobs[-1], None if self._host.adapter else self._spec)
         result = outcome.result
         if self.run.spec.get("metrics") and result.weights:
             metrics = await self._planner.measure(self._spec, result.weights)
@@ -149,28 +162,22 @@ class ActiveRun:
         self._record.add_note("reading model and files")
         plan, captured = await self._planner.plan(spec)
         settings = captured.settings
-        if captured.cases:
-            self._record.set_documents({CASES_DOCUMENT: captured.cases})
-        if captured.trained_keys is not None:
-            self._record.set_documents({TRAINED_DOCUMENT: captured.trained_keys})
-        given_settings = {name: value for name, value in settings.given.items() if name in self.run.given}
-        self._record.set_settings(replace(settings, given=given_settings))
-        if not self.run.jobs:  # A resumed run has been priced.
-            self._record.set_dead_step_rule(plan.request.stops_on_dead_step or self._expects_dead_step_rule())
+        for name, expected_hash in self.run.expected_hashes.items():
+            if name in settings.data and settings.data[name].hash != expected_hash:
+                raise LocalError("has changed since the first run", field=name, fix="name it again to use it as it is")
         steps = plan.request.units
         if plan.rounds is not None:
             self._job_count = plan.rounds.jobs
             steps = plan.rounds.rounds * plan.rounds.first_round[0].units
-        hashes = {name: source.hash for name, source in settings.data.items()}
-        for name, expected_hash in self.run.data_hashes.items():
-            if hashes.get(name, expected_hash) != expected_hash:
-                raise LocalError("has changed since the first run", field=name, fix="name it again to use it as it is")
-        self._update(
-            settings=self._runs.public_settings(settings.spec),
-            data_hashes=hashes,
-            steps=steps,
-            guessing=captured.guessing,
-        )
+        documents = {CASES_DOCUMENT: captured.cases, GUESSING_DOCUMENT: captured.guessing, STEPS_DOCUMENT: steps}
+        if captured.trained_keys is not None:
+            documents[TRAINED_DOCUMENT] = captured.trained_keys
+        self._record.set_documents(documents)
+        await trio.to_thread.run_sync(link_start, self._record, settings)
+        if not self.jobs:  # A resumed run has been priced.
+            self._record.set_dead_step_rule(plan.request.stops_on_dead_step or self._expects_dead_step_rule())
+        given_settings = {name: value for name, value in settings.given.items() if name in self.run.given}
+        self._record.set_settings(replace(settings, given=given_settings))
         return plan
 
     def _expects_dead_step_rule(self) -> bool:
@@ -178,17 +185,17 @@ class ActiveRun:
         if self._session.service.party.policy.is_group:
             return False
         with suppress(LocalError):  # The run that this one repeats may have been removed.
-            if self.run.rerun_of:
-                earlier_record = RunRecord.open(self._session.folder, self._runs.records.get(self.run.rerun_of).record)
+            if rerun_of := self.current.entry.rerun_of:
+                earlier_record = RunRecord.open(self._session.folder, rerun_of)
                 return bool(with_dead_step_rule({}, earlier_record)[DEAD_STEP_SETTING])
         return True
 
     async def _place(self, request: JobRequest) -> str:
-        terms = request.terms.updated(self.run.quoted_terms | {"run_name": self.run.name}).restricted_to(
+        terms = request.terms.updated(self.run.quoted_terms | {"run_name": self.current.name}).restricted_to(
             self._market.only
         )
         request = dataclasses.replace(request, terms=terms)
-        if self._job_count > 1 and not self.run.jobs:
+        if self._job_count > 1 and not self.jobs:
             await self._orders.check_affordable(self._runs.key, request, self._job_count)
         return await self._orders.place(self._runs.key, request, job_count=self._job_count)
 
@@ -196,22 +203,14 @@ class ActiveRun:
         if isinstance(event, Stage | Measured) and self._host.adapter:
             self._write_record(lambda record: record.add(event))
         if isinstance(event, Submitted):
-            status = "queued" if self.run.status == "preparing" else self.run.status
-            self._update(jobs=[*self.run.jobs, event.job], status=status)
+            self.jobs = [*self.jobs, event.job]
             self.starts_in_s = await self._market.service.providers.earliest_start_s(event.request)
             self.placed.set()
-        elif self.run.status == "queued" and self._begins_work(event):
-            self._update(status="running")
-        elif _is_stage(event, SAVED) and self._stores_files:
+        elif isinstance(event, Stage) and event.name == SAVED and self._stores_files:
             try:
-                await self._store_checkpoints(self._session.checkpoints(self.run.jobs[-1]))
+                await self._store_checkpoints(self._session.checkpoints(self.jobs[-1]))
             except (OSError, CyxError) as error:  # It is tried again at the next checkpoint and at the end.
                 self._warn(f"a checkpoint is not listed yet: {error}")
-
-    def _begins_work(self, event: RunEvent) -> bool:
-        """Return whether an event shows that a worker computes. A started contract may still be in a queue."""
-        has_queue = self._session.service.party.policy.queues_jobs
-        return isinstance(event, Measured) or _is_stage(event, RUNNING if has_queue else "started")
 
     @property
     def _stores_files(self) -> bool:
@@ -219,28 +218,19 @@ class ActiveRun:
         return self.run.route != "jobs"
 
     async def _store_checkpoints(self, weights_by_step: Mapping[int, Path]) -> None:
-        job_log = self._session.job_index.find(self.run.jobs[-1])
+        job_log = self._session.job_index.find(self.jobs[-1])
         plan = self._host.adapter or plan_of_job(job_log, self._session.folder)
         for step in sorted(weights_by_step.keys() - {checkpoint.step_number for checkpoint in self.run.checkpoints}):
-            weights = weights_by_step[step]
-            run = with_applied_settings(self.run, self._record)
-            checkpoint = await trio.to_thread.run_sync(store_checkpoint, self._runs, run, plan, step, weights)
+            store = partial(store_checkpoint, self.current, plan, step, weights_by_step[step])
+            checkpoint = await trio.to_thread.run_sync(store)
             self._update(checkpoints=[*self.run.checkpoints, checkpoint])
 
     async def _conclude(self, outcome: RunOutcome) -> None:
         await self._planner.close()
         result = outcome.result
         if not result.weights:
-            self._update(fix=result.fix)
-            error = ExecutionFailed(f"the job produced no result: {result.reason or result.view.label}")
+            error = Problem(result.reason or "the job produced no result", result.fix).as_error(ExecutionFailed)
             return self.fail(error, None if result.outcome is None or result.outcome.is_success else result.outcome)
-        self._update(
-            best_step=result.best_step,
-            start_comparison=result.start_comparison,
-            verification=result.verification,
-            reason=result.reason,
-            fix=result.fix,
-        )
         if result.start_comparison is not None and result.start_comparison.is_worse:
             self._warn(result.start_comparison.warning)
         if self._host.adapter:
@@ -248,19 +238,17 @@ class ActiveRun:
             self._write_record(lambda record: record.add_rows(rows))
         if self._stores_files and not self.run.result_files:  # They may have been stored before a restart.
             await self._store_checkpoints(result.checkpoints)
-            run = with_applied_settings(self.run, self._record)
-            file_id = await trio.to_thread.run_sync(store_result, self._runs, run, result)
+            file_id = await trio.to_thread.run_sync(store_result, self.current, result)
             checkpoints = self.run.checkpoints or [
                 new_checkpoint(_steps(outcome, self.run.spec.get("nodes", 1)), file_id)
             ]
             self._update(result_files=[file_id], checkpoints=checkpoints)
-        if result.outcome is Outcome.FAILED:
-            raise ExecutionFailed(f"the job failed: {result.reason}; result_files has the partial result")
+        assert result.outcome is not None
         if result.reason:
             self._warn(f"the run ended early: {result.reason}")
-        if self.run.route == "fine_tuning" and self._runs.key.sees_all and self.run.status != "cancelled":
+        if self.run.route == "fine_tuning" and self._runs.key.sees_all and result.outcome.is_success:
             await self._make_usable(Path(result.files["adapter"]))
-        self._end(result.outcome, status="succeeded")
+        self._end(result.outcome, result.reason, result.fix)
 
     async def _make_usable(self, adapter: Path) -> None:
         """Register the merged fine-tune as a private model of this home, unless nodes take its adapter on request.
@@ -285,7 +273,7 @@ class ActiveRun:
     async def _is_taken_on_request(self, adapter: Path) -> bool:
         try:
             model = await trio.to_thread.run_sync(read_adapter, adapter, self.run.id)
-            model = with_origin(model, self._session.job_index.lookup(self.run.jobs[-1]))
+            model = with_origin(model, self._session.job_index.lookup(self.jobs[-1]))
             await self._market.hosts.check(model, Sellers(only=model.only or self._market.only))
         except CyxError as error:
             log.info("no node takes the adapter on request", run=self.run.id, cause=str(error))
@@ -298,15 +286,13 @@ class ActiveRun:
             self.notes.append(text)
             self._write_record(lambda record: record.add_note(text, "warn"))
 
-    def _end(self, outcome: Outcome | None, **changes: object) -> None:
-        if self.run.status == "cancelled":
-            self._update(is_active=False, outcome=outcome)
-        else:
-            self._update(is_active=False, outcome=outcome, finished_at=int(time.time()), **changes)
+    def _end(self, outcome: Outcome, reason: str, fix: str = "") -> None:
+        ending = Ending(outcome, time.time_ns() // 1_000_000, reason, fix)
+        self._write_record(lambda record: record.update(is_led=False, ending=ending))
         self.placed.set()
 
     def _update(self, **changes: object) -> None:
-        """Change the run's state. A full disk or a removed key must not end a job that is being paid for."""
+        """Change the stored run. A full disk or a removed key must not end a job that is being paid for."""
         self.run = replace(self.run, **changes)
         try:
             self._runs.records.get(self.run.id)
@@ -319,10 +305,6 @@ class ActiveRun:
             change(self._record)
         except LocalError as error:
             log.warning("the run record is incomplete", cause=str(error))
-
-
-def _is_stage(event: RunEvent, name: str) -> bool:
-    return isinstance(event, Stage) and event.name == name
 
 
 def _steps(outcome: RunOutcome, nodes: int = 1) -> int:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import tempfile
 import zipfile
 from pathlib import Path
+from typing import Any
 
 from ...extensions.serving.models.home_registry import name_of
 from ...prepare.finetuning.adapter_files import adapter_files, is_adapter_file, write_files
@@ -46,25 +48,29 @@ def find_adapter(runs: KeyRuns, name: str, field: str) -> File:
     return file
 
 
+def runs_of_model(runs: KeyRuns, name: str) -> list[StoredRun]:
+    """Return the key's fine-tunings whose ids end as an `ft:` name says."""
+    match = re.match(r"ft:[^:]*:[^:]*:([0-9a-f]{8})", name)
+    return [] if match is None else runs.records.all(f"ftjob-*{match[1]}")
+
+
 def _file_id(runs: KeyRuns, name: str, field: str) -> str:
-    for run in runs.records.all():
-        if run.kind == FinetuneSpec.kind and name.startswith(model_name(run)):
-            file_ids = adapter_file_ids(run)
-            if name in file_ids:
-                return file_ids[name]
+    for run in runs_of_model(runs, name):
+        if name in (file_ids := adapter_file_ids(run)):
+            return file_ids[name]
     fix = "give the fine_tuned_model of a job, or the fine_tuned_model_checkpoint of one of its checkpoints"
     raise Refused(404, f"this key has not fine-tuned {name[:128]!r}", field=field, fix=fix)
 
 
-def store_adapter(folder: Path, name: str, run: StoredRun, files: Files) -> str:
+def store_adapter(folder: Path, name: str, settings: dict[str, Any] | None, files: Files) -> str:
     """Add a PEFT folder and its run's settings to a key's files, and return the file's id."""
     with tempfile.TemporaryFile(dir=folder) as content:
         with zipfile.ZipFile(content, "w") as archive:
             for part in adapter_files(folder):
                 compression = zipfile.ZIP_STORED if part.endswith(".safetensors") else zipfile.ZIP_DEFLATED
                 archive.write(folder / part, part, compression)
-            if run.settings is not None:  # The copy in the folder has this machine's paths.
-                archive.writestr("run.toml", to_toml(FinetuneSpec.parse(run.settings)))
+            if settings is not None:  # The copy in the folder has this machine's paths.
+                archive.writestr("run.toml", to_toml(FinetuneSpec.parse(settings)))
         return files.add(f"{name}.zip", "fine-tune-results", content).id
 
 

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 import trio
 
 from ...client.cache import Cache
 from ...client.limits import ADAPTER_STORED_S, HOSTED_MODELS_MAX, JOB_PREFIX_MIN_CHARS
+from ...client.record.lineage import start_of
 from ...client.requester.session import JobSession
 from ...extensions.serving.buyer.asking import HostedModel
 from ...extensions.serving.buyer.chat.adapter_folder import read_adapter
@@ -20,11 +23,12 @@ from ...protocol.errors import LocalError, TransientError
 from ...scheduler.buyer.log.job_log import JobLog, last_number
 from ..files.files import File
 from ..refusals import Refused
-from .adapters import PREFIX, adapter_file_ids, find_adapter, model_name, unpack_adapter
-from .stored import KeyRuns, StoredRun
-from .verdicts import view_of
+from .adapters import PREFIX, adapter_file_ids, find_adapter, model_name, runs_of_model, unpack_adapter
+from .catalogue import Catalogue
+from .stored import KeyRuns
+from .training import KeyRun, Training
 
-START_SUFFIX = ":start"  # after a run's name, the adapter that the run has continued
+START_SUFFIX = ":start"  # after a run's id, the adapter that the run has continued
 JOB_FETCH_WAIT_S = 30.0  # how long a request waits for the adapter of a detached job; the download then goes on
 NO_JOB_CACHED_S = 5.0  # less than a job that is being submitted needs to deliver an adapter
 
@@ -50,7 +54,9 @@ class KeyModels:
 
     def names(self) -> dict[str, HostedModel | None]:
         """Return the `ft:` names of the key's adapters and checkpoints, each with its model if that has been read."""
-        file_ids = {name: file_id for run in self._finetunings() for name, file_id in adapter_file_ids(run).items()}
+        file_ids = {
+            name: file_id for run in self.runs.records.all("ftjob-*") for name, file_id in adapter_file_ids(run).items()
+        }
         existing_ids = {file.id for file in self.runs.files.records.all()} if file_ids else set()
         return {name: self.stored.cache.get(file_id) for name, file_id in file_ids.items() if file_id in existing_ids}
 
@@ -59,11 +65,12 @@ class KeyModels:
 
         If the owner has also added a public model under that name, the result is that model's id.
         """
+        if text.endswith(START_SUFFIX) and (start := await self._start_of(text)) is not None:
+            return start
         name = AdapterName.parse(text)
         is_owner = self.runs.key.sees_all
         home = self.session.folder.parent
-        finetunings = await trio.to_thread.run_sync(self._finetunings) if self.runs.records.count() else []
-        runs = [run for run in finetunings if _is_named(run, name.source)]
+        runs = self._runs_named(name.source)
         try:
             job_log = self._find_job(name) if is_owner and not runs else None
         except LocalError:  # Several jobs have the name, or it is that of a job's base.
@@ -77,14 +84,14 @@ class KeyModels:
         if job_log is not None:
             return await self._of_job(job_log, name)
         if len(runs) > 1:
-            fix = f"give a model name such as {model_name(runs[0])}"
+            fix = f"give a model name such as {model_name(runs[0].stored)}"
             raise LocalError(f"{name.source[:96]!r} matches {len(runs)} runs", field="model", fix=fix)
         (run,) = runs
         if is_owner and name.source == text:
-            for merged_name in filter(None, (run.merged_model, model_name(run))):
+            for merged_name in filter(None, (run.stored.merged_model, model_name(run.stored))):
                 if (merged := private_model(home, merged_name)) is not None:
                     return await self._of_merged(run, name, merged)
-            if run.merged_model and (model_id := published_id(home, run.merged_model)) is not None:
+            if run.stored.merged_model and (model_id := published_id(home, run.stored.merged_model)) is not None:
                 return model_id
         return await self._of_run(run, name)
 
@@ -98,29 +105,25 @@ class KeyModels:
             self.stored.jobless_names[name.source] = newest
         return job_log
 
-    async def _of_merged(self, run: StoredRun, name: AdapterName, merged: HostedModel) -> HostedModel:
+    async def _of_merged(self, run: KeyRun, name: AdapterName, merged: HostedModel) -> HostedModel:
         """Return a run's private model. While its home's nodes are off, other nodes may serve its adapter."""
         if merged.only.isdisjoint(self.session.service.presence.alive()):
             with suppress(LocalError):  # The request then says that a node of the home has to run.
                 return await self._of_run(run, name)
         return replace(merged, name=name.text)
 
-    async def _of_run(self, run: StoredRun, name: AdapterName) -> HostedModel:
-        file_ids = adapter_file_ids(run)
-        file_id = next(iter(file_ids.values()), None) if name.is_base else file_ids.get(model_name(run, name.step))
+    async def _of_run(self, run: KeyRun, name: AdapterName) -> HostedModel:
+        file_ids = adapter_file_ids(run.stored)
+        file_id = (
+            next(iter(file_ids.values()), None) if name.is_base else file_ids.get(model_name(run.stored, name.step))
+        )
         if file_id is None:
             missing = "adapter" if name.step is None else f"checkpoint of step {name.step}"
-            problem = f"{run.id} is {view_of(run, self.session).label}, and has no {missing}"
+            problem = f"{run.id} is {run.summary.view.label}, and has no {missing}"
             raise Refused(404, problem, field="model", fix="see GET /v1/models")
         file = find_adapter(self.runs, file_id, "model")
         key = f"{file.id}:base" if name.is_base else file.id  # An NF4 base has weights of its own to store.
-        if (adapter := self.stored.cache.get(key)) is None:
-            async with self.stored.lock:
-                if (adapter := self.stored.cache.get(key)) is None:
-                    adapter = await self.hosts.store(name.select(await trio.to_thread.run_sync(self._read, file)))
-                    adapter = with_origin(adapter, self.session.job_index.lookup(run.jobs[-1] if run.jobs else ""))
-                    self.stored.cache[key] = adapter
-        return replace(adapter, name=name.text)
+        return await self._stored(key, run, partial(self._read, file), name)
 
     def _read(self, file: File) -> HostedModel:
         try:
@@ -143,10 +146,37 @@ class KeyModels:
             self.stored.cache[key] = adapter
         return replace(adapter, name=name.text)
 
-    def _finetunings(self) -> list[StoredRun]:
-        return [run for run in self.runs.records.all() if run.kind == FinetuneSpec.kind]
+    def _runs_named(self, source: str) -> list[KeyRun]:
+        """Return the key's fine-tunings with this id, name or `ft:` name, or with a job whose id begins like it."""
+        if not self.runs.records.folder.exists():
+            return []
+        catalogue = Catalogue(self.session, self.runs)
+        stored_runs = [run for run in runs_of_model(self.runs, source) if model_name(run) == source]
+        stored_runs += self.runs.records.existing(source)
+        entries = catalogue.entries_of_jobs(source).values() if len(source) >= JOB_PREFIX_MIN_CHARS else ()
+        trainings = (
+            *map(catalogue.run_of, stored_runs),
+            *catalogue.key_runs(catalogue.ordered(name=source)),
+            *map(catalogue.training, entries),
+        )
+        runs = {run.id: run for run in trainings if isinstance(run, KeyRun) and run.stored.kind == FinetuneSpec.kind}
+        return list(runs.values())
 
+    async def _start_of(self, text: str) -> HostedModel | None:
+        """Return the adapter that a run has continued, from the copy in its record."""
+        with suppress(Refused):
+            training = Catalogue(self.session, self.runs).find(text.removesuffix(START_SUFFIX))
+            if (folder := start_of(training.record)) is not None:
+                return await self._stored(text, training, partial(read_adapter, folder, text), AdapterName.parse(text))
+        return None
 
-def _is_named(run: StoredRun, source: str) -> bool:
-    is_prefix = len(source) >= JOB_PREFIX_MIN_CHARS and any(job.startswith(source) for job in run.jobs)
-    return is_prefix or source in (model_name(run), run.id, run.name)
+    async def _stored(
+        self, cache_key: str, training: Training, read: Callable[[], HostedModel], name: AdapterName
+    ) -> HostedModel:
+        if (adapter := self.stored.cache.get(cache_key)) is None:
+            async with self.stored.lock:
+                if (adapter := self.stored.cache.get(cache_key)) is None:
+                    adapter = await self.hosts.store(name.select(await trio.to_thread.run_sync(read)))
+                    adapter = with_origin(adapter, training.job_logs[-1] if training.job_logs else None)
+                    self.stored.cache[cache_key] = adapter
+        return replace(adapter, name=name.text)

@@ -12,7 +12,18 @@ from ...client.record.states import JobState
 from ...protocol.evidence.verification import Verification
 from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.contract.start_comparison import StartComparison
-from .stored import Status
+
+Status = Literal["preparing", "queued", "running", "succeeded", "failed", "cancelled"]
+WAITING_STATES = (JobState.SUBMITTED, JobState.DOWNLOADING, JobState.QUEUED)
+
+
+def run_status(state: JobState, outcome: Outcome | None) -> Status:
+    """Return the word of `/v1/runs`, which follows OpenAI's fine-tuning API."""
+    if outcome is Outcome.CANCELLED or state is JobState.CANCELLING:
+        return "cancelled"
+    if outcome is not None:
+        return "succeeded" if outcome.is_success else "failed"
+    return "preparing" if state is JobState.PREPARING else "queued" if state in WAITING_STATES else "running"
 
 
 class RunCheckpoint(Struct, kw_only=True):
@@ -39,6 +50,7 @@ class Run(Struct, kw_only=True):
     given: dict[str, Any]
     data_hashes: dict[str, str]
     rerun_of: str | None
+    parent: str | None  # the run whose adapter it continues
     steps: int | None
     jobs: list[str]
     result_files: list[str]

@@ -10,24 +10,23 @@ import trio
 from msgspec import Struct
 from starlette.requests import Request
 
-from ...client.record.entries import RunEvent, RunSettings
+from ...client.record.entries import RunEvent
 from ...client.record.repeating import Rerun
 from ...client.record.store import RunRecord
 from ...prepare.spec import FinetuneSpec, GraphSpec, JobSpec
 from ...prepare.spec.schema import json_schema
 from ...protocol.errors import LocalError
-from ..auth.keys import Key
-from ..files.pages import Page, PageQuery, paginate
+from ..files.pages import Page, PageQuery
 from ..limits import PAGE_MAX
 from ..refusals import Refused
 from ..routes.body import read_object
 from ..routes.declaration import BodySchema, route
 from ..routes.query import WholeNumber
 from ..routes.responses import DeletedObject, Listing
-from .objects import CurvePoints, Run, RunCheckpoint
+from .catalogue import Catalogue
+from .objects import CurvePoints, Run, RunCheckpoint, run_status
 from .runner import Runner
-from .stored import KeyRuns, StoredRun
-from .verdicts import view_of, with_applied_settings, with_verdict
+from .training import KeyRun
 
 KINDS: dict[str, type[JobSpec]] = {FinetuneSpec.kind: FinetuneSpec, GraphSpec.kind: GraphSpec}
 
@@ -89,32 +88,31 @@ async def create_run(runner: Runner, request: Request) -> Run:
     memory, so a restart cancels its jobs.
     """
     spec = spec_of_run(await read_object(request))
-    return _run_object(runner, runner.create(request.scope["key"], spec).run)
+    return _run_object(runner.create(request.scope["key"], spec).current)
 
 
 @route("POST", "/v1/runs/{name}/rerun", _CHANGES, status=202, works_offline=False)
-async def rerun(runner: Runner, request: Request, run: StoredRun) -> Run:
+async def rerun(runner: Runner, request: Request, run: KeyRun) -> Run:
     """Repeat a run with the changes in the body. A setting that is null is removed."""
-    earlier = RunSettings(kind=run.kind, spec=run.settings or run.spec, given=run.given_settings)
-    repetition = Rerun.of(earlier, await read_object(request))
+    repetition = Rerun.of(run.settings, await read_object(request))
     active_run = runner.create(
         request.scope["key"],
         repetition.spec,
-        rerun_of=run.id,
+        rerun_of=run.entry.id,
         given=list(repetition.given.given()),
-        data_hashes={name: digest for name, digest in run.data_hashes.items() if name not in repetition.changed},
+        expected_hashes={name: digest for name, digest in run.data_hashes.items() if name not in repetition.changed},
     )
-    return _run_object(runner, active_run.run)
+    return _run_object(active_run.current)
 
 
 @route("GET", "/v1/runs")
-async def list_runs(runner: Runner, runs: KeyRuns, query: PageQuery) -> Page[Run]:
+async def list_runs(catalogue: Catalogue, query: PageQuery) -> Page[Run]:
     """List runs, newest first."""
-    return paginate(runs.records.all(), query).map(partial(_run_object, runner))
+    return catalogue.page(catalogue.ordered(), query, _run_object, {})
 
 
 @route("GET", "/v1/runs/{name}")
-async def show_run(runner: Runner, run: StoredRun) -> Run:
+async def show_run(run: KeyRun) -> Run:
     """Get a run's status, resolved settings, data hashes, warnings and result.
 
     `given` is what you chose. `settings` is null until the job is prepared, and is then itself a valid body.
@@ -122,36 +120,37 @@ async def show_run(runner: Runner, run: StoredRun) -> Run:
     `result_files` and `checkpoints` name zipped PEFT adapters with tokenizer and `run.toml`, or a graph's weights.
     `jobs` has the ids for `/v1/jobs`, which has costs and receipts.
     """
-    record = runner.record_of(run)
+    record = run.record
     events = [] if record is None else await trio.to_thread.run_sync(partial(record.events, metrics=False))
-    response = _run_object(runner, run)
+    response = _run_object(run)
     response.notes = [event.detail for event in events if event.level == "warn"]
     return response
 
 
 @route("POST", "/v1/runs/{name}/cancel", works_offline=False)
-async def cancel_run(runner: Runner, run: StoredRun) -> Run:
+async def cancel_run(runner: Runner, catalogue: Catalogue, run: KeyRun) -> Run:
     """Cancel a run. Completed work is paid."""
-    return _run_object(runner, await runner.cancel(run))
+    await runner.cancel(run)
+    return _run_object(catalogue.run(run.id))
 
 
 @route("DELETE", "/v1/runs/{name}")
-async def remove_run(runner: Runner, key: Key, request: Request) -> DeletedObject:
+async def remove_run(runner: Runner, catalogue: Catalogue, request: Request) -> DeletedObject:
     """Remove a finished run from the list. Its files and jobs stay."""
     run_id = request.path_params["name"]
-    if runner.remove_if_damaged(key, run_id):
+    if runner.remove_if_damaged(catalogue, run_id):
         return DeletedObject(id=run_id, object="run")
-    run = runner.runs_of(key).records.get(run_id)
+    run = catalogue.run(run_id)
     if run.is_active:
         raise Refused(409, "has not ended", field="run_id", fix="cancel it, and wait for its jobs to end")
-    runner.remove(key, run)
+    runner.remove(run)
     return DeletedObject(id=run.id, object="run")
 
 
 @route("GET", "/v1/runs/{name}/events")
-async def list_run_events(runner: Runner, query: EventQuery, run: StoredRun) -> Listing[RunEvent]:
+async def list_run_events(query: EventQuery, run: KeyRun) -> Listing[RunEvent]:
     """List a run's stages, notes and metrics, oldest first. `after` is the number of the last event already seen."""
-    record = runner.record_of(run)
+    record = run.record
     events = (
         [] if record is None else await trio.to_thread.run_sync(partial(record.events, query.after, node=query.node))
     )
@@ -159,9 +158,9 @@ async def list_run_events(runner: Runner, query: EventQuery, run: StoredRun) -> 
 
 
 @route("GET", "/v1/runs/{name}/curves")
-async def show_run_curves(runner: Runner, query: NodeQuery, run: StoredRun) -> dict[str, CurvePoints]:
+async def show_run_curves(query: NodeQuery, run: KeyRun) -> dict[str, CurvePoints]:
     """Get the whole curve of each metric of a run."""
-    return await read_curves(runner.record_of(run), query)
+    return await read_curves(run.record, query)
 
 
 async def read_curves(record: RunRecord | None, query: NodeQuery) -> dict[str, CurvePoints]:
@@ -170,33 +169,43 @@ async def read_curves(record: RunRecord | None, query: NodeQuery) -> dict[str, C
     return {name: CurvePoints(steps=curve.steps, values=curve.values) for name, curve in curves.items()}
 
 
-def _run_object(runner: Runner, run: StoredRun) -> Run:
-    run = with_applied_settings(with_verdict(run, runner.orders.session.job_index), runner.record_of(run))
-    view = view_of(run, runner.orders.session)
+def _run_object(run: KeyRun) -> Run:
+    summary = run.summary
+    facts = run.facts
+    assert run.settings is not None
     return Run(
         id=run.id,
         kind=run.kind,
         name=run.name,
-        job_state=view.state,
-        outcome=view.outcome,
-        reason=run.reason or (run.error["message"] if run.error else ""),
-        status=run.status,
-        created_at=run.created_at,
+        job_state=summary.job_state,
+        outcome=summary.outcome,
+        reason="" if run.is_active else summary.reason,
+        status=run_status(summary.job_state, summary.outcome),
+        created_at=run.stored.created_at,
         finished_at=run.finished_at,
-        fix=run.fix,
-        error=run.error,
-        settings=run.settings,
+        fix="" if run.is_active else summary.fix,
+        error=run.error_object,
+        settings=run.applied_settings,
         data_hashes=run.data_hashes,
-        rerun_of=run.rerun_of,
+        rerun_of=_run_id(run, run.entry.rerun_of),
+        parent=_run_id(run, run.entry.parent),
         steps=run.steps,
-        jobs=run.jobs,
-        result_files=run.result_files,
-        best_step=run.best_step,
-        start_comparison=run.start_comparison,
-        verification=run.verification,
-        waiting=run.waiting,
-        worse_than_start=run.worse_than_start,
-        activity=view.activity if run.is_active and run.jobs else None,
-        given=run.given_settings,
-        checkpoints=[RunCheckpoint(step=saved.step_number, result_file=saved.result_file) for saved in run.checkpoints],
+        jobs=facts.jobs,
+        result_files=run.stored.result_files,
+        best_step=facts.best_step,
+        start_comparison=facts.start_comparison,
+        verification=facts.verification,
+        waiting=summary.waiting,
+        worse_than_start=facts.worse_than_start,
+        activity=summary.activity if run.is_active and facts.jobs else None,
+        given=run.settings.given,
+        checkpoints=[
+            RunCheckpoint(step=saved.step_number, result_file=saved.result_file) for saved in run.stored.checkpoints
+        ],
     )
+
+
+def _run_id(run: KeyRun, record_id: str) -> str | None:
+    """Return the id of a related run. One that this API does not list has only that of its record."""
+    entry = run.session.job_index.records.get(record_id) if record_id else None
+    return None if entry is None else entry.alias or entry.id

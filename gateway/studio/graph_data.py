@@ -28,7 +28,7 @@ from ..routes.body import Body
 from ..routes.declaration import route
 from ..runs.sources import with_local_paths
 from ..runs.stored import KeyRuns
-from .runs.catalogue import Training
+from ..runs.training import Training
 from .runs.outputs import find_output
 from .wording import without_flags
 

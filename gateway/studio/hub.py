@@ -14,7 +14,7 @@ from ...client.training.hub_push import push_adapter
 from ...prepare.hub_account import FoundModel, remove_token, save_token, search_models
 from ..routes.body import Body
 from ..routes.declaration import OwnerOnly, route
-from .runs.catalogue import Training
+from ..runs.training import Training
 from .runs.outputs import find_output
 from .runs.routes import RunsScreen
 

@@ -8,23 +8,18 @@ import msgspec
 import structlog
 
 from ...prepare.spec import FinetuneSpec
-from ..auth.keys import Keys
 from ..files.record_store import RecordStore
-from ..runs.stored import Checkpoint, KeyRuns, StoredRun
+from ..runs.stored import Checkpoint, KeyRuns
 from .objects import Event, Tuning
 from .translation import OBJECTIVES, rate_of
 
 log = structlog.get_logger()
 
 
-def migrate_tunings(keys: Keys) -> None:
-    """Store a run for each older job that has none yet."""
-    for key in keys.owners():
-        runs = KeyRuns(keys, key)
-        older_jobs = RecordStore(runs.folder / "tunings", Tuning, "fine_tuning_job_id").all()
-        for job in older_jobs:
-            if not runs.records.has(job.id):
-                runs.records.put(_run_of(job, _checkpoints(runs, job.id)))
+def older_runs(runs: KeyRuns) -> list[dict[str, Any]]:
+    """Return the fields of an `OlderRun` for each older job that has no run yet."""
+    jobs = RecordStore(runs.folder / "tunings", Tuning, "fine_tuning_job_id").all()
+    return [_run_of(job, _checkpoints(runs, job.id)) for job in jobs if not runs.records.has(job.id)]
 
 
 def older_events(runs: KeyRuns, run_id: str) -> list[Event]:
@@ -46,7 +41,7 @@ def _checkpoints(runs: KeyRuns, run_id: str) -> list[Checkpoint]:
         return []
 
 
-def _run_of(job: Tuning, checkpoints: list[Checkpoint]) -> StoredRun:
+def _run_of(job: Tuning, checkpoints: list[Checkpoint]) -> dict[str, Any]:
     objective = OBJECTIVES[job.method.type]
     multiplier = job.hyperparameters.learning_rate_multiplier
     values: dict[str, Any] = {
@@ -66,23 +61,23 @@ def _run_of(job: Tuning, checkpoints: list[Checkpoint]) -> StoredRun:
     }
     spec = {name: value for name, value in values.items() if value not in (None, "auto")}
     spec |= {"model": job.model, "data": job.training_file, **job.terms}
-    return StoredRun(
-        id=job.id,
-        created_at=job.created_at,
-        kind=FinetuneSpec.kind,
-        spec=spec,
-        given=list(spec),
-        route="fine_tuning",
-        metadata=job.metadata,
-        suffix=job.suffix,
-        starting_file=job.starting_file,
-        status="preparing" if job.status == "validating_files" else job.status,
-        is_active=job.status not in ("succeeded", "failed", "cancelled"),
-        jobs=[] if job.contract is None else [job.contract],
-        result_files=job.result_files,
-        checkpoints=checkpoints,
-        best_step=job.best_step,
-        served_model=job.fine_tuned_model,
-        error=job.error,
-        finished_at=job.finished_at,
-    )
+    return {
+        "id": job.id,
+        "created_at": job.created_at,
+        "kind": FinetuneSpec.kind,
+        "spec": spec,
+        "given": list(spec),
+        "route": "fine_tuning",
+        "metadata": job.metadata,
+        "suffix": job.suffix,
+        "starting_file": job.starting_file,
+        "status": "preparing" if job.status == "validating_files" else job.status,
+        "is_active": job.status not in ("succeeded", "failed", "cancelled"),
+        "jobs": [] if job.contract is None else [job.contract],
+        "result_files": job.result_files,
+        "checkpoints": msgspec.to_builtins(checkpoints),
+        "best_step": job.best_step,
+        "served_model": job.fine_tuned_model,
+        "error": job.error,
+        "finished_at": job.finished_at,
+    }

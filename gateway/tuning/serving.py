@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-from dataclasses import replace
 
 import msgspec
 import trio
@@ -17,9 +16,9 @@ from ..files.pages import Page, PageQuery, PageSize, paginate
 from ..refusals import Refused
 from ..routes.body import read_object
 from ..routes.declaration import route
+from ..runs.catalogue import Catalogue
 from ..runs.runner import Runner
-from ..runs.stored import KeyRuns, StoredRun
-from ..runs.verdicts import view_of, with_applied_settings, with_verdict
+from ..runs.training import KeyRun
 from .legacy import older_events
 from .objects import Event, Tuning, TuningCheckpoint
 from .translation import FILE_FIELDS, TUNING, openai_fields, spec_of_request
@@ -60,60 +59,52 @@ async def create_tuning(runner: Runner, request: Request, key: Key) -> Tuning:
     active_run = runner.create(
         key, spec, route="fine_tuning", metadata=fields.metadata, suffix=fields.suffix, written_terms=terms
     )
-    return _tuning(runner, active_run.run)
+    return tuning_of(active_run.current)
 
 
 @route("GET", "/v1/fine_tuning/jobs")
-async def list_tunings(runner: Runner, runs: KeyRuns, query: TuningQuery) -> Page[Tuning]:
+async def list_tunings(catalogue: Catalogue, query: TuningQuery) -> Page[Tuning]:
     """List fine-tuning jobs, newest first."""
-    tunings = [run for run in runs.records.all() if run.kind == FinetuneSpec.kind]
-    matches = [run for run in tunings if query.metadata.items() <= (run.metadata or {}).items()]
-    return paginate(matches, query).map(lambda run: _tuning(runner, run))
+    return catalogue.page(catalogue.ordered(is_tuning=True), query, tuning_of, query.metadata)
 
 
 @route("GET", "/v1/fine_tuning/jobs/{name}")
-async def show_tuning(runner: Runner, request: Request) -> Tuning:
+async def show_tuning(catalogue: Catalogue, request: Request) -> Tuning:
     """Get the status of a fine-tuning job.
 
     Once it is prepared, its `hyperparameters` have the resolved values. `batch_size` stays `auto` for packed batches,
     and so does `n_epochs` with `max_steps`.
     """
-    return _tuning(runner, _find_tuning(runner, request))
+    return tuning_of(_find_tuning(catalogue, request))
 
 
 @route("POST", "/v1/fine_tuning/jobs/{name}/cancel", works_offline=False)
-async def cancel_tuning(runner: Runner, request: Request) -> Tuning:
+async def cancel_tuning(runner: Runner, catalogue: Catalogue, request: Request) -> Tuning:
     """Cancel a fine-tuning job. Completed work is paid."""
-    return _tuning(runner, await runner.cancel(_find_tuning(runner, request)))
+    await runner.cancel(_find_tuning(catalogue, request))
+    return tuning_of(_find_tuning(catalogue, request))
 
 
 @route("GET", "/v1/fine_tuning/jobs/{name}/events")
-async def list_events(runner: Runner, request: Request, query: PageQuery) -> Page[Event]:
+async def list_events(catalogue: Catalogue, request: Request, query: PageQuery) -> Page[Event]:
     """List the events of a fine-tuning job, newest first."""
-    run = _find_tuning(runner, request)
-    events = older_events(runner.runs_of(request.scope["key"]), run.id)
-    if (record := runner.record_of(run)) is not None:
-        await trio.to_thread.run_sync(events.extend, events_of(run, record))
+    run = _find_tuning(catalogue, request)
+    events = older_events(run.runs, run.id)
+    if run.record is not None:
+        await trio.to_thread.run_sync(events.extend, events_of(run.id, run.steps or 0, run.record))
     return paginate(events[::-1], query)
 
 
 @route("GET", "/v1/fine_tuning/jobs/{name}/checkpoints")
-async def list_checkpoints(runner: Runner, request: Request, query: CheckpointQuery) -> Page[TuningCheckpoint]:
+async def list_checkpoints(catalogue: Catalogue, request: Request, query: CheckpointQuery) -> Page[TuningCheckpoint]:
     """List the checkpoints of a fine-tuning job that are paid so far, the last step first."""
-    run = _find_tuning(runner, request)
-    checkpoints = await trio.to_thread.run_sync(lambda: list(checkpoints_of(run, runner.record_of(run))))
+    run = _find_tuning(catalogue, request)
+    checkpoints = await trio.to_thread.run_sync(lambda: list(checkpoints_of(run.stored, run.record)))
     return paginate(checkpoints, query)
 
 
-def _find_tuning(runner: Runner, request: Request) -> StoredRun:
-    records = replace(runner.runs_of(request.scope["key"]).records, id_field=_ID_FIELD)
-    run = records.get(request.path_params["name"])
-    if run.kind != FinetuneSpec.kind:
+def _find_tuning(catalogue: Catalogue, request: Request) -> KeyRun:
+    run = catalogue.run(request.path_params["name"], _ID_FIELD)
+    if run.stored.kind != FinetuneSpec.kind:
         raise Refused(404, "is not a fine-tuning", field=_ID_FIELD, fix=f"see GET /v1/runs/{run.id}")
     return run
-
-
-def _tuning(runner: Runner, run: StoredRun) -> Tuning:
-    session = runner.orders.session
-    run = with_applied_settings(run, runner.record_of(run))
-    return tuning_of(with_verdict(run, session.job_index), view_of(run, session))

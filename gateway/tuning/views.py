@@ -7,23 +7,30 @@ from typing import Any
 
 from ...client.network.display import MARKET
 from ...client.record.entries import VALIDATION_PREFIX
-from ...client.record.run_view import RunView
 from ...client.record.store import RunRecord
 from ...client.requester.progress import stage_text
 from ...protocol.loss_curve import metric_text
 from ...scheduler.buyer.terms import TERMS
 from ..limits import EVENTS_MAX
 from ..runs.adapters import model_name
+from ..runs.objects import run_status
 from ..runs.stored import StoredRun
+from ..runs.training import KeyRun
 from .objects import Dpo, DpoHyperparameters, Event, Hyperparameters, Method, Supervised, Tuning, TuningCheckpoint
 from .translation import FILE_FIELDS, MULTIPLIER, rate_of
 
 _NOT_BATCH_METRICS = ("step", "epoch", "learning_rate", "batch_", "total_")
 
 
-def tuning_of(run: StoredRun, view: RunView) -> Tuning:
+def tuning_of(training: KeyRun) -> Tuning:
     """Return a run's job object. A hyperparameter is "auto" until the capture has decided it."""
-    settings = run.settings or run.spec
+    run = training.stored
+    summary = training.summary
+    facts = training.facts
+    status = run_status(summary.job_state, summary.outcome)
+    error = training.error_object
+    applied_settings = training.applied_settings
+    settings = applied_settings or run.spec
     common: dict[str, Any] = {
         "n_epochs": settings.get("epochs", "auto"),
         "batch_size": settings.get("batch_size", "auto"),
@@ -50,33 +57,33 @@ def tuning_of(run: StoredRun, view: RunView) -> Tuning:
         eval_steps=settings.get("eval_steps"),
         save_steps=settings.get("save_steps"),
         best=settings.get("best", False),
-        best_step=run.best_step,
+        best_step=facts.best_step,
         starting_file=run.starting_file,
-        status="validating_files" if run.status == "preparing" else run.status,
-        job_state=view.state,
-        outcome=view.outcome,
-        contract=run.jobs[-1] if run.jobs else None,
+        status="validating_files" if status == "preparing" else status,
+        job_state=summary.job_state,
+        outcome=summary.outcome,
+        contract=facts.jobs[-1] if facts.jobs else None,
         result_files=run.result_files,
-        fine_tuned_model=run.served_model or (model_name(run) if run.status == "succeeded" else None),
-        finished_at=run.finished_at,
-        error=run.error and run.error | {"param": FILE_FIELDS.get(run.error["param"], run.error["param"])},
+        fine_tuned_model=run.served_model or (model_name(run) if status == "succeeded" else None),
+        finished_at=training.finished_at,
+        error=error and error | {"param": FILE_FIELDS.get(error["param"], error["param"])},
         metadata=run.metadata,
         suffix=run.suffix,
         precision=settings.get("precision"),
-        settings=run.settings,
-        data_hashes=run.data_hashes,
-        worse_than_start=run.worse_than_start,
-        verification=run.verification,
-        waiting=run.waiting,
+        settings=applied_settings,
+        data_hashes=training.data_hashes,
+        worse_than_start=facts.worse_than_start,
+        verification=facts.verification,
+        waiting=summary.waiting,
     )
 
 
-def events_of(run: StoredRun, record: RunRecord) -> Iterator[Event]:
+def events_of(run_id: str, steps: int, record: RunRecord) -> Iterator[Event]:
     """Yield a run's events, oldest first, with all evaluations and about EVENTS_MAX of the other steps."""
     next_step = 0.0
     for event in record.events():
         common: dict[str, Any] = {
-            "id": f"ftevent-{run.id[-12:]}{event.number:012x}",
+            "id": f"ftevent-{run_id[-12:]}{event.number:012x}",
             "created_at": event.at_ms // 1_000,
         }
         if event.kind == "note":
@@ -85,7 +92,7 @@ def events_of(run: StoredRun, record: RunRecord) -> Iterator[Event]:
             label, detail = stage_text(event, MARKET, "steps")
             yield Event(message=f"{label}: {detail}" if detail else label, **common)
         elif event.step >= next_step or f"{VALIDATION_PREFIX}loss" in event.metrics:
-            next_step = event.step + (run.steps or 0) / EVENTS_MAX
+            next_step = event.step + steps / EVENTS_MAX
             metrics = _openai_metrics(event.metrics)
             message = f"step {event.step}: " + ", ".join(
                 f"{name} {metric_text(value)}" for name, value in metrics.items()

@@ -68,7 +68,7 @@ class PromptIndex:
             self.validation_sample.add(case)
 
 
-def hold_out(examples: TokenExamples, index: PromptIndex, fraction: float | None, learnt: bytes) -> Split:
+def hold_out(examples: TokenExamples, index: PromptIndex, fraction: float | None, learnt: bytes = b"") -> Split:
     """Split off the source's own validation set, or else `fraction` of its prompts, or by default a tenth."""
     if examples.held_out:
         train, validation = examples.split(examples.held_out / examples.rows)

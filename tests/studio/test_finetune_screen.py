@@ -56,6 +56,24 @@ def test_errors_are_shown_at_their_lines_and_fields_and_a_reload_loses_nothing(s
     assert page.get_by_role("dialog").locator("pre").inner_text() == command
 
 
+def test_the_last_of_several_dropped_files_counts_and_epochs_replace_a_step_limit(studio, page):
+    page.goto(studio.link("/finetune"))
+    page.get_by_role("button", name="All settings").click()
+    page.locator("[name=max_steps]").fill("8")
+    page.locator("[name=epochs]").fill("3")
+    until(lambda: page.locator("[name=max_steps]").input_value() == "", "the step limit is gone")
+    page.locator(".forms-drop").first.evaluate(
+        """zone => {
+            for (const name of ["a", "b", "c", "d", "last"]) {
+                const dataTransfer = new DataTransfer();
+                dataTransfer.items.add(new File(['{"text": "a"}'], `${name}.jsonl`));
+                zone.dispatchEvent(new DragEvent("drop", {dataTransfer, bubbles: true, cancelable: true}));
+            }
+        }"""
+    )
+    page.locator(".forms-drop").first.get_by_text("last.jsonl", exact=True).wait_for()
+
+
 def test_a_table_gets_guessed_roles_that_can_be_changed_and_bad_rows_can_be_left_out(studio, page):
     table = f"No;Ticket;Our reply;{MARKUP}\n1;Where?;In the café;shop\n2;When?;Now;\n3;Why?;So;\n".encode("cp1252")
     page.goto(studio.link("/finetune"))

@@ -6,6 +6,7 @@ from zipfile import ZipFile
 
 import pytest
 
+from cyxnode.client.record.scores import RunScore, add_score
 from support.gateway.browsers import FAINT_TEXTS, FITS_WIDTH
 from support.gateway.long_runs import PEAKS, SPIKE_STEP, STEPS, is_spike_visible, recorded_runs
 from support.hubs.hub_server import use_hub
@@ -52,6 +53,25 @@ def test_five_long_runs_are_compared_and_a_short_spike_stays_visible(studio, pag
         page.wait_for_function(f"() => ({PEAKS})(3).some((position) => Math.abs(position - 0.25) < 0.03)")
         button(page, "Show all steps").press("Enter")
         until(lambda: is_spike_visible(page), "the zoom is reset")
+
+
+def test_a_comparison_has_the_scores_and_leaves_out_a_deleted_run(studio, page):
+    figures = {"metric": "exact", "interval": (0.6, 0.9), "before": 0.1, "guessing": 0.2, "is_good": True}
+    score = RunScore(source="test.csv", rows=40, rows_hash="", accuracy=0.8, baseline="base model", **figures)
+    with recorded_runs(studio) as runs:
+        (kept, record), (deleted, _) = (runs.add(run_name=name) for name in ("kept", "deleted"))
+        add_score(record, score)
+        page.goto(runs.link("/runs"))
+        for name in ("kept", "deleted"):
+            page.get_by_label(f"Compare {name}").check()
+        page.get_by_role("link", name="deleted").click()
+        button(page, "Delete").click()
+        button(page, "Delete the run").click()
+        page.get_by_role("link", name="Compare 1").wait_for()
+        page.evaluate("(hash) => { location.hash = hash }", f"#/runs/compare?run={kept}&run={deleted}")
+        page.get_by_role("heading", name="Compare 1 run").wait_for()
+        page.get_by_text("Left out: 1 deleted run.").wait_for()
+        assert "80" in page.get_by_role("row").filter(has_text="Exact match on 40 rows of test.csv").inner_text()
 
 
 def test_a_live_curve_follows_new_and_replaced_steps(studio, page):

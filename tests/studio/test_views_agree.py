@@ -11,16 +11,18 @@ from msgspec import structs
 from cyxnode import JobState, Outcome
 from cyxnode.client.account import find_account
 from cyxnode.client.programs import ProgramFiles
+from cyxnode.client.requester.job_index import JobIndex
 from cyxnode.client.requester.offline import open_offline_session
 from cyxnode.client.requester.result import read_result
-from cyxnode.gateway.files.record_store import RecordStore
-from cyxnode.gateway.runs.stored import StoredRun
+from cyxnode.gateway.auth.keys import Keys
+from cyxnode.gateway.runs.stored import KeyRuns
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.log.costs import ContractRecord, write_contract
 from cyxnode.scheduler.buyer.log.delays import Delay, write_delay
 from cyxnode.scheduler.buyer.log.stops import store_stop
 from cyxnode.scheduler.contract.events import Reached
+from support.gateway.stored_runs import add_run
 from support.gateway.studio_world import Studio
 from support.market import chronicles
 from support.market.chronicles import CARRIED, CONTRACT, NAMED, PLACED, QUEUED, RUNNING, SETTLED, STATES
@@ -80,18 +82,11 @@ def write_job(journal, programs, index, case):
     return base58(job)
 
 
-def write_run(folder, index, case, jobs):
-    run = StoredRun(
-        id=f"ftjob-{index:024x}",
-        created_at=index,
-        kind="finetune",
-        spec=RUN_SETTINGS | {"run_name": f"case-{index:02}"},
-        given=[],
-        status=case.run_status,
-        is_active=case.fields[1] is None,
-        jobs=jobs,
-    )
-    return RecordStore(folder / "gateway-keys/own/runs", StoredRun, "run_id").add(run).id
+def write_run(job_index, index, case, job):
+    keys = Keys(job_index.folder / "gateway-keys")
+    record = job and job_index.find_record(job).id
+    spec = RUN_SETTINGS | {"run_name": f"case-{index:02}"}
+    return add_run(KeyRuns(keys, keys.owners()[0]), spec, case.fields[1] and Outcome(case.label), record).id
 
 
 def fields_of(body):
@@ -153,9 +148,14 @@ def test_every_view_shows_the_same_state_and_outcome(tmp_path, page):
             check_page(studio, page, "/runs?tab=jobs", jobs)
 
             completed_job = next(job for job, case in jobs.items() if case.label == "completed")
-            orders = [(case, [job]) for job, case in jobs.items()]
-            orders += [(Case("preparing", run_status="preparing"), []), (Case("saving"), [completed_job])]
-            runs = {write_run(folder, index, *order): order[0] for index, order in enumerate(orders)}
+            saved_job = write_job(journal, programs, len(jobs) + 1, Case("completed", SETTLED))
+            orders = [
+                *((case, job) for job, case in jobs.items()),
+                (Case("preparing"), ""),
+                (Case("saving"), saved_job),
+            ]
+            job_index = JobIndex(folder, journal)
+            runs = {write_run(job_index, index, *order): order[0] for index, order in enumerate(orders)}
             for path in ("/v1/runs", "/v1/fine_tuning/jobs", "/v1/studio/runs"):
                 check_routes(studio, path, runs)
             check_page(studio, page, "/runs", runs)

@@ -17,7 +17,7 @@ from ...dialects.sampling import DEFAULT_TEMPERATURE, DEFAULT_TOP_K
 from ...routes.body import Body
 from ...routes.declaration import EVENTS, route
 from ...routes.responses import Deleted, Items
-from ...runs.stored import KeyRuns
+from ...runs.catalogue import Catalogue
 from .chats import Chats
 from .choices import ChoiceGroup, choice_groups
 from .stored import Chat, ChatHeader, ChatSettings, Exchange, Reply
@@ -46,9 +46,9 @@ PROMPT = Body(PromptFields)
 
 
 @route("GET", "/v1/studio/chat_models")
-async def list_choices(chats: Chats, request: Request) -> ChatChoices:
+async def list_choices(chats: Chats, catalogue: Catalogue) -> ChatChoices:
     """List the fine-tunes, checkpoints, bases and served models to chat with, and the default settings."""
-    groups = await choice_groups(KeyRuns(chats.keys, request.scope["key"]), chats.session, chats.market)
+    groups = await choice_groups(catalogue, chats.market)
     defaults = ChatSettings(temperature=DEFAULT_TEMPERATURE, top_p=1, top_k=DEFAULT_TOP_K, repetition_penalty=1)
     return ChatChoices(groups=groups, defaults=defaults, columns_max=COLUMNS_MAX)
 

@@ -60,7 +60,7 @@ class Previews:
         state = task.progress() if task.result is None else {"report": task.result}
         report = state.get("report", {})
         for problem in (*report.get("problems", ()), *report.get("problem_groups", ())):
-            problem.update(runs.public_settings(problem))
+            problem.update({name: runs.without_paths(text) for name, text in problem.items() if isinstance(text, str)})
             problem["fix"] = without_flags(problem["fix"])
         if "notes" in report:
             report["notes"] = list(map(without_flags, report["notes"]))

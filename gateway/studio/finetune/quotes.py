@@ -31,7 +31,7 @@ from ...refusals import Refused
 from ...runs.planning import Planner
 from ...runs.runner import Runner
 from ...runs.sources import check_spec
-from ...runs.stored import KeyRuns, StoredRun
+from ...runs.stored import KeyRuns, StoredRun, public_settings
 from ..wording import without_flags
 from .objects import (
     FailedTask,
@@ -159,10 +159,10 @@ class Quotes:
         # The resolved settings and the hashes give the same job if a restarted gateway has to capture it again.
         active_run = self._runner.create(
             runs.key,
-            spec.parse(runs.public_settings(captured.settings.spec) | spec.given()),
+            spec.parse(public_settings(captured.settings.spec) | spec.given()),
             given=list(spec.given()),
-            data_hashes={name: source.hash for name, source in captured.settings.data.items()},
-            quote=quote_id,
+            expected_hashes={name: source.hash for name, source in captured.settings.data.items()},
+            token=quote_id.removeprefix("quote-"),
             quoted_terms=terms,
         )
         if _without_market_terms(spec) == capture.spec:
@@ -247,7 +247,9 @@ def _with_file_names(text: str, files: Iterable[File]) -> str:
 
 
 def _run_of(runs: KeyRuns, quote_id: str) -> StoredRun | None:
-    return next((run for run in runs.records.all() if run.quote == quote_id), None)
+    """Return the run that a quote has started, whose id ends as the quote's does."""
+    run_ids = (quote_id.replace("quote-", prefix, 1) for prefix in ("ftjob-", "run-") if quote_id.startswith("quote-"))
+    return next(map(runs.records.get, filter(runs.records.has, run_ids)), None)
 
 
 def _check_limits(spec: JobSpec, estimate: Estimate) -> None:

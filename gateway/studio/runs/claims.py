@@ -16,7 +16,7 @@ from ....protocol.ports.members import PUBLIC
 from ....protocol.units import NodeId, base58
 from ....scheduler.buyer.log.checks import read_checks
 from ....scheduler.buyer.log.job_log import JobLog
-from .catalogue import link_of
+from ...runs.training import link_of
 from .objects import (
     ClaimOutcome,
     NamedNode,

@@ -25,7 +25,7 @@ from ...refusals import Refused
 from ...runs.adapters import PREFIX
 from ...runs.serving import KINDS
 from ...runs.sources import DATA_SETTINGS, MODEL_SETTINGS, check_sources
-from .catalogue import Training, link_of
+from ...runs.training import Training, link_of
 from .objects import (
     RunDraft,
 )
@@ -79,7 +79,7 @@ def draft_of(training: Training, adapter: Output | None, used_names: set[str], s
 
 def remaining_steps(training: Training, step: int | None) -> int:
     """Return the steps that a cancelled or failed run lacks after its checkpoint of `step`, or after its result."""
-    outcome = training.view.outcome
+    outcome = training.summary.outcome
     if outcome is None or outcome.is_success or not training.job_logs or training.has_rounds:
         return 0
     job_log = training.job_logs[-1]

@@ -31,7 +31,7 @@ from ...routing.response_stream import CompletedResponse, InferenceRequest, Resp
 from ...runs.key_models import START_SUFFIX
 from ...runs.sources import with_local_paths
 from ...runs.stored import KeyRuns
-from .catalogue import Training
+from ...runs.training import Training
 from .objects import EvaluationState
 from .outputs import find_output
 
@@ -108,9 +108,11 @@ class Evaluations:
                 else:
                     source, draw = VALIDATION_SET, CaseDraw(_held_out_cases(record)[: fields.limit], [])
                 active.evaluator = Evaluator(lambda _: draw, fields, source)
+                baseline = f"{model}:base"
                 if start_of(record) is not None:
+                    baseline = training.id + START_SUFFIX
                     active.evaluator.baseline = "starting adapter"
-                result = await self._evaluate(runs.key, model, active.evaluator)
+                result = await self._evaluate(runs.key, model, baseline, active.evaluator)
                 add_score(record, active.evaluator.score(result))
                 record.set_documents({_RESULT_DOCUMENT: result})
             if active.scope.cancelled_caught:
@@ -126,13 +128,12 @@ class Evaluations:
             active.ended.set()
             record.close()
 
-    async def _evaluate(self, key: Key, model: str, evaluator: Evaluator) -> Evaluation:
+    async def _evaluate(self, key: Key, model: str, baseline: str, evaluator: Evaluator) -> Evaluation:
         async def ask(name: str, task: InferTask) -> tuple[str, bool]:
             stream = ResponseStream(lambda text: None, charge=evaluator.charge)
             response = await self._answer(key, InferenceRequest(name, task), stream)
             return response.text, response.ended == "length"
 
-        baseline = model + (":base" if evaluator.baseline == "base model" else START_SUFFIX)
         for name, queue in (model, evaluator.tuned), (baseline, evaluator.base):
             async with plain_nursery() as nursery:
                 for _ in range(CONCURRENCY_MAX):

@@ -99,12 +99,20 @@ class EvaluationState(Struct, kw_only=True):
     result: Evaluation | None
 
 
+class ParentRun(Struct, kw_only=True):
+    """The run whose adapter another one continues. It has no id once it is deleted."""
+
+    id: str | None
+    name: str
+
+
 class RunRow(Struct, kw_only=True):
     """What the list shows of a training."""
 
     id: str
     job_id: str | None  # the id that commands accept, once the run has a job
     name: str
+    sweep: str
     kind: str
     what: str
     model: str
@@ -119,6 +127,7 @@ class RunRow(Struct, kw_only=True):
     locked_micro_cyx: int
     verification: Verification | None
     workers: list[NamedNode]
+    validation_loss: float | None
     trend: list[tuple[int, float]]
     quality: RunQuality
     chat_model: str | None
@@ -130,6 +139,7 @@ class RunDetail(RunRow, kw_only=True):
     settings: dict[str, Any] | None
     given: list[str]
     data_hashes: dict[str, str]
+    parent: ParentRun | None
     steps: int | None
     best_step: float | None
     nodes: int

@@ -17,7 +17,7 @@ from ....prepare.spec import FinetuneSpec
 from ....protocol.errors import LocalError
 from ...refusals import Refused
 from ...runs.adapters import model_name
-from .catalogue import Training
+from ...runs.training import Training
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,7 @@ def outputs_of(training: Training) -> dict[int | None, Output]:
     file_ids: dict[int | None, str] = {saved.step_number: saved.result_file for saved in run.checkpoints}
     if run.result_files:
         file_ids[None] = run.result_files[0]
-    paths = {file.id: files.path(file) for file in files.records.all()} if file_ids else {}
+    paths = {name: files.path(file) for name in file_ids.values() for file in files.records.existing(name)}
     return {
         step: Output(paths[file_id], model_name(run, step) if run.kind == FinetuneSpec.kind else None, file_id)
         for step, file_id in file_ids.items()

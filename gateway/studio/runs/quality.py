@@ -15,7 +15,8 @@ from ....protocol.errors import LocalError
 from ....protocol.loss_curve import LOSS_MAX, metric_text
 from ....scheduler.buyer.log.phases import Outcome
 from ....scheduler.contract.start_comparison import StartComparison
-from .catalogue import Training
+from ...runs.stored import GUESSING_DOCUMENT
+from ...runs.training import Training
 from .objects import QualityFigure, RunQuality
 
 _OVERFITTING_RISE = 0.1  # of the lowest validation loss
@@ -37,7 +38,7 @@ _PERFECT = "The score is nearly perfect, so check that {}: {}."
 Validations = Mapping[int, Mapping[str, float]]  # the validation metrics by step
 
 
-def quality_of(training: Training, best_step: float | None, comparison: StartComparison | None) -> RunQuality:
+def quality_of(training: Training) -> RunQuality:
     """Return a training's figures, with the most telling one first, and a sentence that judges them."""
     validations: Validations = {}
     scores = list[RunScore]()
@@ -50,9 +51,10 @@ def quality_of(training: Training, best_step: float | None, comparison: StartCom
             return RunQuality(figures=[], warnings=[], summary="The scores of this run cannot be read.")
         finally:
             record.close()
-    guessing = {} if training.stored is None else training.stored.guessing
-    outcome = None if training.is_active else training.view.outcome
-    quality = validation_quality(validations, guessing, best_step, outcome, comparison)
+    guessing = training.document(GUESSING_DOCUMENT, dict[str, float]) or {}
+    facts = training.facts
+    outcome = None if training.is_active else training.summary.outcome
+    quality = validation_quality(validations, guessing, facts.best_step, outcome, facts.start_comparison)
     scores = [score for score in scores if score.is_good is not None]
     if not scores or scores[0].step is not None:
         return replace(quality, figures=[*quality.figures, *map(_score_figure, scores)])

@@ -29,10 +29,11 @@ from ...routes.body import Body
 from ...routes.declaration import BINARY, OwnerOnly, route
 from ...routes.query import WholeNumber
 from ...routes.responses import Deleted, Listing
+from ...runs.catalogue import Catalogue
 from ...runs.objects import CurvePoints
 from ...runs.runner import Runner
 from ...runs.serving import NodeQuery
-from .catalogue import Catalogue, Training
+from ...runs.training import KeyRun, Training
 from .claims import NodeNames
 from .drafts import draft_of, remaining_steps
 from .evaluations import EvaluationFields, Evaluations
@@ -47,7 +48,7 @@ from .objects import (
     RunRow,
 )
 from .outputs import find_output
-from .views import export_name, file_stem, run_detail, run_row, summaries_of
+from .views import export_name, file_stem, run_detail, run_row
 
 RUNS_SHOWN = 50
 
@@ -65,6 +66,7 @@ class RunNameFields(Struct, kw_only=True):
 
 class RunListQuery(Struct, kw_only=True):
     limit: WholeNumber = RUNS_SHOWN
+    sweep: str = ""
 
 
 class CurveQuery(NodeQuery, kw_only=True):
@@ -116,24 +118,31 @@ class RunsScreen:
 
 @route("GET", "/v1/studio/runs")
 async def list_trainings(screen: RunsScreen, request: Request, query: RunListQuery) -> Listing[RunRow]:
-    """List the key's runs and its other training jobs, newest first."""
-    trainings, has_more = screen.catalogue(request).newest(query.limit or RUNS_SHOWN)
+    """List the key's runs and its other training jobs, or those of a `sweep`, newest first. All active ones follow."""
+    catalogue = screen.catalogue(request)
+    limit = query.limit or RUNS_SHOWN
+    selection = catalogue.visible(kind="train", is_deleted=False, sweep=query.sweep or None)
+    newest = screen.session.job_index.newest(selection, limit + 1)
+    open_entries = screen.session.job_index.newest(replace(selection, is_open=True), JOBS_LISTED_MAX)
+    entries = {entry.id: entry for entry in (*newest[:limit], *open_entries)}
+    await screen.session.record_summaries(list(entries.values()))  # It asks the workers of detached jobs.
+    trainings = enumerate(map(catalogue.training, entries.values()))
     names = NodeNames(screen.session)
-    rows = [run_row(training, await summaries_of(training), names) for training in trainings]
-    return Listing(data=rows, has_more=has_more)
+    rows = [run_row(training, names) for index, training in trainings if index < limit or training.is_active]
+    return Listing(data=rows, has_more=len(newest) > limit)
 
 
 @route("GET", "/v1/studio/runs/{name}")
 async def show_training(screen: RunsScreen, training: Training) -> RunDetail:
     """Get a training's settings, checkpoints, claims, jobs and events."""
-    summaries = await summaries_of(training)
+    await screen.session.record_summaries([training.entry])
     events = []
     try:
         if training.record is not None:
             events = await trio.to_thread.run_sync(partial(training.record.events, metrics=False))
     except LocalError as error:
-        events = [RunEvent(at_ms=training.created_at_ms, kind="note", level="warn", detail=str(error))]
-    detail = run_detail(training, summaries, events)
+        events = [RunEvent(at_ms=training.entry.created_at_ms, kind="note", level="warn", detail=str(error))]
+    detail = run_detail(training, events)
     if "follow" in detail.actions:
         detail.error = screen.fetch_errors.get(training.id, "")
     return detail
@@ -199,10 +208,11 @@ async def download_output(query: OutputQuery, training: Training) -> Response:
 @route("POST", "/v1/studio/runs/{name}/cancel", works_offline=False)
 async def cancel_training(screen: RunsScreen, training: Training) -> RunId:
     """Cancel a training. Completed work is paid."""
-    if training.stored is not None:
-        await screen.runner.cancel(training.stored)
-    elif training.has_rounds:
-        raise Refused(409, "is a run on several nodes", field="run_id", fix="stop it in the program that started it")
+    if isinstance(training, KeyRun):
+        await screen.runner.cancel(training)
+    elif training.has_rounds or not training.job_logs:
+        problem = "is a run on several nodes" if training.has_rounds else "has no job"
+        raise Refused(409, problem, field="run_id", fix="stop it in the program that started it")
     else:
         await screen.session.cancel(training.job_logs[-1].name)
     return RunId(id=training.id)
@@ -214,14 +224,14 @@ async def change_name(screen: RunsScreen, request: Request) -> RunId:
     screen.find(request)  # An unknown run is reported before a faulty body.
     name = (await _NAME.read(request)).name
     training = screen.find(request)  # It may have got a job while the body arrived.
-    rename_training(training, name, screen.catalogue(request).used_names(), screen.runner)
+    rename_training(training, name, screen.catalogue(request).used_names())
     return RunId(id=training.id)
 
 
 @route("DELETE", "/v1/studio/runs/{name}")
 async def remove_training(screen: RunsScreen, request: Request) -> Deleted:
     """Delete a training that has ended, with its result, checkpoints, exports and record. Its receipts stay."""
-    if screen.runner.remove_if_damaged(request.scope["key"], request.path_params["name"]):
+    if screen.runner.remove_if_damaged(screen.catalogue(request), request.path_params["name"]):
         return Deleted(request.path_params["name"])
     training = screen.find(request)
     await screen.evaluations.stop(training)
@@ -232,7 +242,7 @@ async def remove_training(screen: RunsScreen, request: Request) -> Deleted:
 @route("POST", "/v1/studio/runs/{name}/follow", status=202)
 async def follow_training(screen: RunsScreen, training: Training) -> RunId:
     """Follow a detached job in the background, and fetch its metrics and result as `cyxnode job result` does."""
-    if training.stored is not None or training.has_rounds:
+    if training.stored is not None or training.has_rounds or not training.job_logs:
         raise Refused(409, "is not a detached job", field="run_id", fix="wait for its result")
 
     async def fetch() -> None:

@@ -20,20 +20,20 @@ from ....node.status.bought import bought_row, with_history
 from ....prepare.readers.sources import split_sheet
 from ....prepare.spec import FinetuneSpec
 from ....protocol.errors import LocalError
-from ....protocol.evidence.verification import Verification, combined_verification
 from ....protocol.limits.shared import MICRO
 from ....scheduler.buyer.log.blocker import BlockerCause
 from ....scheduler.buyer.log.phases import Outcome
-from ....scheduler.contract.start_comparison import StartComparison
 from ...refusals import Refused
+from ...runs.catalogue import Catalogue
 from ...runs.serving import KINDS
-from ...runs.verdicts import with_verdict
+from ...runs.stored import public_settings
+from ...runs.training import Training, link_of
 from ..wording import without_flags
-from .catalogue import Training, link_of
 from .claims import NodeNames, claim_rows, claim_warnings
 from .objects import (
     Decision,
     DecisionChoice,
+    ParentRun,
     RunAction,
     RunDetail,
     RunJob,
@@ -52,87 +52,74 @@ _DECISIONS: dict[BlockerCause, list[DecisionChoice]] = {
 }
 
 
-async def summaries_of(training: Training) -> list[JobSummary]:
-    summaries = [await training.session.summary(job_log.name) for job_log in training.job_logs]
-    return [summary for summary in summaries if summary is not None]
-
-
-def run_row(training: Training, summaries: list[JobSummary], names: NodeNames) -> RunRow:
+def run_row(training: Training, names: NodeNames) -> RunRow:
     """Return what the list shows of a training."""
-    run = training.stored
     settings = {} if training.settings is None else training.settings.spec
-    current = _current(summaries)
-    costs = [summary.cost_micro_cyx for summary in summaries]
-    is_cost_known = None not in costs and (run is None or len(summaries) >= len(set(run.jobs)))
-    ended_at_ms = max((job_log.ended_at_ms for job_log in training.job_logs), default=0)
-    if run is not None and run.finished_at and not ended_at_ms:
-        ended_at_ms = 1_000 * run.finished_at
-    view = training.view
+    summary = training.summary
+    has_jobs = bool(training.facts.jobs)
     return RunRow(
         id=training.id,
         job_id=training.job_id or None,
         name=training.name,
+        sweep=summary.sweep,
         kind=training.kind,
-        what="" if current is None else current.what,
+        what=summary.what if training.job_logs else "",
         model=_source_name(training, settings.get("model") or settings.get("job")),
         data=_source_name(training, settings.get("data") or settings.get("dataset_uri")),
-        job_state=view.state,
-        outcome=view.outcome,
+        job_state=summary.job_state,
+        outcome=summary.outcome,
         is_active=training.is_active,
-        activity=current.activity if current is not None and current.completed_at_ms is None else None,
-        created_at_ms=training.created_at_ms,
-        ended_at_ms=None if training.is_active else ended_at_ms or None,
-        cost_micro_cyx=sum(cost or 0 for cost in costs) if is_cost_known else None,
-        locked_micro_cyx=sum(summary.locked_micro_cyx for summary in summaries),
-        verification=_verification(training),
+        activity=summary.activity if any(not job_log.ended for job_log in training.job_logs) else None,
+        created_at_ms=training.entry.created_at_ms,
+        ended_at_ms=None if training.is_active else summary.completed_at_ms,
+        cost_micro_cyx=None if training.stored and training.stored.forgotten else summary.cost_micro_cyx,
+        locked_micro_cyx=summary.locked_micro_cyx,
+        verification=training.facts.verification if has_jobs else None,
         workers=names.of(job_log.bound.worker for job_log in training.job_logs if job_log.bound is not None),
+        validation_loss=summary.validation_loss,
         trend=_trend(training),
-        quality=quality_of(training, _best_step(training, current), _start_comparison(training, current)),
+        quality=quality_of(training),
         chat_model=_result_model(training),
     )
 
 
-def run_detail(training: Training, summaries: list[JobSummary], events: list[RunEvent]) -> RunDetail:
+def run_detail(training: Training, events: list[RunEvent]) -> RunDetail:
     """Return all that a training's page shows, except for its curves and exports."""
-    run = training.stored
     settings = training.settings
     names = NodeNames(training.session)
     outputs = outputs_of(training)
-    current = _current(summaries)
-    links = [link_of(job_log) for job_log in training.job_logs]
-    steps = None if training.has_rounds or not links else links[-1].steps or None
-    hashes = {} if settings is None else {name: source.hash for name, source in settings.data.items()}
     display = Display.of_home(training.session.folder.parent)
     events = [event for event in events if display.shows_prices or event.name not in MONEY_STAGES]
-    warnings = _warnings(training, current)
-    errors = {run.error["message"]: run.fix} if run is not None and run.error else {}
+    warnings = _warnings(training)
+    errors = {training.error: training.summary.fix} if training.error else {}
     notes = dict.fromkeys(_event_text(training, event, display) for event in events if event.level == "warn")
     return RunDetail(
-        **asdict(run_row(training, summaries, names)),
+        **asdict(run_row(training, names)),
         settings=None if settings is None else _shown_settings(training, settings.spec | settings.objects),
         given=[] if settings is None else list(settings.given),
-        data_hashes=hashes if run is None else run.data_hashes,
-        steps=steps if run is None else run.steps,
-        best_step=_best_step(training, current),
-        nodes=1 + max((link.node for link in links), default=0),
-        error=run.error["message"] if run is not None and run.error else "",
+        data_hashes=training.data_hashes,
+        parent=_parent(training),
+        steps=training.steps,
+        best_step=training.facts.best_step,
+        nodes=1 + max((link_of(job_log).node for job_log in training.job_logs), default=0),
+        error=training.error,
         warnings=list(warnings),
         fixes={text: fix for text, fix in (errors | warnings).items() if fix} or UNSET,
         notes=[without_flags(note) for note in notes if note not in warnings],
-        actions=list(_actions(training, summaries, outputs)),
-        decisions=list(_decisions(summaries)),
+        actions=list(_actions(training, outputs)),
+        decisions=list(_decisions(training.job_summaries)),
         result=_run_output(training, None, outputs[None]) if None in outputs else None,
         checkpoints=[_run_output(training, step, outputs[step]) for step in sorted(filter(None, outputs))],
         claims=[row for job_log in training.job_logs for row in claim_rows(job_log, names)],
         approvers=names.of(juror for job_log in training.job_logs for juror in job_log.opinions),
-        jobs=[_run_job(training, summary) for summary in summaries],
+        jobs=[_run_job(training, summary) for summary in training.job_summaries],
         events=[(event.at_ms, _event_text(training, event, display)) for event in events[-EVENTS_SHOWN_MAX:]],
     )
 
 
 def file_stem(training: Training, step: int | None = None) -> str:
     """Return a name for a training's files that is safe in paths, headers and commands."""
-    stem = re.sub(r"[^\w.]+", "-", training.name).strip("-.")[:60] or training.id[:14]
+    stem = re.sub(r"[^\w.]+", "-", training.name.lower()).strip("-.")[:60] or training.id[:14]
     return stem if step is None else f"{stem}-step-{step}"
 
 
@@ -142,21 +129,13 @@ def export_name(training: Training, step: int | None) -> str:
     return name_of(stem if stem.isascii() else training.id[:14] + ("" if step is None else f"-step-{step}"))
 
 
-def _current(summaries: list[JobSummary]) -> JobSummary | None:
-    """Return the newest open job, or else the newest one."""
-    return max(summaries, key=lambda summary: (summary.completed_at_ms is None, summary.number), default=None)
-
-
-def _best_step(training: Training, current: JobSummary | None) -> float | None:
-    if training.stored is not None:
-        return training.stored.best_step
-    return None if current is None else current.training_metrics.get("best_step")
-
-
-def _start_comparison(training: Training, current: JobSummary | None) -> StartComparison | None:
-    if training.stored is not None:
-        return training.stored.start_comparison
-    return None if current is None or training.has_rounds else current.start_comparison
+def _parent(training: Training) -> ParentRun | None:
+    if not training.entry.parent:
+        return None
+    with suppress(Refused):
+        parent = Catalogue(training.session, training.runs).find(training.entry.parent)
+        return ParentRun(id=parent.id, name=parent.name)
+    return ParentRun(id=None, name="a deleted run")
 
 
 def _trend(training: Training) -> list[tuple[int, float]]:
@@ -167,14 +146,6 @@ def _trend(training: Training) -> list[tuple[int, float]]:
     evaluations = [(0, metrics.initial_validation_micro), *((step, loss) for step, _, loss in metrics.curve)]
     validation = [(step, loss / MICRO) for step, loss in evaluations if loss is not None]
     return validation if len(validation) > 2 else [(step, loss / MICRO) for step, loss, _ in metrics.curve]
-
-
-def _verification(training: Training) -> Verification | None:
-    if training.stored is not None:
-        return with_verdict(training.stored, training.session.job_index).verification if training.stored.jobs else None
-    if not training.has_rounds:
-        return training.job_logs[-1].verification
-    return combined_verification([job_log.verification for job_log in training.job_logs], ended=not training.is_active)
 
 
 def _result_model(training: Training) -> str | None:
@@ -208,37 +179,36 @@ def _shown_settings(training: Training, settings: dict[str, Any]) -> dict[str, A
         settings = settings | {"run_name": training.name}
     return {
         name: _source_name(training, value) if isinstance(value, str) and value.startswith("file-") else value
-        for name, value in training.runs.public_settings(settings).items()
+        for name, value in public_settings(settings).items()
     }
 
 
-def _warnings(training: Training, current: JobSummary | None) -> dict[str, str]:
+def _warnings(training: Training) -> dict[str, str]:
     """Return why a training is held up or has ended early, and whether it has done harm, each with its fix."""
-    run = training.stored
+    summary = training.summary
     fixes = {}
-    if (comparison := _start_comparison(training, current)) is not None:
+    if (comparison := training.facts.start_comparison) is not None:
         fixes[comparison.warning] = comparison.fix
-    if current is not None:
-        is_shown_elsewhere = current.detached or current.waiting or (run is not None and run.error)
-        is_as_requested = training.view.outcome is Outcome.CANCELLED and not current.locked_micro_cyx
-        if current.reason and not (is_shown_elsewhere or is_as_requested):
-            fixes[f"the run ended early: {current.reason}" if current.completed_at_ms else current.reason] = current.fix
-        fixes |= dict.fromkeys(current.notes, "")
+    is_shown_elsewhere = summary.detached or summary.waiting or training.error
+    is_as_requested = summary.outcome is Outcome.CANCELLED and not summary.locked_micro_cyx
+    if summary.reason and not (is_shown_elsewhere or is_as_requested):
+        fixes[f"the run ended early: {summary.reason}" if summary.completed_at_ms else summary.reason] = summary.fix
+    fixes |= dict.fromkeys(summary.notes, "")
     fixes |= {warning: "" for job_log in training.job_logs for warning in claim_warnings(job_log)}
     return {_with_file_names(training, text): _with_file_names(training, fix) for text, fix in fixes.items() if text}
 
 
-def _actions(training: Training, summaries: list[JobSummary], outputs: dict[int | None, Output]) -> Iterator[RunAction]:
+def _actions(training: Training, outputs: dict[int | None, Output]) -> Iterator[RunAction]:
     run = training.stored
     if run is not None:
-        if run.is_active and run.status != "cancelled":
+        if training.is_active and not training.entry.is_cancelled:
             yield "cancel"
-        if not run.is_active and not run.jobs:
+        if not training.is_active and not training.facts.jobs:
             yield "remove"
-    elif training.job_logs[-1].job is not None and not training.has_rounds:
+    elif training.job_logs and training.job_logs[-1].job is not None and not training.has_rounds:
         if training.is_active:
             yield "cancel"
-        if any(summary.detached or (summary.result and None not in outputs) for summary in summaries[-1:]):
+        if training.summary.detached or (training.summary.result and None not in outputs):
             yield "follow"
     if not training.is_active:
         yield "delete"

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import math
 import random
-import secrets
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -14,7 +12,9 @@ from typing import Any
 from cyxnode.client.record.store import RunRecord
 from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.cli.gateway.keys import FOLDER
-from cyxnode.gateway.runs.stored import KeyRuns, StoredRun
+from cyxnode.gateway.runs.stored import KeyRuns
+from cyxnode.scheduler.buyer.log.phases import Outcome
+from support.gateway.stored_runs import add_run
 from support.gateway.studio_world import Studio
 
 STEPS = 100_000
@@ -44,19 +44,9 @@ class RecordedRuns:
     secret: str
 
     def add(self, *, is_active: bool = False, **settings: Any) -> tuple[str, RunRecord]:
-        record = RunRecord.create(self.studio.home / "requester")
-        run = StoredRun(
-            id=f"ftjob-{secrets.token_hex(12)}",
-            created_at=int(time.time()),
-            kind="finetune",
-            spec={"model": self.studio.model, **settings},
-            given=list(settings),
-            record=record.id,
-            status="running" if is_active else "succeeded",
-            is_active=is_active,
-        )
-        self.runs.add(run)
-        return run.id, record
+        outcome = None if is_active else Outcome.COMPLETED
+        run = add_run(self.runs, {"model": self.studio.model, **settings}, outcome, given=list(settings))
+        return run.id, RunRecord.open(self.studio.home / "requester", run.record)
 
     def add_five(self, report_steps: int) -> list[str]:
         """Add five long runs with a progress report every `report_steps`. The third has a spike of ten steps."""

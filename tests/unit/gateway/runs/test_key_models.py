@@ -14,13 +14,16 @@ from cyxnode.gateway.app import gateway
 from cyxnode.gateway.runs import key_models
 from cyxnode.gateway.runs.adapters import store_adapter
 from cyxnode.gateway.runs.results import new_checkpoint
-from cyxnode.gateway.runs.stored import KeyRuns, StoredRun
+from cyxnode.gateway.runs.stored import KeyRuns
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.messages.hosting import HostStatus
 from cyxnode.protocol.messages.trade import Decline, Reason
 from cyxnode.protocol.units import base58
 from support.gateway.gateway_world import opened
+from support.gateway.stored_runs import add_run
 from support.hubs.hub_server import serving, use_hub
+from support.market import chronicles
+from support.market.chronicles import NAMED, PLACED, SETTLED
 from support.serving.model_registries import gguf_record
 from support.serving.scripted_hosts import lora_tensors, run_threads_inline, save_adapter, scripted_hosts
 
@@ -51,11 +54,13 @@ async def finetuned(folder, nodes=1, run_name="first"):
         keys = service.context.keys
         runs = KeyRuns(keys, keys.authenticate(service.key))
         spec = {"model": "me/Tiny", "run_name": run_name}
-        run = StoredRun(id=RUN, created_at=1, kind="finetune", spec=spec, given=[], jobs=[JOB], is_active=False)
         folders = [save_adapter(folder / f"adapter{value}", lora_tensors(value)) for value in (1, 2)]
-        result, checkpoint = (store_adapter(path, RUN, run, runs.files) for path in folders)
-        runs.add(run)
-        runs.update(RUN, status="succeeded", result_files=[result], checkpoints=[new_checkpoint(2, checkpoint)])
+        result, checkpoint = (store_adapter(path, RUN, None, runs.files) for path in folders)
+        session = service.context.session
+        events = (PLACED, replace(NAMED, job=b"j" * 32), *SETTLED[2:])
+        number = chronicles.write(session.service.party.journal, events)
+        record = session.job_index.records.of_job(number).id
+        add_run(runs, spec, record=record, id=RUN, result_files=[result], checkpoints=[new_checkpoint(2, checkpoint)])
         cids = [cid_of((path / "adapter_model.safetensors").read_bytes()) for path in folders]
         transport = httpx.ASGITransport(gateway(service.context))
         headers = {"x-api-key": service.key}
@@ -239,8 +244,7 @@ async def test_a_private_model_keeps_its_name_for_the_owner_alone_also_once_it_i
         assert (await models.find(NAME)).is_private  # Its run has been removed.
         assert await service.context.market_of(guest).own_models.find(NAME) is None
         spec = {"model": str(tmp_path / "tiny")}
-        run = StoredRun(id=RUN, created_at=1, kind="finetune", spec=spec, given=[], merged_model=registered.id.hex())
-        KeyRuns(keys, owner).add(run)
+        add_run(KeyRuns(keys, owner), spec, id=RUN, merged_model=registered.id.hex())
         assert [(await models.find(name)).is_private for name in (NAME, RUN)] == [True, True]
         manifest = replace(registered.record.manifest, name="published")
         write_record(tmp_path / "models", replace(registered.record, manifest=manifest))

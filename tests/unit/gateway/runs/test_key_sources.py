@@ -9,7 +9,7 @@ import pytest
 from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.runs.serving import spec_of_run
 from cyxnode.gateway.runs.sources import check_spec, with_local_paths
-from cyxnode.gateway.runs.stored import KeyRuns, StoredRun
+from cyxnode.gateway.runs.stored import KeyRuns
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
 
@@ -82,17 +82,3 @@ def test_an_upload_is_read_in_its_format_and_shown_by_its_id(runs, name, content
     path = Path(with_local_paths(spec, runs).data)
     assert (path.name, path.read_bytes()) == (spec.data + suffix, content)
     assert runs.without_paths(f"{path}: line 3 of {path}.") == f"{spec.data}: line 3 of {spec.data}."
-
-
-def test_only_runs_of_the_jobs_api_make_room_in_a_full_store(runs, monkeypatch):
-    def add(number, route):
-        details = {"kind": "graph", "spec": {}, "given": [], "route": route, "is_active": False}
-        runs.add(StoredRun(id=f"run-{number:024}", created_at=number, **details))
-
-    for module in ("runs.stored", "files.record_store"):
-        monkeypatch.setattr(f"cyxnode.gateway.{module}.RECORDS_MAX", 2)
-    for number, route in enumerate(["runs", "jobs", "jobs", "runs"]):
-        add(number, route)
-    assert [run.created_at for run in runs.records.all()] == [3, 0]
-    with pytest.raises(LocalError, match="limit of 2"):
-        add(4, "runs")

@@ -127,7 +127,7 @@ async def test_a_keys_budget_must_cover_all_jobs_before_the_first_is_placed(
         http.headers["x-api-key"] = world.keys.add("small", budget=10_000_000)
         run = await run_with(http, await start_run(http, **settings))
         assert "small has 10" in run["error"]["message"]
-        assert (await http.get("/jobs")).json()["data"] == []
+        assert [job["job_ids"] for job in (await http.get("/jobs")).json()["data"]] == [[]]
 
 
 async def test_a_graph_job_that_got_no_job_id_is_not_kept(tmp_path, monkeypatch, autojump_clock):

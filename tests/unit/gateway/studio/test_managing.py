@@ -109,15 +109,15 @@ async def test_damaged_records_are_shown_and_can_be_deleted(tmp_path, monkeypatc
         assert (
             "jurors of a claim cannot be read" in (await http.get(f"/studio/runs/{run['id']}")).json()["warnings"][-1]
         )
-        folder = next(tmp_path.rglob(f"runs/{run['id']}.json")).parents[1]
+        folder = next(tmp_path.rglob(f"run-requests/{run['id']}.json")).parents[1]
         status_url = http.base_url.join(STATUS_PATH)
         for route, record_id in [
             ("/studio/runs", run["id"]),
-            ("/runs", run["id"]),
+            ("/runs", (await run_with(http, await start_run(http)))["id"]),
             ("/files", run["result_files"][0]),
             ("/studio/chats", f"chat-{24 * '0'}"),
         ]:
-            path = folder / route.rpartition("/")[2] / f"{record_id}.json"
+            path = folder / route.rpartition("/")[2].replace("runs", "run-requests") / f"{record_id}.json"
             path.parent.mkdir(exist_ok=True)
             path.write_bytes(b"")
             assert (await http.get(route)).is_success

@@ -8,19 +8,22 @@ import pytest
 import trio
 
 from cyxnode.client.requester.run_files import find_job
+from cyxnode.client.requester.session import JobSession
 from cyxnode.executor.data.columns import Columns
 from cyxnode.gateway.app import GatewayContext
 from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.capture.process import CaptureProcess
 from cyxnode.gateway.runs.adapters import store_adapter
 from cyxnode.gateway.runs.key_models import KeyModels, StoredAdapters
-from cyxnode.gateway.runs.stored import KeyRuns, StoredRun
+from cyxnode.gateway.runs.stored import KeyRuns
 from cyxnode.gateway.studio.runs.quality import validation_quality
+from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.prepare.datasets.guessing import guessing_metrics
 from cyxnode.prepare.datasets.preprocessing import ColumnEncoding, Preprocessing
 from cyxnode.scheduler.buyer.log.phases import Outcome
 from cyxnode.scheduler.contract.start_comparison import StartComparison
 from support.gateway.runs_world import run_with, runs_world, start_run
+from support.gateway.stored_runs import add_run
 from support.serving.scripted_hosts import save_adapter
 
 
@@ -152,12 +155,11 @@ async def test_the_base_of_an_nf4_run_is_stored_beside_its_adapter(tmp_path):
 
     keys = Keys(tmp_path / "keys")
     runs = KeyRuns(keys, keys.authenticate(keys.add("test")))
-    run = StoredRun(id=f"ftjob-{24 * 'a'}", created_at=0, kind="finetune", spec={"model": "me/Tiny"}, given=[])
-    runs.add(run)
     folder = save_adapter(tmp_path / "adapter")
     (folder / "base_quantization.json").write_text('{"quantize": "nf4", "precision": "float32"}')
-    runs.update(run.id, result_files=[store_adapter(folder, "mine", run, runs.files)])
-    session = SimpleNamespace(folder=tmp_path, job_index=SimpleNamespace(lookup=lambda _: None))
+    run = add_run(runs, {"model": "me/Tiny"}, result_files=[store_adapter(folder, "mine", None, runs.files)])
+    journal = MemoryJournal()
+    session = JobSession(SimpleNamespace(party=SimpleNamespace(journal=journal)), None, tmp_path)
     models = KeyModels(runs, session, SimpleNamespace(store=store), StoredAdapters())
     tuned, base, base_again = [await models.find(run.id + end) for end in ("", ":base", ":base")]
     assert tuned.source != base.source == base_again.source and len(set(stored_weights)) == 2

@@ -3,7 +3,6 @@
 import pytest
 
 from cyxnode.client.record.store import RunRecord
-from cyxnode.gateway.runs.stored import StoredRun
 from cyxnode.gateway.tuning.translation import spec_of_request
 from cyxnode.gateway.tuning.views import events_of
 from cyxnode.prepare.spec import FinetuneSpec
@@ -98,8 +97,7 @@ def test_events_use_the_words_of_the_command_line_and_thin_out_a_long_run(tmp_pa
     record.add_validation(0, {"loss": 2})
     record.add_rows({"step": step, "epoch": 0, "loss": 1.5, "batch_loss": 1.5} for step in range(1, 16))
     record.add_validation(12, {"loss": 1})
-    run = StoredRun(id="ftjob-" + 24 * "0", created_at=0, kind="finetune", spec={}, given=[], steps=10_000)
-    assert [(event.type, event.message) for event in events_of(run, record)] == [
+    assert [(event.type, event.message) for event in events_of("ftjob-0", 10_000, record)] == [
         ("message", "approved: 1 juror approved the claim: 4 of 8 units"),
         ("message", "paid"),
         ("message", "step 0: valid_loss 2"),

@@ -192,6 +192,11 @@ export function RunPage({ id }: { id: string }) {
       <State state={runState(run)} />
       {run.verification && <Verdict verification={run.verification} />}
       <span>{runSubtitle(run)}</span>
+      {run.parent && (
+        <span>
+          Continues {run.parent.id ? <a href={`#/runs/${run.parent.id}`}>{run.parent.name}</a> : run.parent.name}
+        </span>
+      )}
     </Row>
   );
   const hasWork = run.is_active || run.verification !== null;
