@@ -160,6 +160,6 @@ def print_trace(job_log: JobLog, phases: list[PhaseSpan], job_parts: list[JobPar
     if as_json:
         click.echo(json.dumps(trace_json(job_log, phases, job_parts)))
         return
-    show_trace(wide_console(), job_log, phases, job_parts)
+    show_trace(wide_console(), job_log, phases, job_parts, current_display())
     if job_log.damaged:
         click.echo(f"{job_log.damaged} records of this job cannot be read, so this report is incomplete", err=True)

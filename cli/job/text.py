@@ -13,10 +13,11 @@ from rich.table import Table
 from ...client.limits import ID_SHOWN
 from ...client.network.display import MARKET, Display
 from ...client.record.differences import setting_text
+from ...client.record.entries import RunEvent
 from ...client.record.states import JobState
 from ...client.requester.explanation import Explanation
 from ...client.requester.job_index import RESULTS
-from ...client.requester.progress import comparison_lines
+from ...client.requester.progress import comparison_lines, stage_text
 from ...client.requester.standings import Standing
 from ...client.requester.summary import JobPart, JobSummary, PhaseSpan
 from ...common.text import aligned, elapsed_text, plain, unmarked, utc_text
@@ -25,12 +26,13 @@ from ...protocol.job_kinds import pool_traits, traits
 from ...protocol.loss_curve import metric_text
 from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.job_log import JobLog
+from ...scheduler.buyer.log.phases import JobPhase
 
 BAR_WIDTH = 40
 DIFFERENCES_SHOWN = 4
 WIDTH = 180
 ACTORS = {"time": "time", "buyer": "you", "owner": "a provider's owner", "founder": "the network's founder"}
-PART_LABELS = {"purse": "deposit", "sale": "auction", "judging": "verification"}
+PART_LABELS = {"purse": "submission", "sale": "auction", "judging": "verification", "payment": "download"}
 
 
 def format_duration(ms: int) -> str:
@@ -248,7 +250,9 @@ def explanation_json(name: str, explanation: Explanation) -> dict[str, Any]:
     }
 
 
-def show_trace(console: Console, job_log: JobLog, phases: list[PhaseSpan], parts: list[JobPart]) -> None:
+def show_trace(
+    console: Console, job_log: JobLog, phases: list[PhaseSpan], parts: list[JobPart], display: Display = MARKET
+) -> None:
     """Print a job's states, and then its main parts, as bars on a common time axis."""
     ends = [part.began_ms + part.lasted_ms for part in parts]
     total_ms = max(1, max([phase.at_ms + (phase.lasted_ms or 0) for phase in phases] + ends) - job_log.placed_at_ms)
@@ -262,7 +266,8 @@ def show_trace(console: Console, job_log: JobLog, phases: list[PhaseSpan], parts
         duration = elapsed_text(phase.lasted_ms / 1_000) if phase.lasted_ms is not None else ""
         start = f"{(phase.at_ms - job_log.placed_at_ms) / 1000:.2f} s"
         phase_bar = bar(phase.at_ms, phase.lasted_ms or 0)
-        table.add_row(phase.id, start, phase.state, f"{duration:>10}", phase_bar, unmarked(phase.cause))
+        state, cause = _phase_text(job_log, phase, display)
+        table.add_row(phase.id, start, state, f"{duration:>10}", phase_bar, unmarked(cause))
     console.print(table)
     totals = Table(box=None, padding=(0, 2, 0, 0), show_header=False)
     for part in parts:
@@ -272,6 +277,18 @@ def show_trace(console: Console, job_log: JobLog, phases: list[PhaseSpan], parts
             bar(part.began_ms, part.lasted_ms),
         )
     console.print(totals)
+
+
+def _phase_text(job_log: JobLog, phase: PhaseSpan, display: Display) -> tuple[str, str]:
+    """Return a stored phase and its cause in the words in which `submit` has reported them."""
+    stage = "started" if phase.state == JobPhase.RUNNING.value and phase.cause.startswith("worker ") else phase.state
+    is_claim = phase.state == JobPhase.CARRIED.value
+    is_unverified = is_claim and "unverified" in phase.cause
+    event = RunEvent(at_ms=phase.at_ms, kind="stage", name=stage, detail=phase.cause, unverified=is_unverified)
+    label, cause = stage_text(event, display)
+    if phase.lasted_ms is None and job_log.outcome is not None:
+        return job_log.outcome, cause
+    return label if is_claim else phase.state, cause
 
 
 def trace_json(job_log: JobLog, phases: list[PhaseSpan], parts: list[JobPart]) -> dict[str, Any]:

@@ -184,7 +184,9 @@ def test_the_phases_of_a_trace_sum_to_the_total_time(job: Command, journal: Sqli
     assert sum(facts["parts_ms"].values()) == facts["stages_ms"]["completed"]
     assert [one["state"] for one in facts["transitions"]][-1] == "settled"
     assert all(one["cause"] for one in facts["transitions"])
-    assert job("trace", NAME).out.count("█") > len(facts["transitions"])
+    text = job("trace", NAME).out
+    assert text.count("█") > len(facts["transitions"])
+    assert "completed" in text and not any(word in text for word in ("carried", "settled", "accepted"))
 
 
 def test_an_unsold_job_cannot_be_audited(job: Command, journal: SqliteJournal) -> None:
