@@ -1,7 +1,7 @@
 """Measures what a fine-tuning job costs from the command to the adapter, compared with TRL and PEFT.
 
 Each module of `finetuning_parts/` that is named in PARTS states its method. The parts download SmolLM2-135M-Instruct,
-and `roofline` needs `make mock-cuda`. Together they take about 50 minutes.
+and `roofline` needs `make mock-cuda`. Together they take about an hour.
 
     .venv/bin/python benchmarks/end_to_end.py [--json] [--only PART ...]
 
@@ -20,10 +20,13 @@ from pathlib import Path
 
 from reporting.store import store_result
 
-PARTS = ("wall_clock", "whole_job", "real_steps", "claim_cost", "large_data", "roofline")
+PARTS = ("wall_clock", "reruns", "sweep", "whole_job", "real_steps", "claim_cost", "large_data", "roofline")
 LIMITS = {
     "wall_of_trl": 0.9,
     "unverified_wall_of_trl": 0.75,
+    "rerun_wall_of_trl": 0.6,
+    "rerun_preparation_of_first": 0.2,
+    "sweep_of_trl": 0.65,
     "step_of_floor": 2,
     "trial_in_steps": 4,
     "claim_wall_in_steps": 10,

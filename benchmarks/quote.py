@@ -39,11 +39,15 @@ def new_network() -> Iterator[Path]:
             yield Path(home, "local-studio")
 
 
+def cyxnode(home: Path, *arguments: str) -> dict[str, Any]:
+    """Run a command, and return its JSON output."""
+    output: dict[str, Any] = json.loads(subprocess.check_output([CYXNODE, *arguments, "--home", home, "--json"]))
+    return output
+
+
 def finetune(home: Path, *options: str, data: Path = DATA) -> dict[str, Any]:
     """Run the README's command, and return its JSON output."""
-    arguments = [MODEL, str(data), "--home", str(home), "--json", *options]
-    output: dict[str, Any] = json.loads(subprocess.check_output([CYXNODE, "finetune", *arguments]))
-    return output
+    return cyxnode(home, "finetune", MODEL, str(data), *options)
 
 
 def measure(*options: str) -> dict[str, float]:

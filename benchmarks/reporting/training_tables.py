@@ -51,6 +51,27 @@ TABLES = {
         WALL_TIME,
         UNVERIFIED_WALL_TIME,
         Figure(
+            "Wall-clock time of a verified rerun of three steps with another learning rate, against TRL",
+            "end_to_end",
+            "rerun_wall_of_trl",
+            TIMES,
+            at_most=0.6,
+        ),
+        Figure(
+            "That rerun's time from the command to the worker's bid, against the first run's",
+            "end_to_end",
+            "rerun_preparation_of_first",
+            TIMES,
+            at_most=0.2,
+        ),
+        Figure(
+            "Wall-clock time of a verified sweep of the README's job over four rates, against four runs of TRL",
+            "end_to_end",
+            "sweep_of_trl",
+            TIMES,
+            at_most=0.65,
+        ),
+        Figure(
             "A step of the README's job, against its matrix products with frozen weights alone",
             "end_to_end",
             "step_of_floor",

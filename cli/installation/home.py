@@ -14,6 +14,7 @@ from ...common.installer import InstallError, shell_line
 HOME_ENTRIES = re.compile(
     r"(home|members|program)\.json|config\.toml|bootstrap\.addresses|.*\.log|\.nodes|chain(\.\w+)?|datasets|gguf|models|"
     r"local-(homes|network)|network(\.(addresses|invite|members|peers|token|toml|replaced-\d+))?|results|tokenizers"
+    r"|captures"
 )
 KEY_TEXT = re.compile(rb"\s*\[(\s*\d+\s*,){63}\s*\d+\s*\]\s*")
 

@@ -23,7 +23,7 @@ from ..config import CONFIG_FILE
 FOLDER = "local-homes"
 _NETWORK_ENTRY = re.compile(
     r"(home|members|program)\.json|(chain|bootstrap|node\d+)\.log|(bootstrap|network)\.\w+|chain(\.\w+)?|\.nodes|gguf|models"
-    r"|config\.toml"
+    r"|captures|config\.toml"
 )
 _KEPT_OF_IDENTITY = ("results", "runs", "exports", "gateway-keys/*/files")
 

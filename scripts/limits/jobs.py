@@ -1,6 +1,7 @@
 """The limits of data, models and jobs."""
 
 from cyxnode.client.limits import COPIED_RECORDS_MAX_BYTES
+from cyxnode.client.training.captures import limits as captures
 from cyxnode.executor import limits as executor
 from cyxnode.gateway.studio.runs.managing import NAME_MAX_CHARS
 from cyxnode.prepare import limits as prepare
@@ -103,6 +104,11 @@ TABLES: dict[str, dict[str, str]] = {
         ),
         "Settings, claims and metrics on the worker, and claims on jurors": (
             f"As long as the result, and at least {duration(deal.RESULTS_KEPT_S)}"
+        ),
+        "Captured graphs and prepared data, in your home's cache": (
+            f"{size(captures.CACHE_MAX_BYTES)}, least recently used first. A capture is not kept if it or its local "
+            f"inputs exceed {size(captures.CACHED_CAPTURE_MAX_BYTES)}, or if it would leave less than "
+            f"{size(captures.CACHE_FREE_DISK_MIN_BYTES)} of the disk free"
         ),
         "Your own journal, which also holds a model server's responses": (
             f"The last {job.JOB_LOGS_MAX:,} jobs, and running ones"

@@ -32,6 +32,7 @@ from .limits import CACHE_FILE_MIN_BYTES, CACHE_FREE_DISK_MIN_BYTES, CACHE_MAX_B
 log = structlog.get_logger()
 
 CACHE_FOLDER = "captures"
+_SUFFIX = ".cached"  # Other files are never deleted, since an identity may have the folder's name.
 _TIME_OF_DAY = re.compile(r"%[-_]?[HIklMSTXRrcsfp]")
 
 
@@ -50,20 +51,20 @@ class CaptureStore:
 
     def get(self, key: str) -> CapturedFinetuning | None:
         try:
-            checksum, _, content = (self._folder / key).read_bytes().partition(b"\n")
+            checksum, _, content = self._path(key).read_bytes().partition(b"\n")
             if checksum != _checksum(key, content):
                 return None
             entry = msgspec.json.decode(content, type=_Entry)
             if entry.day not in (None, date.today()) or entry.folder_hashes != _folder_hashes(entry.capture):
                 return None
-            blobs = {cid: read_or_map(self._folder / cid) for cid in entry.capture.order.blobs}
+            blobs = {cid: read_or_map(self._path(cid)) for cid in entry.capture.order.blobs}
         except (OSError, LocalError, msgspec.MsgspecError):
             return None
         if any(cid_of(blob) != cid for cid, blob in blobs.items()):
             return None
         for name in (key, *blobs):
             with suppress(OSError):
-                os.utime(self._folder / name)
+                os.utime(self._path(name))
         return CapturedFinetuning(entry.capture, blobs)
 
     def put(self, captures: Mapping[str, Capture], blobs: Mapping[str, bytes | memoryview], day: date) -> None:
@@ -84,6 +85,9 @@ class CaptureStore:
         except (OSError, LocalError, UnicodeError) as error:
             log.info("capture not cached", cause=str(error))
 
+    def _path(self, name: str) -> Path:
+        return self._folder / f"{name}{_SUFFIX}"
+
     def _write(self, files: Mapping[str, bytes | memoryview]) -> None:
         size = sum(max(len(content), CACHE_FILE_MIN_BYTES) for content in files.values())
         if size > CACHED_CAPTURE_MAX_BYTES:
@@ -94,16 +98,16 @@ class CaptureStore:
         if shutil.disk_usage(self._folder).free - size < CACHE_FREE_DISK_MIN_BYTES:
             return
         for name, content in files.items():
-            write_atomically(self._folder / name, content, mode=0o600)
+            write_atomically(self._path(name), content, mode=0o600)
         self._evict(CACHE_MAX_BYTES - size, files)  # Another process may have written meanwhile.
 
     def _evict(self, limit_bytes: int, kept_names: Mapping[str, object]) -> None:
         """Delete the least recently used of all other files, until the rest is within the limit."""
         files = []
-        for path in self._folder.iterdir():
+        for path in self._folder.glob(f"*{_SUFFIX}*"):  # This includes what a killed writer has left.
             with suppress(FileNotFoundError):
                 status = path.stat()
-                if path.name not in kept_names:
+                if path.stem not in kept_names:
                     files.append((status.st_mtime_ns, max(status.st_size, CACHE_FILE_MIN_BYTES), path))
         for _, size, path in sorted(files, reverse=True):
             limit_bytes -= size

@@ -292,6 +292,16 @@ def test_the_least_recently_used_capture_leaves_a_full_cache(captured, monkeypat
     assert [key for key in ("a", "c", "d", "large") if CaptureStore(HOME).get(key)] == ["a", "c", "d"]
 
 
+def test_eviction_deletes_what_a_killed_writer_has_left_and_no_file_of_the_user(captured, monkeypatch):
+    monkeypatch.setattr(store, "CACHE_MAX_BYTES", (len(captured.blobs) + 1) * store.CACHE_FILE_MIN_BYTES)
+    (HOME / CACHE_FOLDER).mkdir()
+    paths = [HOME / CACHE_FOLDER / name for name in (".a.cached.0123abcd.tmp", "key.json")]
+    for path in paths:
+        path.touch()
+    put("a", captured)
+    assert [path.exists() for path in paths] == [False, True]
+
+
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no modes")
 def test_the_cache_is_private_and_holds_no_secret(captured):
     put("a", captured)
