@@ -10,7 +10,7 @@ from support.harness.script_folders import write_files
 
 NETWORK_FILES = [
     "chain.log", "network.toml", "models/a.json", "node1/key.json", "node1/data/blob", "requester/key.json",
-    "requester/journal/1", "requester/gateway-keys/keys.json",
+    "requester/journal/1", "requester/gateway-keys/keys.json", "captures/a.cached",
 ]  # fmt: skip
 RESULTS = ["requester/results/job.adapter/weights", "requester/gateway-keys/own/files/a.data", "my-output/weights"]
 
