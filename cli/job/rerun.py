@@ -30,6 +30,7 @@ from .script_flags import ScriptFlags, script_flags
 if TYPE_CHECKING:
     from ...client.record.repeating import Rerun
     from ...prepare.jobs.job import PreparedJob
+    from ...prepare.jobs.job_request import CachedJob
     from ...protocol.order import TrainOrder
     from ...scheduler.buyer.terms import JobTerms
 
@@ -113,7 +114,7 @@ def rerun(
         name = plan.spec.terms().name if "run_name" in plan.changed else ""
         return submit_sweep(plan.spec, grid, options, name, check_order=check_inputs, rerun=plan)
 
-    def on_captured(prepared: PreparedJob) -> PreparedJob:
+    def on_captured(prepared: PreparedJob | CachedJob) -> PreparedJob | CachedJob:
         check_inputs(prepared.order)
         assert prepared.origin is not None
         return replace(prepared, origin=replace(prepared.origin, given=plan.given))
@@ -139,6 +140,7 @@ def capture_again(plan: Rerun) -> PreparedJob:
         return _capture_module(plan)[0]
     with importing("PyTorch and transformers"):
         from ...client.training.finetuning import Finetuning
+        from ...prepare.finetuning import lora  # noqa: F401 -- a capture imports it only when it is called
     return Finetuning(plan.spec, as_flags=True).prepared
 
 

@@ -2,24 +2,22 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
-from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 import click
 
 from ...client.training.preflight import check_finetuning, check_validation
-from ...common.garbage import collecting_rarely
 from ...prepare.spec import FinetuneSpec
 from ...scheduler.buyer.terms import terms_of
 from ..options.spec import spec_options
-from .startup import import_transformers, importing, let_idle_threads_sleep, show_phases, without_unused_libraries
+from .startup import preparing_finetunings, show_phases
 from .sweep import Grid, submit_sweep
 from .train import TrainOptions, submit_training, training_options
 
 if TYPE_CHECKING:
     from ...prepare.jobs.job import PreparedJob
+    from ...prepare.jobs.job_request import CachedJob
 
 DETAILS = """
 When you continue from an adapter, the base's commit, the tokenizer and NF4 come from its folder too, and the optimizer
@@ -44,30 +42,26 @@ def finetune(spec: FinetuneSpec, grid: Grid, options: TrainOptions) -> int:
 
 
 def submit_finetuning(
-    spec: FinetuneSpec, options: TrainOptions, on_captured: Callable[[PreparedJob], PreparedJob] | None = None
+    spec: FinetuneSpec,
+    options: TrainOptions,
+    on_captured: Callable[[PreparedJob | CachedJob], PreparedJob | CachedJob] = lambda job: job,
 ) -> int:
     """Capture a fine-tuning, pass it to `submit_training`, and return the exit code."""
     options = options.for_spec(spec)
     check_finetuning(spec)
     check_validation(spec)
     show_phases()
-    if not (spec.upload_base or os.path.exists(os.path.expanduser(spec.model or ""))):  # The weights stay on the hub.
-        let_idle_threads_sleep()
-    with collecting_rarely(), without_unused_libraries(), ExitStack() as stack:
-        from ...client.requester.adapter import AdapterPlan, prepare_adapter_folder
+    from ...client.requester.adapter import AdapterPlan, prepare_adapter_folder
 
-        folder = "" if options.output is None or options.is_offline else str(prepare_adapter_folder(options.output))
-        options = options.check()
-        with importing("PyTorch and transformers"):
-            if not (options.is_offline or options.estimate):
-                from ...client.training.early_download import hinting_download
+    folder = "" if options.output is None or options.is_offline else str(prepare_adapter_folder(options.output))
+    options = options.check()
+    with preparing_finetunings(spec, options.account, submits=options.submits) as captures:
+        from ...client.training.finetuning import Finetuning
 
-                stack.enter_context(hinting_download(options.account, spec))
-            import_transformers()
-            from ...client.training.finetuning import Finetuning
-        finetuning = Finetuning(spec, None if options.is_offline else options.client(), as_flags=True)
+        client = None if options.is_offline else options.client()
+        finetuning = Finetuning(spec, client, as_flags=True, captures=captures)
     plan = AdapterPlan(finetuning.config, folder).encode()
     terms = terms_of(finetuning.terms)
-    prepared = finetuning.prepared if on_captured is None else on_captured(finetuning.prepared)
+    job = on_captured(finetuning.job)
     with finetuning.advising():
-        return submit_training(options, spec.value("model"), prepared, terms, plan, finetuning.advise)
+        return submit_training(options, spec.value("model"), job, terms, plan, finetuning.advise)

@@ -9,14 +9,21 @@ import gc
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from importlib import import_module
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
+from ...common.garbage import collecting_rarely
 from ...common.phases import begin_phase
 from ...common.screen import showing_phases
+
+if TYPE_CHECKING:
+    from ...client.account import Account
+    from ...client.training.captures.reuse import Captures
+    from ...prepare.spec import FinetuneSpec
 
 # PEFT looks for the layers of bitsandbytes. Transformers needs SciPy for object detection, and sklearn imports it.
 _UNUSED_LIBRARIES = ("bitsandbytes", "scipy", "sklearn")
@@ -26,6 +33,26 @@ _SCAN_FUNCTION = "create_import_structure_from_path"
 def show_phases() -> None:
     """Write each phase to standard error until the current command ends."""
     click.get_current_context().with_resource(showing_phases())
+
+
+@contextmanager
+def preparing_finetunings(spec: FinetuneSpec, account: Account, *, submits: bool) -> Iterator[Captures]:
+    """Yield a command's captures, which load the libraries only if the home's cache lacks what is needed."""
+    if not (spec.upload_base or os.path.exists(os.path.expanduser(spec.model or ""))):  # The weights stay on the hub.
+        let_idle_threads_sleep()
+    with collecting_rarely(), without_unused_libraries(), ExitStack() as stack:
+        from ...client.training.captures.reuse import Captures
+
+        def load_libraries() -> None:
+            with importing("PyTorch and transformers"):
+                if submits:
+                    from ...client.training.early_download import hinting_download
+
+                    stack.enter_context(hinting_download(account, spec))
+                import_transformers()
+                from ...prepare.finetuning import lora  # noqa: F401 -- a capture imports it only when it is called
+
+        yield Captures(account.profile.home, before_capture=load_libraries)
 
 
 @contextmanager

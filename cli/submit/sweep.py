@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shlex
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -14,7 +15,7 @@ import trio
 from ...common.phases import begin_phase
 from ...common.screen import progress_bar
 from ...common.text import aligned, plain
-from ...prepare.spec import JobSpec
+from ...prepare.spec import FinetuneSpec, JobSpec
 from ...protocol.errors import LocalError
 from ...protocol.order import TrainOrder
 from ...protocol.units import format_cyx
@@ -22,7 +23,7 @@ from ..extension import adapter_hints
 from ..options.display import current_display
 from .placing import WITHOUT_RESULT
 from .prices import estimate_json
-from .startup import show_phases
+from .startup import preparing_finetunings, show_phases
 
 if TYPE_CHECKING:
     from ...client.requester.estimate import Estimate
@@ -56,14 +57,20 @@ def submit_sweep(
     check_sweep(spec, name, len(grid), options.account.folder)
     show_phases()
     options = options.check()
-    plans = sweep_plans(
-        spec,
-        grid,
-        client=None if options.is_offline else options.client(),
-        adjust_terms=lambda terms: replace(adjust_terms(terms), **options.waiting_terms),
-        as_flags=True,
-        **capture_options,
-    )
+    with (
+        preparing_finetunings(spec, options.account, submits=options.submits)
+        if isinstance(spec, FinetuneSpec)
+        else nullcontext()
+    ) as captures:
+        plans = sweep_plans(
+            spec,
+            grid,
+            client=None if options.is_offline else options.client(),
+            adjust_terms=lambda terms: replace(adjust_terms(terms), **options.waiting_terms),
+            as_flags=True,
+            captures=captures,
+            **capture_options,
+        )
     order = plans[0].request.order
     assert isinstance(order, TrainOrder)
     check_order(order)

@@ -28,6 +28,7 @@ from .sweep import Grid, submit_sweep
 
 if TYPE_CHECKING:
     from ...prepare.jobs.job import PreparedJob
+    from ...prepare.jobs.job_request import CachedJob
     from ...scheduler.buyer.terms import JobTerms
     from .placing import Advise
 
@@ -67,12 +68,16 @@ class TrainOptions(SubmitOptions):
         """Whether the command only inspects or packs the job, and so needs no network."""
         return bool(self.dry_run or self.pack or self.show or self.picture)
 
+    @property
+    def submits(self) -> bool:
+        return not (self.is_offline or self.estimate)
+
     def check(self) -> TrainOptions:
         """Raise for a wrong option, key or reporter, or a missing network, before the model is captured."""
         from ...client.training.reporters import check_reporters
 
         check_path(self.pack.parent if self.pack else None, "pack")
-        if not self.is_offline and not self.estimate:
+        if self.submits:
             self.check_detach(self.terms.get("report_to"))
             check_reporters(self.terms.get("report_to"), self.tensorboard)
         return self if self.is_offline else self.check_network()
@@ -193,7 +198,7 @@ def submit_job_file(spec: TrainSpec, options: TrainOptions) -> int:
 def submit_training(
     options: TrainOptions,
     title: str,
-    prepared: PreparedJob,
+    prepared: PreparedJob | CachedJob,
     terms: JobTerms,
     adapter: str = "",
     advise: Advise | None = None,

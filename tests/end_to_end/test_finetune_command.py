@@ -2,6 +2,8 @@
 
 import json
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -14,7 +16,7 @@ from cyxnode.protocol.errors import TransientError
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.protocol.limits.data import WHOLE_MAX_BYTES
 from support.models.tiny_model import conversations, save_tiny_model
-from support.processes.commands import EXAMPLES, HANG_S, in_process, job_file, started
+from support.processes.commands import EXAMPLES, HANG_S, environment, in_process, job_file, started
 from support.training.data_jobs import RATE, plain_loop
 
 peft = pytest.importorskip("peft", reason="NO PEFT HERE: python -m cyxnode.install --extras finetune")
@@ -126,6 +128,27 @@ def test_the_best_checkpoint_is_the_adapter_and_has_the_reported_loss(network, t
         assert second.items() >= (first | {"learning_rate": 0.01}).items() and rerun["adapter"] != str(adapter)
     else:
         check_audit(network, job, data)
+
+
+def test_a_repeated_run_writes_its_adapter_without_loading_pytorch(network, tmp_path):
+    def loaded_libraries(*arguments):
+        program = (
+            "import atexit, sys; from cyxnode.cli.main import main; "
+            "atexit.register(lambda: print(sorted(sys.modules.keys() & {'torch', 'transformers'}))); main()"
+        )
+        command = [sys.executable, "-c", program, *arguments, "--rpc", network.rpc, "--faucet", "--json"]
+        process = subprocess.run(command, env=environment(network.home), capture_output=True, text=True)
+        assert process.returncode == 0, process.stderr
+        job, libraries = process.stdout.splitlines()
+        weights.append(Path(json.loads(job)["adapter"], "adapter_model.safetensors").read_bytes())
+        return libraries
+
+    weights = []
+    (data := tmp_path / "chats.jsonl").write_bytes(conversations(8))
+    finetune = ("finetune", str(save_tiny_model(tmp_path / "tiny", layers=1)), str(data), "--validation", "0.25")
+    assert loaded_libraries(*finetune, "--run-name", "cached") == "['torch', 'transformers']"
+    assert loaded_libraries("job", "rerun", "cached", "--lr", "0.01") == loaded_libraries(*finetune) == "[]"
+    assert weights[0] == weights[2] != weights[1]
 
 
 def check_audit(network, job, data):

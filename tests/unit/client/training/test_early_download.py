@@ -70,7 +70,8 @@ def test_the_command_sends_a_hint_only_if_it_submits_the_job(flag, tmp_path, mon
     monkeypatch.setattr(TrainOptions, "check_network", lambda options: options)
     specs = []
     monkeypatch.setattr(early_download, "hint_for", specs.append)
-    monkeypatch.setattr("cyxnode.client.training.finetuning.Finetuning", lambda *_, **__: 1 / 0)
+    monkeypatch.setattr("cyxnode.client.training.captures.reuse.inputs_of", lambda spec: None)  # No hub is asked.
+    monkeypatch.setattr("cyxnode.prepare.finetuning.lora.lora_data", lambda *_, **__: 1 / 0)
     result = CliRunner().invoke(finetune, ["a/b", "chats.jsonl", "--home", str(tmp_path), flag])
     assert isinstance(result.exception, ZeroDivisionError)
     assert len(specs) == (flag == "--detach")

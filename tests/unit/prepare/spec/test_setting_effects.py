@@ -19,6 +19,7 @@ from cyxnode.gateway.tuning.translation import spec_of_request
 from cyxnode.prepare.finetuning.lora import lora_job
 from cyxnode.prepare.jobs.data import training_data
 from cyxnode.prepare.jobs.job_file import read_job
+from cyxnode.prepare.jobs.job_request import CachedJob
 from cyxnode.prepare.jobs.settings import RECIPE_NAMES
 from cyxnode.prepare.request import capture_file
 from cyxnode.prepare.spec import FinetuneSpec, TrainSpec
@@ -77,7 +78,8 @@ def _files(tmp_path_factory):
 
 def order_of(prepared, terms):
     """Return all that is ordered, without the order's random secret. The order names its blobs by their hashes."""
-    return msgspec.structs.replace(prepared.order, secret=b""), terms, tuple(prepared.dataset_metrics)
+    dataset_metrics = () if isinstance(prepared, CachedJob) else tuple(prepared.dataset_metrics)
+    return msgspec.structs.replace(prepared.order, secret=b""), terms, dataset_metrics
 
 
 def order_of_command(*words):
