@@ -9,6 +9,7 @@ from .audit import audit
 from .cancel import cancel
 from .checkpoint import checkpoint
 from .decide import accept, retry
+from .delete import delete
 from .discard import discard
 from .listing import list_jobs
 from .look import explain, status, trace
@@ -40,6 +41,7 @@ for command in (
     adapter,
     cancel,
     discard,
+    delete,
     accept,
     retry,
     watch,

@@ -8,25 +8,32 @@ from pathlib import Path
 
 from ...protocol.errors import file_errors
 from ...protocol.units import base58
-from ...scheduler.buyer.log.job_log import JobLog
+from ..record.job_record import JobRecord
 from .job_index import RESULT_FILES, JobIndex
 from .locations import RESULTS_FOLDER, is_run_folder
 
 
-def deletable_paths(job_index: JobIndex, job_log: JobLog) -> list[Path]:
-    """Return a job's result, checkpoints, adapter and run record. A folder that `--output` named is its user's own."""
-    folder = job_index.results_folder(job_log)
-    if not is_run_folder(folder, job_index.folder):
-        folder = job_index.folder / RESULTS_FOLDER
+def deletable_paths(job_index: JobIndex, record: JobRecord) -> list[Path]:
+    """Return a record's results, checkpoints, adapter and curves. A folder that `--output` named is its user's own."""
     paths = list[Path]()
-    for announcement in job_log.jobs:
-        job = base58(announcement.job)
-        paths += [
-            path for path in folder.glob(f"{job}.*") if not path.name.startswith(f"{job}.{RESULT_FILES['receipt']}")
-        ]
-    if (record := job_index.record(job_log)) is not None:
-        paths.append(record.folder)
+    for job_log in job_index.logs_of(record):
+        folder = job_index.results_folder(job_log)
+        if not is_run_folder(folder, job_index.folder):
+            folder = job_index.folder / RESULTS_FOLDER
+        for announcement in job_log.jobs:
+            job = base58(announcement.job)
+            receipt = f"{job}.{RESULT_FILES['receipt']}"
+            paths += [path for path in folder.glob(f"{job}.*") if not path.name.startswith(receipt)]
+    if (run := job_index.run_record(record.id)) is not None:
+        paths.append(run.folder)
     return paths
+
+
+def mark_deleted(job_index: JobIndex, record: JobRecord) -> None:
+    """Free the name of a record whose files are gone. Its cost stays in `job list`."""
+    for job_log in job_index.logs_of(record):
+        job_index.change_submission(job_log, name="", is_deleted=True)
+    job_index.records.update(record.id, name="", sweep="", is_deleted=True)
 
 
 def delete_paths(paths: Iterable[Path]) -> None:

@@ -111,7 +111,7 @@ TABLES: dict[str, dict[str, str]] = {
             f"{size(captures.CACHE_FREE_DISK_MIN_BYTES)} of the disk free"
         ),
         "Your own journal, which also holds a model server's responses": (
-            f"The last {job.JOB_LOGS_MAX:,} jobs, and running ones"
+            f"Jobs until you delete them, and a chat's contract for {job.JOB_LOGS_MAX:,} later ones"
         ),
     },
 }

@@ -6,7 +6,7 @@ import unicodedata
 
 import trio
 
-from ....client.requester.deleting import deletable_paths, delete_paths
+from ....client.requester.deleting import deletable_paths, delete_paths, mark_deleted
 from ....protocol.errors import LocalError
 from ...refusals import Refused
 from ...runs.catalogue import Catalogue
@@ -26,7 +26,9 @@ def rename_training(training: Training, name: str, used_names: set[str]) -> None
     if name != training.name and name in used_names:
         raise Refused(409, "belongs to another run", field="name", fix="choose a name that finds only this run")
     training.session.job_index.records.update(training.entry.id, name=name)
-    _change_jobs(training, name=name)
+    for job_log in training.job_logs:
+        training.session.job_index.change_submission(job_log, name=name)
+    training.session.statuses.clear()
 
 
 async def delete_training(training: Training, runner: Runner, exporter: Exporter) -> None:
@@ -46,15 +48,8 @@ async def delete_training(training: Training, runner: Runner, exporter: Exporter
     files = training.runs.files
     for file_id in filter(files.records.has, file_ids):
         await trio.to_thread.run_sync(files.remove, file_id)
-    paths = [path for job_log in training.job_logs for path in deletable_paths(job_index, job_log)]
-    await trio.to_thread.run_sync(delete_paths, paths + ([] if training.record is None else [training.record.folder]))
-    _change_jobs(training, name="", is_deleted=True)
+    await trio.to_thread.run_sync(delete_paths, deletable_paths(job_index, training.entry))
     if isinstance(training, KeyRun):
         runner.remove(training)
-    job_index.records.update(training.entry.id, name="", is_deleted=True)
-
-
-def _change_jobs(training: Training, **changes: object) -> None:
-    for job_log in training.job_logs:
-        training.session.job_index.change_submission(job_log, **changes)
+    mark_deleted(job_index, training.entry)
     training.session.statuses.clear()

@@ -110,7 +110,7 @@ def test_the_name_of_a_multi_node_run_works_where_the_whole_run_is_meant(command
         assert f"job id        {ID}" in run("team").out
         assert "the weights and metrics are those of one job" in run("team").err
         assert "the state, cost, weights and metrics are those of one job" in run(ID).err
-    elif subcommand in ("metrics", "rerun"):
+    elif subcommand in ("delete", "metrics", "rerun"):
         assert run("team") == run(ID)
     else:
         assert "matches 2 jobs of one run" in run("team").err

@@ -86,3 +86,27 @@ def test_status_takes_several_jobs_and_a_sweep(command, add):
     ]
     refusal = command("job", "status", "alone", "missing")
     assert (refusal.code, refusal.out) == (2, "")
+
+
+def test_deleting_a_sweep_frees_its_names_and_keeps_its_cost_and_other_runs(command, add, home):
+    add("kept")
+    add("rates-1", sweep="rates")
+    add("rates-2", "failed", sweep="rates")
+    add("open", "running")
+    before = listed(command)
+    results = home / "requester" / "results"
+    results.mkdir()
+    for name in ("kept", "rates-1"):
+        for suffix in ("safetensors", "receipt.json"):
+            (results / f"{before[name]['job_id']}.{suffix}").touch()
+    assert "add --yes" in command("job", "delete", "rates").err
+    assert "open has not ended" in command("job", "delete", "rates", "open", "--yes").err
+    assert len(list(results.iterdir())) == 4
+
+    assert command("job", "delete", "rates", "--yes").out == "deleted rates-1\ndeleted rates-2\n"
+    assert sorted(path.name.partition(".")[2] for path in results.iterdir()) == ["receipt.json"] * 2 + ["safetensors"]
+    runs = {path.name for path in (home / "requester" / "runs").iterdir()}
+    assert runs == {before["kept"]["record_id"], before["open"]["record_id"]}
+    assert command("job", "status", "rates").code == command("job", "status", "rates-1").code == 2
+    deleted = json.loads(command("job", "status", before["rates-1"]["job_id"], "--json").out)
+    assert (deleted["is_deleted"], deleted["cost_micro_cyx"]) == (True, before["rates-1"]["cost_micro_cyx"])

@@ -99,7 +99,7 @@ def test_a_name_or_an_id_stands_for_the_files_of_its_run(identity, results):
         assert path_or_run(text, "weights", None, field="f") == identity / results / f"{job}.safetensors"
         assert value_of(path_or_run(text, "adapter", identity, field="f")) == 1
     with open_job_index(identity.parent, identity.name) as job_index:
-        deleted = deletable_paths(job_index, job_index.find("bank"))
+        deleted = deletable_paths(job_index, job_index.find_record("bank"))
     assert {path.name for path in deleted} == {f"{job}.safetensors", f"{job}.adapter"}
 
 
