@@ -100,7 +100,7 @@ async def test_js_libp2p_interoperates_with_a_node(prepared: Path, fast: bool) -
     for sent in (HEARTBEAT, CAPABILITY):
         record = records[type(sent).__name__]
         assert record["signed"] is True and record["together"] == 2
-        assert record["version"] == 3
+        assert record["version"] == 4
         assert record["sender"] == key(1).node_id.hex()
         assert record["from"] == peer_id_text(key(1).node_id)
         fields = {name: getattr(sent, name) for name in sent.__struct_fields__}
