@@ -8,6 +8,7 @@ import {
   formatCount,
   formatMetric,
   formatPercent,
+  Loaded,
   Notice,
   Page,
   settingLabel,
@@ -19,9 +20,12 @@ import { CurvesCard } from "./CurvesCard";
 import { chartsOfComparison, jobCurves } from "./metrics";
 import { dotted, findJob, isJobKey, jobLink, jobState, jobTitle, runState, shortRunId } from "./names";
 import { costText, signedAmount, State } from "./parts";
+import { COMPARED_MAX } from "./preferences";
 import { settingsOf, SettingValue } from "./Settings";
-import type { Job, Run, Status } from "./types";
+import type { Job, Run, RunRow, Status } from "./types";
 import { type Curves, useCurves } from "./useCurves";
+
+const SWEEP_RUNS_MAX = 32; // as in prepare/limits.py
 
 /** A run, or a job of the status report, as one column of the comparison. */
 interface Subject {
@@ -151,7 +155,27 @@ function RunLoader({
   return !error?.offline && run !== null && <ErrorNotice error={error} />;
 }
 
-export function ComparePage({ ids }: { ids: string[] }) {
+/** Opens the comparison on a sweep. Its finished runs come first, by their validation loss. */
+export function SweepComparison({ name }: { name: string }) {
+  const list = useResource("/v1/studio/runs", { query: { sweep: name, limit: SWEEP_RUNS_MAX }, pollMs: 10_000 });
+  const rank = ({ outcome, validation_loss: loss }: RunRow) =>
+    (outcome === "completed" || outcome === "stopped early" ? loss : null) ?? Number.MAX_VALUE;
+  const runs = [...(list.data?.data ?? [])].reverse().sort((first, second) => rank(first) - rank(second));
+  const key = runs
+    .slice(0, COMPARED_MAX)
+    .map((run) => run.id)
+    .join();
+  const ids = useMemo(() => (key ? key.split(",") : []), [key]); // Each new list would redraw long curves.
+  const shown = runs.length > ids.length ? `The best ${ids.length} of its ${runs.length} runs` : "Its runs";
+  const description = runs.length ? `${shown}, the lowest validation loss first.` : "No run belongs to it.";
+  return (
+    <Loaded resource={list}>
+      {() => <ComparePage key={key} ids={ids} title={`Sweep ${name}`} description={description} />}
+    </Loaded>
+  );
+}
+
+export function ComparePage({ ids, title, description }: { ids: string[]; title?: string; description?: string }) {
   const { canChange } = useAccess();
   const runIds = canChange ? ids.filter((id) => !isJobKey(id)) : [];
   const jobKeys = ids.filter((id) => !runIds.includes(id));
@@ -191,7 +215,8 @@ export function ComparePage({ ids }: { ids: string[] }) {
   if (showsPrices) results.push({ name: "CYX", cell: ({ amount }) => amount });
   return (
     <Page
-      title={`Compare ${formatCount(ids.length - deletedCount, "run")}`}
+      title={title ?? `Compare ${formatCount(ids.length - deletedCount, "run")}`}
+      description={description}
       back={{ href: runIds.length ? "#/runs" : "#/runs?tab=jobs", label: "Runs" }}
       className="runs-page"
     >

@@ -37,6 +37,11 @@ function columnsAt(nowMs: number, showsPrices: boolean): Column<RunRow>[] {
       cell: (run) => (
         <>
           <NameCell href={`#/runs/${run.id}`} title={run.name} subtitle={runSubtitle(run)} />
+          {run.sweep && (
+            <a className="small" href={`#/runs/compare?sweep=${encodeURIComponent(run.sweep)}`}>
+              Compare the sweep
+            </a>
+          )}
           {(run.quality.figures.length > 0 || run.quality.warnings.length > 0) && (
             <div className="runs-phone-only">
               <QualityCell quality={run.quality} />

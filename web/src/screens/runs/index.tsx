@@ -4,7 +4,7 @@ import { useMemo } from "react";
 import { useAccess } from "../../api";
 import { navigate, useRoute } from "../../app/router";
 import { LinkButton, Page, Tabs } from "../../ui";
-import { ComparePage } from "./ComparePage";
+import { ComparePage, SweepComparison } from "./ComparePage";
 import { JobList } from "./JobList";
 import { JobPage } from "./JobPage";
 import { isJobKey } from "./names";
@@ -25,6 +25,8 @@ export default function Runs() {
   usePreferences(); // Loading them suspends, which would otherwise blank the screen after it has been shown.
   const comparedIds = useMemo(() => [...new Set(query.getAll("run"))].slice(0, COMPARED_MAX), [query]);
   const [id] = parts;
+  const sweep = query.get("sweep");
+  if (id === "compare" && sweep && canChange) return <SweepComparison key={sweep} name={sweep} />;
   if (id === "compare") return <ComparePage key={comparedIds.join()} ids={comparedIds} />;
   if (id) return canChange && !isJobKey(id) ? <RunPage key={id} id={id} /> : <JobPage key={id} id={id} />;
 
