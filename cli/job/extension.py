@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from ...client.requester.result import Result
     from ...client.seeds import SeedSources
     from ...scheduler.buyer.log.job_log import JobLog
-    from ..submit.train import TrainOptions
+    from ..submit.train_options import TrainOptions
     from .script_flags import ScriptFlags
 
 Rerunner = Callable[["ScriptFlags", Mapping[str, Any], "TrainOptions", Collection[str]], int]

@@ -23,7 +23,8 @@ from ..options.spec import override_options
 from ..submit.finetune import submit_finetuning
 from ..submit.startup import importing, show_phases
 from ..submit.sweep import Grid, submit_sweep
-from ..submit.train import TrainOptions, submit_training, training_options
+from ..submit.train import submit_training
+from ..submit.train_options import TrainOptions, training_options
 from .extension import KindCommands
 from .script_flags import ScriptFlags, script_flags
 

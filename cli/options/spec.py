@@ -53,10 +53,10 @@ class _SettingOption(click.Option):
         return super().consume_value(ctx, {self.name: texts[0]} if texts else {})
 
 
-class _OneOrSeveral(click.ParamType):
+class _OneOrSeveral(click.ParamType[Any]):
     """The type of a flag that takes one value. It leaves the values of a sweep as text, which the spec checks."""
 
-    def __init__(self, value_type: click.ParamType) -> None:
+    def __init__(self, value_type: click.ParamType[Any]) -> None:
         self._value_type = value_type
         self.name = value_type.name
 

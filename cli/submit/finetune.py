@@ -13,7 +13,8 @@ from ...scheduler.buyer.terms import terms_of
 from ..options.spec import spec_options
 from .startup import preparing_finetunings, show_phases
 from .sweep import Grid, submit_sweep
-from .train import TrainOptions, submit_training, training_options
+from .train import submit_training
+from .train_options import TrainOptions, training_options
 
 if TYPE_CHECKING:
     from ...prepare.jobs.job import PreparedJob

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from ...client.runs.sweep_table import Sweep
     from ...scheduler.buyer.request import JobRequest
     from ...scheduler.buyer.terms import JobTerms
-    from .train import TrainOptions
+    from .train_options import TrainOptions
 
 Grid = Sequence[Mapping[str, Any]]
 _FOR_ONE_JOB = {"pack": "pack", "show": "show", "picture": "diagram"}

@@ -112,10 +112,11 @@ class SweepDriver:
         for plan, record in zip(plans, records, strict=True):
             await Recording(SessionHost(session), record).begin(plan)
         async with plain_nursery() as nursery:
-            previous_announced = None
+            previous_announced: trio.Event | None = None
             for plan, record, folder in zip(plans, records, folders, strict=True):
                 host = SessionHost(session, partial(session.submit, results=folder, detach=detach))
-                previous_announced = await nursery.start(self._lead, host, plan, record, pin, previous_announced)
+                lead = partial(self._lead, host, plan, record, pin, previous_announced)
+                previous_announced = await nursery.start(lead)
         return await (self.follow() if self._is_cancelled else self.table())
 
     async def follow(self) -> Sweep:
@@ -181,7 +182,7 @@ class SweepDriver:
         record: RunRecord,
         pin: bool,
         previous_announced: trio.Event | None,
-        task_status: trio.TaskStatus[trio.Event],
+        task_status: Any,
     ) -> None:
         """Lead one run, once the previous one has been announced. An error ends only this run."""
         announced = trio.Event()

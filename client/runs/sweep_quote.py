@@ -44,7 +44,7 @@ async def total_estimate(session: JobSession, request: JobRequest, estimates: Se
                 busy_s[busy_s.index(min(busy_s))] += getattr(estimate, name) or 0
             totals[name] = max(busy_s)
     totals["budget_micro_cyx"] = request.terms.budget or totals["budget_micro_cyx"]
-    return replace(estimates[0], jobs=len(estimates), **totals)  # type: ignore[arg-type]
+    return replace(estimates[0], jobs=len(estimates), **totals)
 
 
 def with_shares(requests: Sequence[JobRequest], estimates: Sequence[Estimate]) -> list[JobRequest]:

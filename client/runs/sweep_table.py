@@ -45,7 +45,7 @@ class SweepRun:
     def is_ranked(self) -> bool:
         """Whether the run has delivered all that was ordered, with a finite validation loss."""
         is_finite = self.validation_loss is not None and abs(self.validation_loss) < LOSS_MAX
-        return is_finite and self.outcome is not None and self.outcome.is_success
+        return is_finite and self.job_state is JobState.ENDED and self.outcome is not None and self.outcome.is_success
 
 
 @dataclass(frozen=True, slots=True)

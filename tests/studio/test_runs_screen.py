@@ -11,7 +11,7 @@ from support.gateway.browsers import FAINT_TEXTS, FITS_WIDTH
 from support.gateway.long_runs import PEAKS, SPIKE_STEP, STEPS, is_spike_visible, recorded_runs
 from support.hubs.hub_server import use_hub
 from support.models.tiny_model import conversations
-from support.processes.commands import in_process, until
+from support.processes.commands import in_process, job_file, until
 
 pytestmark = pytest.mark.long
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -72,6 +72,17 @@ def test_a_comparison_has_the_scores_and_leaves_out_a_deleted_run(studio, page):
         page.get_by_role("heading", name="Compare 1 run").wait_for()
         page.get_by_text("Left out: 1 deleted run.").wait_for()
         assert "80" in page.get_by_role("row").filter(has_text="Exact match on 40 rows of test.csv").inner_text()
+
+
+def test_the_comparison_opens_on_a_sweep_with_its_best_run_first(studio, page, tmp_path):
+    job = job_file(tmp_path, epochs="1")
+    sweep = in_process(studio.home, "submit", "train", str(job), "--lr", "1e-6,1e-2", "--run-name", "a & b")
+    assert sweep.returncode == 0, sweep.stderr
+    page.goto(studio.link("/runs"))
+    page.get_by_role("row").filter(has_text="a & b-1").get_by_role("link", name="Compare the sweep").click()
+    page.get_by_role("heading", name="Sweep a & b").wait_for()
+    runs = page.get_by_role("table", name="Setting").get_by_role("link")
+    until(lambda: runs.all_inner_texts() == ["a & b-2", "a & b-1"], "both runs are compared")
 
 
 def test_a_live_curve_follows_new_and_replaced_steps(studio, page):

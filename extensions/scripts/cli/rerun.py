@@ -11,7 +11,7 @@ from msgspec import structs
 
 from ....cli.job.script_flags import ScriptFlags
 from ....cli.submit.startup import pausing_collector, show_phases
-from ....cli.submit.train import TrainOptions
+from ....cli.submit.train_options import TrainOptions
 from ....common.screen import elapsed_s, log_line
 from ....common.text import plain
 from ....prepare.spec import UNSET

@@ -9,7 +9,7 @@ import trio
 from click.testing import CliRunner
 
 from cyxnode.cli.submit.finetune import finetune
-from cyxnode.cli.submit.train import TrainOptions
+from cyxnode.cli.submit.train_options import TrainOptions
 from cyxnode.client.account import find_account
 from cyxnode.client.training import early_download
 from cyxnode.client.training.early_download import hint_for, hinting_download

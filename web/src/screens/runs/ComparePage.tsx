@@ -158,8 +158,8 @@ function RunLoader({
 /** Opens the comparison on a sweep. Its finished runs come first, by their validation loss. */
 export function SweepComparison({ name }: { name: string }) {
   const list = useResource("/v1/studio/runs", { query: { sweep: name, limit: SWEEP_RUNS_MAX }, pollMs: 10_000 });
-  const rank = ({ outcome, validation_loss: loss }: RunRow) =>
-    (outcome === "completed" || outcome === "stopped early" ? loss : null) ?? Number.MAX_VALUE;
+  const rank = ({ job_state: state, outcome, validation_loss: loss }: RunRow) =>
+    (state === "ended" && (outcome === "completed" || outcome === "stopped early") ? loss : null) ?? Number.MAX_VALUE;
   const runs = [...(list.data?.data ?? [])].reverse().sort((first, second) => rank(first) - rank(second));
   const key = runs
     .slice(0, COMPARED_MAX)
