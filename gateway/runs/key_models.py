@@ -20,7 +20,7 @@ from ...extensions.serving.buyer.chat.job_adapter import AdapterName, find_adapt
 from ...extensions.serving.buyer.chat.naming import private_model, published_id
 from ...prepare.spec import FinetuneSpec
 from ...protocol.errors import LocalError, TransientError
-from ...scheduler.buyer.log.job_log import JobLog, last_number
+from ...scheduler.buyer.log.job_log import JobLog
 from ..files.files import File
 from ..refusals import Refused
 from .adapters import PREFIX, adapter_file_ids, find_adapter, model_name, runs_of_model, unpack_adapter
@@ -30,7 +30,6 @@ from .training import KeyRun, Training
 
 START_SUFFIX = ":start"  # after a run's id, the adapter that the run has continued
 JOB_FETCH_WAIT_S = 30.0  # how long a request waits for the adapter of a detached job; the download then goes on
-NO_JOB_CACHED_S = 5.0  # less than a job that is being submitted needs to deliver an adapter
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,8 +38,6 @@ class StoredAdapters:
 
     cache: Cache[str, HostedModel] = field(default_factory=lambda: Cache(HOSTED_MODELS_MAX, ADAPTER_STORED_S / 2))
     lock: trio.Lock = field(default_factory=trio.Lock)  # One file is in memory at a time.
-    jobless_names: Cache[str, int] = field(default_factory=lambda: Cache(HOSTED_MODELS_MAX, NO_JOB_CACHED_S))
-    """Names that stand for no job, each with the number of the newest job at that time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +69,7 @@ class KeyModels:
         home = self.session.folder.parent
         runs = self._runs_named(name.source)
         try:
-            job_log = self._find_job(name) if is_owner and not runs else None
+            job_log = find_adapter_job(self.session.job_index, name) if is_owner and not runs else None
         except LocalError:  # Several jobs have the name, or it is that of a job's base.
             if (model_id := published_id(home, text)) is None:
                 raise
@@ -94,16 +91,6 @@ class KeyModels:
             if run.stored.merged_model and (model_id := published_id(home, run.stored.merged_model)) is not None:
                 return model_id
         return await self._of_run(run, name)
-
-    def _find_job(self, name: AdapterName) -> JobLog | None:
-        """Return the job of this name. The search reads every submission, so it is not repeated for each request."""
-        job_index = self.session.job_index
-        newest = 0 if job_index.journal is None else last_number(job_index.journal)
-        if self.stored.jobless_names.get(name.source) == newest:
-            return None
-        if (job_log := find_adapter_job(job_index, name)) is None:
-            self.stored.jobless_names[name.source] = newest
-        return job_log
 
     async def _of_merged(self, run: KeyRun, name: AdapterName, merged: HostedModel) -> HostedModel:
         """Return a run's private model. While its home's nodes are off, other nodes may serve its adapter."""

@@ -21,7 +21,7 @@ def run_status(state: JobState, outcome: Outcome | None) -> Status:
     """Return the word of `/v1/runs`, which follows OpenAI's fine-tuning API."""
     if outcome is Outcome.CANCELLED or state is JobState.CANCELLING:
         return "cancelled"
-    if outcome is not None:
+    if outcome is not None and state is JobState.ENDED:  # A job that is only ready has no result file yet.
         return "succeeded" if outcome.is_success else "failed"
     return "preparing" if state is JobState.PREPARING else "queued" if state in WAITING_STATES else "running"
 

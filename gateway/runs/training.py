@@ -93,7 +93,11 @@ class Training:
     def error(self) -> str:
         """Why a run that a gateway has led has failed, or ""."""
         has_failed = self.summary.outcome in (Outcome.FAILED, Outcome.UNSOLD)
-        return self.runs.without_paths(self.summary.reason) if has_failed and self.entry.alias else ""
+        return (
+            self.runs.without_paths(self.summary.reason)
+            if has_failed and self.entry.alias and not self.entry.is_led
+            else ""
+        )
 
     @property
     def steps(self) -> int | None:

@@ -10,10 +10,12 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from ...client.programs import ProgramFiles
+from ...client.record.job_record import Selection
+from ...client.record.job_records import INDEX_FILE
 from ...client.record.states import JobState
 from ...client.requester.explanation import explain
 from ...client.requester.job_index import JobIndex
-from ...client.requester.summary import JobSummary, summarise
+from ...client.requester.summary import JobSummary, summarise_record
 from ...ledger.identity_journal import read_journal
 from ...protocol.job_kinds import traits
 from ...protocol.limits.shared import MICRO
@@ -70,10 +72,7 @@ class _Cost:
 
 @dataclass(slots=True)
 class BoughtJobs:
-    """The jobs in an identity's journal, which is reread only when it has changed.
-
-    For a finished job that is not shown, only the cost is kept.
-    """
+    """An identity's newest records, as `job list` has them, and its recent costs. They are reread after a change."""
 
     folder: Path
     rows: list[JobRow] = field(default_factory=list)  # the newest first
@@ -94,7 +93,7 @@ class BoughtJobs:
         if not path.is_dir():
             return
         followed = {number for number in self._followed if programs.follows_elsewhere(number)}
-        stamp = _stamp(path)
+        stamp = _stamp([*path.iterdir(), *self.folder.glob(INDEX_FILE)])
         began_s = time.monotonic()
         unchanged = (stamp, followed) == (self._last_stamp, self._followed)
         if limit <= self._limit and (unchanged or began_s < self._next_read_s):
@@ -119,38 +118,47 @@ class BoughtJobs:
         )
 
     def _read(self, journal: Journal, programs: ProgramFiles, limit: int) -> None:
+        self._read_costs(journal)
+        job_index = JobIndex(self.folder, journal)
+        records = job_index.records
+        shown = (*records.newest(Selection(), limit), *records.newest(Selection(is_open=True), -1))
         rows = list[JobRow]()
-        costs = dict[int, _Cost]()
         followed = set[int]()
-        damaged_jobs = list[str]()
         curves = dict[int, tuple[int, LossCurve]]()
+        for record in {record.id: record for record in shown}.values():
+            job_logs = job_index.logs_of(record)
+            summary = summarise_record(record, list(map(job_index.job_summary, job_logs)))
+            row = bought_row(summary, self.folder.name)
+            followed |= {log.number for log in job_logs if not log.ended and programs.follows_elsewhere(log.number)}
+            if (job_log := next((log for log in job_logs if log.number == summary.number), None)) is not None:
+                row = with_history(row, job_log, running=job_log.number in followed)
+                curve = self._recorded_curve(job_log)
+                curves[job_log.number] = job_log.last_ms, curve
+                row = replace(row, curve=curve or row.curve)
+            rows.append(row)
+        self.rows = rows
+        self._curves = curves
+        self._followed = followed
+        self.endpoint = last_endpoint(journal)
+        self.has_sold = next(journal.items(THROUGHPUT_KEY), None) is not None
+
+    def _read_costs(self, journal: Journal) -> None:
+        """Read the costs of the recent jobs and chats, unless they are known to be final."""
+        costs = dict[int, _Cost]()
+        damaged_jobs = list[str]()
         for number in numbers_kept(journal):
-            cached_cost = self._costs.get(number)
-            if len(rows) >= limit and cached_cost is not None and cached_cost.final:
+            if (cached_cost := self._costs.get(number)) is not None and cached_cost.final:
                 costs[number] = cached_cost
             elif (job_log := read_job_log(journal, number)) is not None:
-                running = not job_log.ended and programs.follows_elsewhere(number)
-                if running:
-                    followed.add(number)
-                summary = summarise(job_log, running=running)
+                money = job_log.account.money
                 day = date.fromtimestamp(job_log.ended_at_ms / 1_000) if job_log.ended else None
                 is_damaged = bool(job_log.damaged or job_log.costs.damaged)
                 if is_damaged:
                     damaged_jobs.append(job_log.name)
                 is_final = _is_final(job_log) and not is_damaged
-                costs[number] = _Cost(day, summary.cost_micro_cyx, summary.locked_micro_cyx, is_final)
-                if len(rows) < limit or running or (job_log.bound is not None and not job_log.ended):
-                    row = with_history(bought_row(summary, self.folder.name), job_log, running=running)
-                    curve = self._recorded_curve(job_log)
-                    curves[number] = job_log.last_ms, curve
-                    rows.append(replace(row, curve=curve or row.curve))
-        self.rows = rows
-        self.damaged_jobs = damaged_jobs
+                costs[number] = _Cost(day, money.cost_micro_cyx, money.locked_micro_cyx, is_final)
         self._costs = costs
-        self._curves = curves
-        self._followed = followed
-        self.endpoint = last_endpoint(journal)
-        self.has_sold = next(journal.items(THROUGHPUT_KEY), None) is not None
+        self.damaged_jobs = damaged_jobs
 
     def _recorded_curve(self, job_log: JobLog) -> LossCurve:
         last_ms, curve = self._curves.get(job_log.number, (None, ()))
@@ -195,11 +203,11 @@ def _events(job_log: JobLog) -> tuple[tuple[int, str], ...]:
     return tuple((at_ms, f"{status}: {cause}" if cause else status) for at_ms, status, cause in moves)
 
 
-def _stamp(path: Path) -> object:
-    """Return a value that changes whenever the journal does."""
+def _stamp(paths: list[Path]) -> object:
+    """Return a value that changes whenever one of the files does."""
     try:
         # Skip SQLite's shared-memory file, which readers also modify.
-        files = ((file.name, file.stat()) for file in path.iterdir() if not file.name.endswith("-shm"))
+        files = ((file.name, file.stat()) for file in paths if not file.name.endswith("-shm"))
         return sorted((name, status.st_size, status.st_mtime_ns) for name, status in files)
     except OSError:
         return object()  # a file was just removed

@@ -285,7 +285,7 @@ class HomeReader:
         if report is None and (process := find_process(identity.folder)) is not None:
             report = _between_states(process)
         is_node = report is not None or identity.bought.has_sold or (account is not None and account.state.is_node)
-        if not is_node and account is None and not identity.bought.rows:
+        if not is_node and account is None and not (identity.bought.rows or identity.bought.spending.jobs):
             return None
         earnings = None
         if account is not None and account.state.is_node:

@@ -37,7 +37,17 @@ def expected_outputs(release):
             reduce(getitem, parents, expected[what])[key] = value
         for *parents, key in map(_parts, change.get("ignored", ())):
             del reduce(getitem, parents, expected[what])[key]
-    return expected
+    return {what: _without_chats(output) for what, output in expected.items()}
+
+
+def _without_chats(value):
+    """Leave out a buyer's chats, which earlier releases listed among its jobs."""
+    if isinstance(value, dict):
+        return {key: _without_chats(entry) for key, entry in value.items()}
+    if not isinstance(value, list):
+        return value
+    chats = [row for row in value if isinstance(row, dict) and row.get("kind") == "converse" and "job_id" in row]
+    return [_without_chats(row) for row in value if row not in chats or row.get("role", "bought") != "bought"]
 
 
 def _parts(path):

@@ -2,7 +2,6 @@
 
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
-from unittest.mock import Mock
 
 import httpx
 import pytest
@@ -11,7 +10,6 @@ from msgspec.structs import replace
 
 from cyxnode.extensions.serving.models.record import write_record
 from cyxnode.gateway.app import gateway
-from cyxnode.gateway.runs import key_models
 from cyxnode.gateway.runs.adapters import store_adapter
 from cyxnode.gateway.runs.results import new_checkpoint
 from cyxnode.gateway.runs.stored import KeyRuns
@@ -249,20 +247,3 @@ async def test_a_private_model_keeps_its_name_for_the_owner_alone_also_once_it_i
         manifest = replace(registered.record.manifest, name="published")
         write_record(tmp_path / "models", replace(registered.record, manifest=manifest))
         assert await models.find(NAME) == registered.id.hex()
-
-
-async def test_the_jobs_are_searched_for_a_served_name_again_only_after_a_new_job(
-    tmp_path, autojump_clock, monkeypatch
-):
-    search = Mock(wraps=key_models.find_adapter_job)
-    monkeypatch.setattr(key_models, "find_adapter_job", search)
-    async with finetuned(tmp_path) as (http, setup):
-        http.headers["x-api-key"] = setup.keys.add("owner", sees_all=True)
-        counts = []
-        for _ in range(2):
-            search.reset_mock()
-            for _ in range(3):
-                assert (await http.post("/api/show", json={"model": "sim"})).status_code == 200
-            counts.append(search.call_count)
-            assert (await http.post("/v1/jobs", json={"model": "sim", "prompt": "Hi"})).is_success
-        assert counts == [1, 1]
