@@ -6,14 +6,11 @@ import shutil
 from contextlib import closing
 from pathlib import Path
 
-import msgspec
-
-from ...prepare.finetuning.adapter_files import DOCUMENTS_KEY, adapter_files
+from ...prepare.finetuning.adapter_files import adapter_files
 from ...prepare.finetuning.lineage import run_of_adapter, starting_folder
-from ...prepare.finetuning.settings import CONFIG, ORIGIN_FILE
+from ...prepare.finetuning.settings import CONFIG
 from ...prepare.spec import FinetuneSpec
 from ...protocol.errors import file_errors
-from ..requester.adapter import AdapterPlan
 from .entries import RunSettings
 from .job_records import JobRecords
 from .store import RunRecord
@@ -43,12 +40,3 @@ def start_of(record: RunRecord | None) -> Path | None:
     if record is None or not (record.folder / _START_FOLDER / CONFIG).is_file():
         return None
     return record.folder / _START_FOLDER
-
-
-def with_run_id(adapter_plan: str, run_id: str) -> str:
-    """Return an encoded `AdapterPlan` whose adapter and checkpoints name their run. An empty one stays empty."""
-    if not adapter_plan:
-        return ""
-    plan = msgspec.json.decode(adapter_plan, type=AdapterPlan)
-    plan.config[DOCUMENTS_KEY] = plan.config.get(DOCUMENTS_KEY, {}) | {ORIGIN_FILE: {"run": run_id}}
-    return plan.encode()

@@ -6,15 +6,20 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
+import msgspec
 import structlog
 
 from ...prepare.datasets.eval_cases import TRAINED_DOCUMENT
+from ...prepare.finetuning.adapter_files import DOCUMENTS_KEY
+from ...prepare.finetuning.lineage import RunOrigin
+from ...prepare.finetuning.settings import ORIGIN_FILE
 from ...protocol.errors import LocalError
 from ...protocol.order import TrainOrder
 from ...scheduler.buyer.request import JobRequest
 from ..record.describing import order_settings
-from ..record.lineage import link_start, with_run_id
+from ..record.lineage import link_start
 from ..record.store import RunRecord
+from ..requester.adapter import AdapterPlan
 from ..requester.result import Result
 from .hosts import Host
 from .plan import RunPlan
@@ -58,8 +63,12 @@ class Recording:
         ]
 
     def named(self, adapter_plan: str) -> str:
-        """Return an encoded `AdapterPlan` whose adapter names this run."""
-        return adapter_plan if self.record is None else with_run_id(adapter_plan, self.record.id)
+        """Return an encoded `AdapterPlan` whose adapter and checkpoints name this run. An empty one stays empty."""
+        if self.record is None or not adapter_plan:
+            return adapter_plan
+        plan = msgspec.json.decode(adapter_plan, type=AdapterPlan)
+        plan.config[DOCUMENTS_KEY] = plan.config.get(DOCUMENTS_KEY, {}) | {ORIGIN_FILE: RunOrigin(self.record.id)}
+        return plan.encode()
 
     def add_final_metrics(self, result: Result, steps: int) -> None:
         """Store the result's validation metrics at its best step, or else at the last step that was trained."""

@@ -8,6 +8,9 @@ import pytest
 import trio
 from msgspec.structs import replace
 
+from cyxnode.client.record.entries import RunSettings
+from cyxnode.client.record.lineage import link_start
+from cyxnode.client.record.store import RunRecord
 from cyxnode.extensions.serving.models.record import write_record
 from cyxnode.gateway.app import gateway
 from cyxnode.gateway.runs.adapters import store_adapter
@@ -247,3 +250,15 @@ async def test_a_private_model_keeps_its_name_for_the_owner_alone_also_once_it_i
         manifest = replace(registered.record.manifest, name="published")
         write_record(tmp_path / "models", replace(registered.record, manifest=manifest))
         assert await models.find(NAME) == registered.id.hex()
+
+
+async def test_the_start_of_a_continued_run_answers_only_its_own_key(autojump_clock, tmp_path):
+    async with finetuned(tmp_path) as (http, setup):
+        assert (await chat(http, f"{RUN}:start")).status_code == 404
+        (stored,) = KeyRuns(setup.keys, setup.keys.all()[0]).records.all()
+        record = RunRecord.open(tmp_path, stored.record)
+        link_start(record, RunSettings(kind="finetune", spec={"model": str(tmp_path / "adapter2")}))
+        assert (await chat(http, f"{RUN}:start")).status_code == 200
+        assert setup.hosts[0].starts[-1].model.adapter.weights == setup.cids[1]
+        http.headers["x-api-key"] = setup.keys.add("other")
+        assert [(await chat(http, f"{name}:start")).status_code for name in (RUN, JOB, record.id)] == [404] * 3

@@ -1,6 +1,7 @@
 """Reading, scoring and buying an evaluation, on simulated nodes in virtual time."""
 
 import json
+import shutil
 from itertools import cycle
 
 import pytest
@@ -8,6 +9,10 @@ import trio
 
 from cyxnode.client.record.config_copy import write_config
 from cyxnode.client.record.describing import spec_settings
+from cyxnode.client.record.entries import RunSettings
+from cyxnode.client.record.lineage import link_start
+from cyxnode.client.record.scores import scores_of
+from cyxnode.client.record.store import RunRecord
 from cyxnode.client.requester.session import JobSession
 from cyxnode.extensions.serving.buyer.chat.adapter_folder import read_adapter
 from cyxnode.extensions.serving.buyer.evaluation.buying import buy_evaluation
@@ -21,7 +26,7 @@ from cyxnode.protocol.messages.hosting import HostStatus
 from cyxnode.scheduler.buyer.terms import JobTerms
 from support.market.talkers_world import talkers
 from support.processes.commands import assert_one_line, in_process
-from support.serving.scripted_hosts import run_threads_inline, save_adapter, scripted_hosts
+from support.serving.scripted_hosts import lora_tensors, run_threads_inline, save_adapter, scripted_hosts
 
 ROWS = [{"prompt": f"{'abcd'[number % 4]} {number}", "completion": "abcd"[number % 4]} for number in range(16)]
 
@@ -165,3 +170,22 @@ async def test_both_models_answer_despite_a_failure_and_a_budget_holds(autojump_
         with pytest.raises(LocalError, match="budget"):
             await buy_evaluation(session, adapter, evaluator, JobTerms(budget=budget))
         assert 0 < evaluator.cost_micro_cyx <= budget
+
+
+async def test_a_continued_run_is_compared_with_its_start_and_keeps_the_score(tmp_path, nursery, autojump_clock):
+    start, result = (save_adapter(tmp_path / f"adapter{value}", lora_tensors(value)) for value in (1, 2))
+    record = RunRecord.create(tmp_path / "buyer")
+    settings = RunSettings(kind="finetune", spec={"adapter": str(start)})
+    record.set_settings(settings)
+    link_start(record, settings)
+    start_weights = read_adapter(start, "start").source.adapter.weights
+    shutil.rmtree(start)
+    (result / "origin.json").write_text(json.dumps({"run": record.id}))
+    async with talkers(nodes=1) as world:
+        (host,) = scripted_hosts(world)
+        session = JobSession(world.service, nursery, tmp_path / "buyer")
+        evaluator = evaluator_for(ROWS, max_tokens=2)
+        evaluation = await buy_evaluation(session, read_adapter(result, str(result)), evaluator, JobTerms())
+    assert host.starts[-1].model.adapter.weights == start_weights != host.starts[0].model.adapter.weights
+    assert evaluation.baseline == "starting adapter" and "\nstart  " in str(evaluation)
+    assert [(score.rows, score.baseline) for score in scores_of(record)] == [(16, "starting adapter")]
