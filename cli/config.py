@@ -8,19 +8,20 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import click
 from click.core import ParameterSource
 
 from ..client.config import UP
-from ..common.options import AliasOption, DeclaredOption, key_of, unparsed_values
+from ..common.options import AliasOption, DeclaredOption, key_of, stacked, unparsed_values
 from ..common.text import aligned, plain
 from ..ledger.client.endpoint import REDACTED, redact_url
 from ..protocol.errors import LocalError
 from .linux_only import LinuxOnlyCommand
 from .options.configured import FileValue, check_tables, config_for, file_values
-from .options.settings import home_option
+from .options.seeding import IN_HOME, seed_options
+from .options.settings import chain_options, faucet_option, home_option, key_option
 
 _SECRET_KEY = re.compile(r"(^|_)(token|secret|password|api_key)$")
 _SOURCES = {
@@ -41,7 +42,17 @@ class Setting:
     default_rule: str = ""  # how the command derives a value that is not set
 
 
-@click.group()
+class _ConfigGroup(click.Group):
+    """Ends its help with the options by which the other commands reach their network."""
+
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        declare = stacked(click.command(), seed_options(IN_HOME), chain_options, faucet_option, key_option)
+        options = cast(click.Command, declare(lambda: None)).params
+        with formatter.section("Connection options of other commands"):
+            formatter.write_dl([record for option in options if (record := option.get_help_record(ctx))])
+
+
+@click.group(cls=_ConfigGroup)
 def config() -> None:
     """Show the settings that are in force.
 

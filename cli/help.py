@@ -11,11 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import cast
 
 import click
 
-from ..common.options import Heading, heading_of, stacked
+from ..common.options import Heading, heading_of
 from .essential_options import ESSENTIAL_OPTIONS
 
 FLAT_OPTIONS_MAX = 10  # A command with at most this many options lists them without headings.
@@ -32,15 +31,6 @@ def option_groups(command: click.Command, ctx: click.Context, path: str) -> dict
         if isinstance(option, click.Option) and heading in groups and not (option.hidden or is_listed_elsewhere):
             groups[heading].append(option)
     return {heading: members for heading, members in groups.items() if members}
-
-
-def connection_options() -> list[click.Option]:
-    """Return the options by which a command reaches its network."""
-    from .options.seeding import IN_HOME, seed_options
-    from .options.settings import chain_options, faucet_option, key_option
-
-    declare = stacked(click.command(), seed_options(IN_HOME), chain_options, faucet_option, key_option)
-    return cast(list[click.Option], cast(click.Command, declare(lambda: None)).params)
 
 
 def install_help(command: click.Command, path: str) -> None:
@@ -97,9 +87,7 @@ def _format_options(command: click.Command, path: str, ctx: click.Context, forma
         groups = {Heading.OPTIONS: options}
     for heading, members in groups.items():
         _write_section(ctx, formatter, heading.value, members)
-    if path == "config":
-        _write_section(ctx, formatter, "Connection options of other commands", connection_options())
-    elif any(heading_of(option) is Heading.CONNECTION and option not in options for option in command.params):
+    if any(heading_of(option) is Heading.CONNECTION and option not in options for option in command.params):
         formatter.write_paragraph()
         formatter.write_text(CONNECTION_HINT)
     if isinstance(command, click.Group):

@@ -12,6 +12,7 @@ import click
 from click.core import ParameterSource
 
 from ... import __version__
+from ...client.training.preflight import with_run_adapters
 from ...common.extensions import part_for_kind
 from ...common.options import Heading, option
 from ...common.text import plain
@@ -93,6 +94,7 @@ def rerun(
     if kind not in ("train", ""):
         raise LocalError("is not a training job", field="job_id", fix="repeat the command that submitted it")
     script_flags.refuse()
+    flags |= with_run_adapters(flags, options.account.folder)
     settings = None if record is None else record.settings()
     grid = combinations(SPECS.get("" if settings is None else settings.kind, TrainSpec), flags)
     plan = Rerun.of(settings, flags | grid[0])

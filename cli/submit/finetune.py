@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ...client.training.preflight import check_finetuning, check_validation
+from ...client.training.preflight import check_finetuning, check_validation, with_run_adapters
 from ...prepare.spec import FinetuneSpec
 from ...scheduler.buyer.terms import terms_of
 from ..options.spec import spec_options
@@ -32,11 +32,12 @@ model, give that model and --adapter; only the shapes are checked. DoRA, PiSSA a
 @training_options
 def finetune(spec: FinetuneSpec, grid: Grid, options: TrainOptions) -> int:
     """Fine-tune a language model with LoRA, and get a PEFT adapter. MODEL is OWNER/NAME on Hugging Face, a model's
-    folder, or an adapter's. DATA is a file, a saved dataset or a hub dataset of conversations or texts (SFT), or of
-    preference pairs (DPO); the worker and the jurors can read them.
+    folder, or an adapter's folder or run name. DATA is a file, a saved dataset or a hub dataset of conversations or
+    texts (SFT), or of preference pairs (DPO); the worker and the jurors can read them.
 
     Several values for a training or LoRA setting, as in --lr 1e-4,3e-4, start a sweep with a run for each combination.
     """
+    spec = spec.updated(with_run_adapters(spec.given(), options.account.folder))
     if len(grid) > 1:
         return submit_sweep(spec, grid, options, spec.terms().name)
     return submit_finetuning(spec, options)

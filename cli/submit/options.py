@@ -183,8 +183,8 @@ class SubmitOptions(AccountOptions):
         """
         begin_phase("checking the network")
         from ...client.compose import check_network
-        from ...client.network.provider_count import check_provider_count
         from ...client.requester.network_wait import wait_for_network
+        from ...client.requester.provider_count import check_provider_count
         from ...client.world import SystemClock
 
         self.results_folder()

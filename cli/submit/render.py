@@ -54,6 +54,7 @@ class JobView:
     def __init__(self, console: Console | None = None, display: Display | None = None) -> None:
         self.console = console or Console(stderr=True)
         self.progress = JobProgress(display=display or current_display())
+        self._display = display
         self._bar: Show | None = None
         self._bar_context = ExitStack()
         self._draws_bar = False
@@ -95,7 +96,8 @@ class JobView:
         """Show what the driver does between jobs."""
         match event:
             case Estimated():
-                self.progress = JobProgress(display=self.progress.display)
+                # Connecting has updated the member list, which may have lacked the worker's name.
+                self.progress = JobProgress(display=self._display or current_display())
                 self.progress.expect(event.request)
                 self._update_bar()  # A question may follow.
                 show_estimate(self.console, event.estimate, event.request.terms, limits=False)

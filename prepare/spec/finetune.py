@@ -79,7 +79,7 @@ class FinetuneSpec(JobSpec, frozen=True, kw_only=True):
         str | UnsetType,
         Setting(
             Text("a Hugging Face model name or a folder"),
-            "The base model, or the folder of an adapter to continue from.",
+            "The base model, or the folder or run name of an adapter to continue from.",
             group=Heading.DATA,
             aliases=("model_name_or_path",),
             is_required=True,
@@ -165,7 +165,7 @@ class FinetuneSpec(JobSpec, frozen=True, kw_only=True):
         str | UnsetType,
         Setting(
             Text("the folder of a PEFT adapter"),
-            "PEFT adapter to continue from. It decides rank, alpha and target modules.",
+            "PEFT adapter to continue from: a folder or a run's name. It decides rank, alpha and target modules.",
             group=Heading.LORA,
             metavar="DIR",
             is_path=True,

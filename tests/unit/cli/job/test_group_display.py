@@ -69,7 +69,7 @@ async def test_a_whole_job_names_its_worker_and_no_money(autojump_clock, has_jur
         for event in group.events:
             view.observe(event)
         summary = "\n".join(last_lines(read_result(run.recorder.job_log, {}), display))
-    assert "worker ann started" in log.getvalue() and "worker        ann" in summary
+    assert "started        on ann" in log.getvalue() and "worker        ann" in summary
     assert not MONEY.search(estimate + log.getvalue() + summary)
 
 

@@ -17,7 +17,7 @@ from cyxnode.client.network.joining import JoinResult, join_network
 from cyxnode.client.network.membership import joined_invite
 from cyxnode.client.network.open_settings import SETTINGS_PROTOCOL, SettingsAnswer
 from cyxnode.client.network.peer_file import PEERS_FILE
-from cyxnode.client.network.provider_count import check_provider_count
+from cyxnode.client.requester.provider_count import check_provider_count
 from cyxnode.client.seeds import SeedSources, seeds
 from cyxnode.client.world import SystemClock, SystemRandomness
 from cyxnode.ledger.deployment import program_code

@@ -8,12 +8,12 @@ from ...ledger.client.policy import SendPolicy
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError
 from ..account import Account
+from ..network.membership import is_url_of, joined_invite, network_min_jury
+from ..network.observer import open_observer
+from ..network.survey import read_jurors, survey_peers
 from ..profile import program_id
 from ..seeds import seeds
 from ..world import SystemClock
-from .membership import is_url_of, joined_invite, network_min_jury
-from .observer import open_observer
-from .survey import read_jurors, survey_peers
 
 
 async def check_provider_count(account: Account) -> None:
