@@ -45,6 +45,7 @@ from .routing.router import Router
 from .runs.catalogue import Catalogue
 from .runs.key_models import KeyModels, StoredAdapters
 from .runs.legacy import migrate_runs
+from .runs.planning import ModelSlots
 from .runs.runner import Runner
 from .runs.stored import KeyRuns
 from .runs.training import KeyRun, Training
@@ -131,7 +132,7 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
     )
     orders = Orders(session, context.budgets)
     own_nodes = OwnNodes(session)
-    runner = Runner(context.market, orders)
+    runner = Runner(context.market, orders, slots=ModelSlots(session.folder.parent))
     runs_screen = RunsScreen(runner, Evaluations(context.answer))
     batch_runner = BatchRunner(app, context.keys, session.nursery)
     workspaces = Workspaces(context.keys, no_key)

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import trio
@@ -30,6 +31,7 @@ from .stored import KeyRuns
 class ModelSlots:
     """Lets one job of each kind be captured at a time, since each may need most of the memory."""
 
+    home: Path | None = None  # whose cache of captures is used
     capturing: defaultdict[str, trio.Lock] = field(default_factory=lambda: defaultdict(trio.Lock))
     multi_node: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(MULTI_NODE_RUNS_MAX))
 
@@ -121,7 +123,7 @@ class Planner:
 
     async def _task(self, spec: JobSpec) -> CaptureTask:
         local_spec = await trio.to_thread.run_sync(with_local_paths, spec, self._runs)
-        task = CaptureTask(local_spec, is_owner=self._runs.key.sees_all)
+        task = CaptureTask(local_spec, is_owner=self._runs.key.sees_all, home=self._slots.home)
         if not isinstance(spec, FinetuneSpec) or spec.precision:
             return task
         terms = spec.terms().restricted_to(self._market.only)

@@ -6,6 +6,7 @@ import sys
 import pytest
 import trio
 
+from cyxnode.gateway.capture.child import ModelService
 from cyxnode.gateway.capture.messages import CaptureTask, read_message, write_message
 from cyxnode.gateway.capture.process import CaptureProcess
 from cyxnode.prepare.spec import FinetuneSpec
@@ -13,6 +14,7 @@ from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
 from cyxnode.scheduler.buyer.capacity import NoNodeFits
 from support.hubs.hub_server import COMMIT, serving, use_hub
+from support.models.tiny_model import conversations, save_tiny_model
 
 
 def test_a_message_keeps_errors_and_maps_a_large_buffer_once(tmp_path):
@@ -74,3 +76,18 @@ def test_an_added_key_reaches_only_public_models_even_if_the_owner_has_cached_ot
         hub.status = 503
         with pytest.raises(LocalError, match="does not say whether"):
             check_hub_access(FinetuneSpec(model="me/private"))
+
+
+@pytest.mark.slow
+def test_a_second_finetuning_comes_from_the_homes_cache_with_all_that_the_gateway_keeps(tmp_path, monkeypatch):
+    pytest.importorskip("peft")
+    monkeypatch.setenv("CYXNODE_HOME", str(tmp_path))
+    (data := tmp_path / "chats.jsonl").write_bytes(conversations(12))
+    spec = FinetuneSpec(model=save_tiny_model(tmp_path / "tiny", layers=1), data=data, hold_out=True, validation=0.25)
+    first = ModelService().reply_to("capture", CaptureTask(spec, is_owner=True, home=tmp_path))
+    monkeypatch.setattr("cyxnode.prepare.finetuning.lora.lora_data", lambda *_: pytest.fail("it was captured"))
+    second = ModelService().reply_to("capture", CaptureTask(spec.updated({"lr": 0.5}), is_owner=True, home=tmp_path))
+    assert second.value.request.order.learning_rate_nano == 500_000_000
+    assert second.value.settings.spec == first.value.settings.spec | {"learning_rate": 0.5}
+    assert first.notes and first.value.cases
+    assert (second.notes, second.value.cases) == (first.notes, first.value.cases)
