@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
 
+from .legacy.last_score import LAST_SCORE_DOCUMENT, last_score
 from .store import RunRecord
 
 VALIDATION_SET = "the validation set"
@@ -48,9 +49,8 @@ def scores_of(record: RunRecord) -> list[RunScore]:
     """Return a run's scores: those of its result first, among them those on its validation set, and then by age."""
     scores = record.document(_DOCUMENT, list[RunScore])
     if scores is None:
-        from .legacy.last_score import last_score
-
-        return last_score(record)
+        stored = record.document(LAST_SCORE_DOCUMENT, dict[str, Any])
+        return [RunScore(**fields) for fields in last_score(stored, VALIDATION_SET)]
     return sorted(scores, key=lambda score: (score.step is not None, score.source != VALIDATION_SET))
 
 

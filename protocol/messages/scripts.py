@@ -8,7 +8,6 @@ from msgspec import Meta
 
 from ..limits import scripts as limits
 from ..script_text import FilePath, UnixNanos, Variables, path_problem
-from ..scripts import ScriptExit
 from ..units import CidText
 from .fields import JobMessage, Message, Text, UInt53
 from .members import Voucher
@@ -45,7 +44,8 @@ class ScriptOutput(JobMessage, frozen=True):
     data: Annotated[bytes, Meta(max_length=limits.LOG_PIECE_BYTES)]
     log_bytes: UInt53  # the length of the whole log so far
     result: CidText | None = None  # the `ScriptResult`, once the job has ended and its files are collected
-    exit: ScriptExit | None = None  # set with `result`
+    exit_code: Annotated[int, Meta(ge=0, le=255)] = 0  # set with `result`
+    failure: Text = ""  # why that result is no success
 
 
 class SnapshotRequest(JobMessage, frozen=True):

@@ -110,6 +110,17 @@ def test_a_failure_has_its_exit_code_and_unchanged_files_are_not_sent_again(grou
     assert {name: new_status.st_ino for name, new_status in stored_blobs().items()} == {name: status.st_ino}
 
 
+def test_a_detached_script_s_failure_is_shown_before_its_files_are_fetched(group):
+    job = answer(group.laptop, "submit", "script", "train.py", "-e", "CODE=3", "--detach")["job_id"]
+    followed = cyxnode(group.laptop, "job", "logs", job, "--follow")
+    assert (followed.returncode, followed.stderr.splitlines()[-1]) == (3, "failed: the script exited with code 3")
+    until(lambda: answer(group.laptop, "job", "status", job)["outcome"], "the worker has closed the contract")
+    listed = answer(group.laptop, "job", "list", "--state", "failed", "--limit", "1")
+    assert (listed["job_id"], listed["job_state"]) == (job, "ready")
+    assert listed["reason"] == "the script exited with code 3"
+    assert answer(group.laptop, "job", "result", job, code=3)["exit_code"] == 3
+
+
 def test_ctrl_c_cancels_the_job_and_keeps_what_the_script_saves(group):
     with started(group.laptop, "submit", "script", "wait.py", "--output", "results") as buyer:
         assert buyer.stdout.readline() == b"waiting\n"
@@ -188,7 +199,7 @@ def test_a_detached_job_gives_its_log_and_files_while_the_chain_is_off(group):
         assert follower.stdout.readline() == b"waiting\n"
         for view in (("job", "status", job), ("job", "list", "--limit", "1"), ("queue",)):
             text = in_process(group.laptop, *view).stdout
-            assert "running" in text and "not verified" in text and "%" not in text, text
+            assert "running" in text and ("not verified" in text) == ("list" not in view) and "%" not in text, text
         assert answer(group.laptop, "job", "checkpoint", job, "--output", "first")["files"] == 1
         assert Path("first/notes.txt").read_text() == "so far"
         assert "name a new folder" in in_process(group.laptop, "job", "checkpoint", job, "--output", ".").stderr
@@ -197,7 +208,8 @@ def test_a_detached_job_gives_its_log_and_files_while_the_chain_is_off(group):
         group.chain.wait(HANG_S)
         assert cyxnode(group.laptop, "job", "logs", job).stdout == "waiting\n"
         assert "is cancelled" in cyxnode(group.laptop, "job", "cancel", job).stdout
-        assert follower.wait(HANG_S) == 0, follower.stderr.read()
+        assert follower.wait(HANG_S) == 130
+        assert follower.stderr.read().splitlines()[-1].startswith(b"cancelled: ")
     assert answer(group.laptop, "job", "checkpoint", job, "--output", "last")["exit_code"] == 0
     assert file_names("last") == {"notes.txt", "saved.txt", ".cyxnode-download"}
     assert Path("last.log").read_text().startswith("waiting")

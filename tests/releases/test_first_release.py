@@ -95,7 +95,7 @@ def test_a_journal_that_a_later_release_has_added_to_keeps_the_jobs_of_both(home
     path = home / "requester" / "journal"
     placement = facts.Placed(kind="train", what="work_seconds", price_limit=7, results="")
     with closing(plyvel.DB(str(path))) as database:
-        database.put(first_release_journal.record_key(9, 1), stored.encode(facts.Record(1, placement)))
+        database.put(first_release_journal.record_key(9, 1), stored.encode(facts.Record(2_000_000_000_000, placement)))
         database.put(b"jobs", (9).to_bytes(8, "big"))
         if stamp:
             database.put(b"format", stamp)

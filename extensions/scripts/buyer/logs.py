@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import trio
 
@@ -13,7 +13,6 @@ from ....client.requester.extension import LogReading
 from ....client.requester.script_results import StoredScript
 from ....protocol.errors import LocalError, NotReady, RemoteError, TransientError, file_errors
 from ....protocol.limits.scripts import LOG_MAX_BYTES, LOG_PIECE_BYTES
-from ....protocol.scripts import ScriptExit
 from ....scheduler.wire.wire import Wire
 from .output import ask_output
 from .screen import Screen
@@ -29,7 +28,8 @@ class LogPiece:
     data: bytes
     log_bytes: int
     is_final: bool
-    exit: ScriptExit | None = None  # how the script has ended, if it has
+    exit_code: int = 0
+    failure: str = ""  # why the script has not succeeded, once it has ended
 
 
 def needs_worker(script: StoredScript) -> bool:
@@ -45,8 +45,10 @@ async def read_piece(wire: Wire | None, script: StoredScript, offset: int, *, wa
         with file_errors(script.log, field="job_id", fix="check its owner and mode"), script.log.open("rb") as file:
             file.seek(offset)
             data = file.read(LOG_PIECE_BYTES)
-            result = script.result() if len(data) < LOG_PIECE_BYTES or not file.read(1) else None
-            return LogPiece(data, script.log.stat().st_size, is_final=True, exit=result and result.exit)
+            piece = LogPiece(data, script.log.stat().st_size, is_final=True)
+        if offset + len(data) < piece.log_bytes or (result := script.result()) is None:
+            return piece
+        return replace(piece, exit_code=result.exit.code, failure=result.exit.failure)
     if script.contract is None:
         return LogPiece(b"", 0, is_final=script.job_log.ended)
     if wire is None:
@@ -56,7 +58,7 @@ async def read_piece(wire: Wire | None, script: StoredScript, offset: int, *, wa
     if log_bytes > 2 * LOG_MAX_BYTES:
         raise RemoteError("the worker sends a longer log than a job can have", peer=script.contract[0])
     is_final = output.result is not None or script.job_log.ended
-    return LogPiece(output.data, log_bytes, is_final, output.exit)
+    return LogPiece(output.data, log_bytes, is_final, output.exit_code, output.failure)
 
 
 async def log_tail(wire: Wire | None, script: StoredScript) -> tuple[str, bool]:
@@ -85,7 +87,7 @@ async def read_last_lines(wire: Wire | None, script: StoredScript, count: int) -
         is_enough = await trio.to_thread.run_sync(_line_count, data) > count  # The first line is incomplete.
     if start and (line_start := _LINE_START.search(data, 0, LOG_PIECE_BYTES // 2)):
         data = data[line_start.start() :]
-    return LogPiece(data, end.log_bytes, end.is_final, end.exit), bool(start and count and not is_enough)
+    return replace(end, data=data), bool(start and count and not is_enough)
 
 
 async def _read_range(wire: Wire | None, script: StoredScript, start: int, end: int) -> bytes:
@@ -115,7 +117,8 @@ class LogReader:
     tail: int | None = None
     is_tail_short: bool = False  # The log has further lines that were asked for, but they lie too far back.
     is_finished: bool = False
-    exit: ScriptExit | None = None  # How the script has ended, once the reader has seen that.
+    exit_code: int = 0
+    failure: str = ""  # Why the script has not succeeded, once the reader has seen its end.
     problem: str = ""  # Why the last request of a following reader has failed.
     _offset: int = 0
     _job: str = ""
@@ -154,7 +157,8 @@ class LogReader:
             return ""
         self.problem = ""
         self._has_begun = True
-        self.exit = piece.exit
+        self.exit_code = piece.exit_code
+        self.failure = piece.failure
         self._offset = self._offset + len(piece.data) if tail is None else piece.log_bytes
         if self._end is None and (piece.is_final or not self.follows):
             self._end = piece.log_bytes

@@ -13,7 +13,6 @@ from ....cli.job.accounts import account_for
 from ....cli.job.wire import open_wire
 from ....cli.options.seeding import IN_HOME, seed_options
 from ....cli.options.settings import profile_options
-from ....cli.submit.placing import WITHOUT_RESULT
 from ....client.limits import ID_SHOWN
 from ....client.profile import Profile
 from ....client.seeds import SeedSources
@@ -46,7 +45,7 @@ def logs(job_id: str, follow: bool, tail: int | None, profile: Profile, bootstra
     while a group's chain is off. Ctrl-C leaves the job running."""
     from ....client.requester.job_index import open_job_index
     from ..buyer.logs import LogReader, needs_worker
-    from .view import OutputStream
+    from .view import OutputStream, failure_code
 
     with open_job_index(profile.home, profile.name) as job_index:
         reader = LogReader(_newest_of_name(job_index, job_id), follows=follow, tail=tail)
@@ -89,10 +88,12 @@ def logs(job_id: str, follow: bool, tail: int | None, profile: Profile, bootstra
     if not follow or output.is_closed:
         return 0
     job_log = find(reader.name).job_log
-    if failure := job_log.shortcoming if reader.exit is None else reader.exit.failure:
+    if failure := reader.failure or (
+        job_log.shortcoming if job_log.ended and job_log.outcome is not Outcome.COMPLETED else ""
+    ):
         outcome = job_log.outcome or (Outcome.CANCELLED if job_log.is_cancelling else Outcome.FAILED)
         click.echo(plain(f"{outcome}: {failure}"), err=True)
-        return (reader.exit.code if reader.exit is not None else 0) or WITHOUT_RESULT
+        return failure_code(outcome, reader.exit_code)
     return 0
 
 

@@ -166,4 +166,9 @@ def exit_code_of(result: Result) -> int:
     """Return a command's exit code for a script job that has ended. It is 0 only if the script has succeeded."""
     if result.outcome is Outcome.COMPLETED and result.exit_code == 0:
         return 0
-    return result.exit_code or (INTERRUPTED if result.outcome is Outcome.CANCELLED else WITHOUT_RESULT)
+    return failure_code(result.outcome, result.exit_code)
+
+
+def failure_code(outcome: Outcome | None, script_code: int | None) -> int:
+    """Return a command's exit code for a script job that has not succeeded."""
+    return script_code or (INTERRUPTED if outcome is Outcome.CANCELLED else WITHOUT_RESULT)

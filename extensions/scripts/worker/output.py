@@ -78,7 +78,8 @@ class OutputServer:
             result = read_script_result(encoded)
             count = min(limits.LOG_PIECE_BYTES, result.log_bytes - offset)
             if (piece := await blobs.read(result.log, offset, count) if count > 0 else b"") is not None:
-                return ScriptOutput(job, piece, result.log_bytes, record.script_result, result.exit)
+                end = result.exit
+                return ScriptOutput(job, piece, result.log_bytes, record.script_result, end.code, end.failure)
         raise Refusal("this node no longer holds the job's log", peer=signed.sender)
 
     async def _wait_for_output(self, job: JobId, offset: int) -> None:

@@ -18,10 +18,10 @@ from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.ledger.sqlite_journal import DATABASE_FILE, SqliteJournal
 from cyxnode.protocol.problems import Problem
 from cyxnode.protocol.units import base58
-from cyxnode.scheduler.buyer.log.job_log import BY_ID, RECORDS, begin_job_log
+from cyxnode.scheduler.buyer.log.job_log import RECORDS, begin_job_log
 from cyxnode.scheduler.contract.events import Declined, Reached
 from cyxnode.scheduler.contract.stage_facts import problem_facts
-from support.market.chronicles import JOB, PLACED, QUEUED, SETTLED, STATES, WORKER, tell, write
+from support.market.chronicles import JOB, NAMED, PLACED, QUEUED, SETTLED, STATES, WORKER, tell, write
 
 CHAIN_DOWN = ("--rpc", "http://127.0.0.1:1")
 NAME = base58(JOB)
@@ -129,8 +129,8 @@ def test_a_job_is_found_by_its_prefix_and_ambiguity_is_refused(job: Command, jou
     write(journal, SETTLED)
     assert job("status", NAME[:5], "--json").json["job_id"] == NAME
     other = (JOB[:-1] + bytes([JOB[-1] ^ 1]), JOB[:-1] + bytes([JOB[-1] ^ 2]))
-    for number, one in enumerate(other):
-        journal.put(BY_ID + one, (7 + number).to_bytes(8, "big"))
+    for one in other:
+        write(journal, (PLACED, msgspec.structs.replace(NAMED, job=one)))
     result = job("status", NAME[:5])
     refused(result, "job_id", "matches 3 jobs")
     assert all(base58(one) in result.err for one in (JOB, *other))
