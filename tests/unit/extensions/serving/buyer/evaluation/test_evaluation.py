@@ -172,7 +172,11 @@ async def test_both_models_answer_despite_a_failure_and_a_budget_holds(autojump_
         assert 0 < evaluator.cost_micro_cyx <= budget
 
 
-async def test_a_continued_run_is_compared_with_its_start_and_keeps_the_score(tmp_path, nursery, autojump_clock):
+@pytest.mark.slow
+async def test_a_continued_run_is_compared_with_its_start_and_keeps_the_score(
+    tmp_path, nursery, autojump_clock, monkeypatch
+):
+    run_threads_inline(monkeypatch)
     start, result = (save_adapter(tmp_path / f"adapter{value}", lora_tensors(value)) for value in (1, 2))
     record = RunRecord.create(tmp_path / "buyer")
     settings = RunSettings(kind="finetune", spec={"adapter": str(start)})

@@ -5,6 +5,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from cyxnode.client.record.job_records import JobRecords
+from cyxnode.client.requester.adapter import export_adapter
 from cyxnode.client.runs.recording import Recording
 from cyxnode.extensions.serving.buyer.evaluation.trained import trained_prompts
 from cyxnode.prepare.finetuning.eval_data import read_cases
@@ -25,3 +27,28 @@ def test_another_file_is_compared_with_the_record(tmp_path):
     trio.run(recording.begin, Finetuning(spec).training().plan)
     draw = read_cases(tmp_path / "test.jsonl", FinetuneSpec(), 10, trained_prompts(recording.record))
     assert {case.expected for case in draw.cases} == {"4", "5"}
+
+
+def test_a_continued_run_names_its_parent_and_knows_what_that_has_learnt(tmp_path):
+    from safetensors.torch import save
+
+    from cyxnode.client.training.finetuning import Finetuning
+    from cyxnode.prepare.finetuning.lora import lora_job
+
+    def recorded(model, name, rows):
+        (tmp_path / f"{name}.jsonl").write_bytes(b"".join(conversations(6).splitlines(keepends=True)[rows]))
+        spec = FinetuneSpec(model=str(model), data=str(tmp_path / f"{name}.jsonl"))
+        recording = Recording(SimpleNamespace(folder=tmp_path / "buyer", compute=trio.to_thread.run_sync), None)
+        plan = Finetuning(spec).training(str(tmp_path / name)).plan
+        trio.run(recording.begin, plan)
+        parameters = lora_job(model, spec.data, spec, {})[0].model.named_parameters()
+        weights = save({key: weight.detach() for key, weight in parameters if weight.requires_grad})
+        export_adapter(recording.attach([plan.request])[0].adapter, "job", tmp_path, weights)
+        return recording.record
+
+    parent = recorded(save_tiny_model(tmp_path / "tiny"), "parent", slice(2))
+    child = recorded(tmp_path / "parent", "child", slice(2, 4))
+    assert JobRecords(tmp_path / "buyer").get(child.id).parent == parent.id
+    (tmp_path / "test.jsonl").write_bytes(conversations(6))
+    draw = read_cases(tmp_path / "test.jsonl", FinetuneSpec(), 10, trained_prompts(child))
+    assert {case.expected for case in draw.cases} == {"4", "5"} and "not compared" not in str(draw.notes)
