@@ -34,6 +34,7 @@ from .errors import error_response
 from .files.files import Files
 from .jobs.looking import VisibleJobs
 from .jobs.receipts import keep_receipt
+from .legacy import migrate_runs
 from .page.answers import ResponseHistory
 from .page.metrics import Caches
 from .page.own_nodes import OwnNodes
@@ -44,7 +45,6 @@ from .routing.response_stream import CompletedResponse, InferenceRequest, Respon
 from .routing.router import Router
 from .runs.catalogue import Catalogue
 from .runs.key_models import KeyModels, StoredAdapters
-from .runs.legacy import migrate_runs
 from .runs.planning import ModelSlots
 from .runs.runner import Runner
 from .runs.stored import KeyRuns

@@ -14,8 +14,8 @@ from cyxnode.client.requester.offline import open_offline_session
 from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.files.pages import PageQuery
 from cyxnode.gateway.files.record_store import RecordStore
+from cyxnode.gateway.legacy import migrate_runs
 from cyxnode.gateway.runs.catalogue import Catalogue
-from cyxnode.gateway.runs.legacy import migrate_runs
 from cyxnode.gateway.runs.serving import list_runs
 from cyxnode.gateway.runs.stored import KeyRuns
 from releases.stored_home import unpack

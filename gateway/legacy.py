@@ -10,21 +10,21 @@ from typing import Any, Literal
 
 import msgspec
 
-from ...client.record.entries import DataSource, RunSettings
-from ...client.record.job_record import Ending, record_id
-from ...client.record.job_records import JobRecords
-from ...client.record.store import RunRecord
-from ...client.requester.job_index import JobIndex
-from ...common.records import read_stored, report_damage, reporting_damage
-from ...protocol.errors import LocalError, file_errors
-from ...protocol.evidence.verification import PaidUnits, Verification, verification_of
-from ...scheduler.buyer.log.job_log import number_named
-from ...scheduler.buyer.log.phases import Outcome
-from ...scheduler.contract.start_comparison import StartComparison
-from ..auth.keys import GATEWAY_FORMAT, Keys
-from ..files.record_store import RecordStore
-from ..tuning.legacy import older_runs
-from .stored import GUESSING_DOCUMENT, STEPS_DOCUMENT, JobFacts, KeyRuns, StoredRun
+from ..client.record.entries import DataSource, RunSettings
+from ..client.record.job_record import Ending, record_id
+from ..client.record.job_records import JobRecords
+from ..client.record.store import RunRecord
+from ..client.requester.job_index import JobIndex
+from ..common.records import read_stored, report_damage, reporting_damage
+from ..protocol.errors import LocalError, file_errors
+from ..protocol.evidence.verification import PaidUnits, Verification, verification_of
+from ..scheduler.buyer.log.job_log import number_named
+from ..scheduler.buyer.log.phases import Outcome
+from ..scheduler.contract.start_comparison import StartComparison
+from .auth.keys import GATEWAY_FORMAT, Keys
+from .files.record_store import RecordStore
+from .runs.stored import GUESSING_DOCUMENT, STEPS_DOCUMENT, JobFacts, KeyRuns, StoredRun
+from .tuning.legacy import older_runs
 
 
 class OlderRun(StoredRun, msgspec.Struct, frozen=True, kw_only=True):
