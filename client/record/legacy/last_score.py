@@ -9,14 +9,14 @@ _SOURCE_NOTE = "the prompts are from "
 _NOT_COMPARED = "were not compared with the training data"  # Release 0.6.0 may have scored rows that were learnt.
 
 
-def last_score(stored: dict[str, Any] | None, default_source: str) -> list[dict[str, Any]]:
-    """Return the fields of a `RunScore` for that document, unless it is missing or cannot be trusted."""
+def last_score(stored: dict[str, Any] | None, validation_set: str) -> list[dict[str, Any]]:
+    """Return the fields of a `RunScore` for that document, unless there is none that can be trusted."""
     if stored is None or any(note.endswith(_NOT_COMPARED) for note in stored["notes"]):
         return []
     sources = (note.removeprefix(_SOURCE_NOTE) for note in stored["notes"] if note.startswith(_SOURCE_NOTE))
     tuned = stored["tuned"]
-    score = {
-        "source": next(sources, default_source),
+    fields = {
+        "source": next(sources, validation_set),
         "rows": tuned["total"],
         "rows_hash": "",
         "metric": stored["metric"],
@@ -27,4 +27,4 @@ def last_score(stored: dict[str, Any] | None, default_source: str) -> list[dict[
         "guessing": stored["guessing"]["accuracy"],
         "is_good": stored["is_good"],
     }
-    return [score]
+    return [fields]
