@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from ...client.requester.job_index import JobIndex
     from ...scheduler.buyer.log.job_log import JobLog
 
-_MAYBE_ENDED = (JobState.UNKNOWN, JobState.STOPPED, JobState.READY)
 WORKER_ASKED_S = 15.0  # the time for joining the network and asking the workers
 
 
@@ -72,6 +71,6 @@ async def _ask_workers(account: Account, job_logs: Sequence[JobLog], reports: di
             reports.update(await ask_workers(session.service.presence, job_logs))
             for job_log in job_logs:
                 report = reports[job_log.number]
-                if report.state in _MAYBE_ENDED:  # It may have ended since the chain was read.
+                if report.state in (JobState.UNKNOWN, JobState.STOPPED):  # It may have ended since the chain was read.
                     await session.service.funds.bookkeeper.try_update(job_log.number)
                     job_log.costs = session.job_index.find(job_log.name).costs

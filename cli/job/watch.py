@@ -198,8 +198,10 @@ def _resolve(text: str, home: Path, name: str) -> JobId:
 
 def _own_outcome(job: JobId, home: Path, name: str) -> str:
     """Return the outcome of the buyer's own job, or "". The chain forgets a contract once it is settled."""
+    from ...client.record.run_view import known_outcome
+
     job_log = _own_log(job, home, name)
-    return "" if job_log is None else job_log.outcome or ""
+    return "" if job_log is None else known_outcome(job_log) or ""
 
 
 def _own_log(job: JobId, home: Path, name: str) -> JobLog | None:

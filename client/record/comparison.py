@@ -37,5 +37,10 @@ def validation_loss_of(job_log: JobLog, record: RunRecord | None = None) -> floa
         return None if curve is None else curve.values[-1]
     if (end := job_log.reported_end) is not None:
         return None if end.validation_micro is None else end.validation_micro / MICRO
-    metrics = {} if job_log.worked is None else job_log.worked[1].metrics.named(ended=job_log.ended)
-    return metrics.get("final_loss" if "best_step" in metrics else "validation_loss")
+    if job_log.worked is None:
+        return None
+    metrics = job_log.worked[1].metrics
+    loss_micro = metrics.validation_micro.get("loss")
+    if job_log.ended and (paid_micro := metrics.result_micro.get("loss", metrics.paid_validation_micro)) is not None:
+        loss_micro = paid_micro
+    return None if loss_micro is None else loss_micro / MICRO

@@ -195,15 +195,20 @@ class JobRecords:
 
     def _forget_other_journal(self, journal: Journal, last: int) -> None:
         """Unlink the numbers that belong to other jobs now, since the journal was deleted or restored from a backup."""
+        query = (
+            "SELECT number, last_ms FROM ids JOIN jobs USING (number) WHERE number <= ? ORDER BY number DESC LIMIT 1"
+        )
         while True:
             with self._database.transaction() as connection:
-                ((number,),) = connection.execute("SELECT coalesce(max(number), 0) FROM ids WHERE number <= ?", (last,))
+                number, last_ms = connection.execute(query, (last,)).fetchone() or (0, 0)
                 ids = _indexed_job(connection, number).ids
             job_log = read_job_log(journal, number)
-            if job_log is None or not job_log.jobs or any(base58(named.job) in ids for named in job_log.jobs):
+            if not number or (job_log is not None and any(base58(named.job) in ids for named in job_log.jobs)):
                 return
-            with self._database.transaction(writes=True) as connection:
-                _forget_jobs(connection, "number >= ?", number)
+            if job_log is not None and (job_log.jobs or job_log.placed_at_ms > last_ms):  # It is no old snapshot.
+                with self._database.transaction(writes=True) as connection:
+                    _forget_jobs(connection, "number >= ?", number)
+            last = number - 1
 
 
 def _column_value(value: Any) -> Any:

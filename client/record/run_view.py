@@ -108,15 +108,9 @@ def with_next_command(activity: JobActivity, job: str) -> JobActivity:
     return replace(activity, next_command=command.format(job=job[:ID_SHOWN]))
 
 
-def stored_contract(job_log: JobLog) -> Contract | None:
-    """Return the job's current contract as it was last read from the chain."""
-    record = None if job_log.job is None else job_log.costs.contracts.get(job_log.job)
-    return None if record is None else record.contract
-
-
 def needs_report(job_log: JobLog) -> bool:
     """Return whether only its worker knows what a detached job is doing, or how it has ended."""
-    contract = stored_contract(job_log)
+    contract = job_log.contract
     if job_log.ended or contract is None or job_log.placed is None or job_log.is_conversation:
         return False
     return job_log.reported_end is None and "left" not in job_log.details
@@ -184,7 +178,7 @@ def _with_reason(activity: JobActivity, reason: str) -> JobActivity:
 
 
 def _detached_activity(job_log: JobLog, now_ms: int, report: JobActivity | None) -> JobActivity:
-    contract = stored_contract(job_log)
+    contract = job_log.contract
     blocker = job_log.blocker
     if job_log.job is None:
         return JobActivity(JobState.STOPPED, NEVER_ANNOUNCED)

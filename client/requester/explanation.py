@@ -20,7 +20,7 @@ from ...scheduler.buyer.log.phases import JobPhase, Outcome
 from ...scheduler.contract.decline_text import counted, decline_text
 from ..record.activity import JobActivity
 from ..record.blockers import QUEUE, WORDINGS
-from ..record.run_view import RunView, step_counts, stored_contract
+from ..record.run_view import RunView, step_counts
 from ..record.states import DELAYS, JobState
 
 UNDECIDED = frozenset({JobPhase.DRAFT, JobPhase.ANNOUNCED, JobPhase.AWARDED, JobPhase.UNSOLD})
@@ -351,7 +351,7 @@ def _explain_detached(job_log: JobLog, activity: JobActivity, shows_prices: bool
         next_steps = (f"save the responses that were paid: cyxnode job result {job_log.name}", "submit the rest again")
         return Explanation(f"{preamble}, and only that process had the prompts", advice=next_steps)
     resume_advice = f"wait for it and download its result: cyxnode job result {job_log.name}"
-    contract = stored_contract(job_log)
+    contract = job_log.contract
     is_running = activity.state == JobState.RUNNING
     preamble = "it is detached, and needs no process of yours" if is_running else f"it is detached; {activity.detail}"
     if contract is None:

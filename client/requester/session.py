@@ -13,6 +13,7 @@ import structlog
 import trio
 
 from ...common.extensions import part_for_kind
+from ...common.text import plain
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import LocalError, RpcRefused, file_errors
 from ...protocol.job_kinds import traits
@@ -175,6 +176,8 @@ class JobSession:
         Any error up to that point is raised here. The job's files go to `results`, or else to a folder that is named
         after its run. With `detach`, the job is followed only until a worker has a contract.
         """
+        if self.job_index.sweep(name := Quote.of(job).request.terms.name):  # Commands would act on the sweep.
+            raise LocalError(f"{plain(name)} is the name of a sweep", field="run_name", fix="choose another")
         check_free_space(ensure_writable(results or self.folder / RESULTS_FOLDER), Quote.of(job).request.result_bytes)
         request = self._with_record(Quote.of(job).request)
         store_preprocessing(request, self.folder)

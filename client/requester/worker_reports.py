@@ -27,7 +27,7 @@ from ...scheduler.wire.supervision import plain_nursery
 from ...scheduler.wire.wire import Wire
 from ..record.activity import JobActivity, entry_activity
 from ..record.blockers import with_blocker
-from ..record.run_view import READY, detached_activity, stored_contract
+from ..record.run_view import detached_activity
 from ..record.states import JobState
 from .queue import ask_queue
 
@@ -42,7 +42,7 @@ async def ask_workers(
     contracts_by_worker = defaultdict[NodeId, dict[int, Contract]](dict)
     logs_by_number = {job_log.number: job_log for job_log in job_logs}
     for number, job_log in logs_by_number.items():
-        if (contract := stored_contract(job_log)) is not None:
+        if (contract := job_log.contract) is not None:
             contracts_by_worker[contract.worker][number] = contract
     reports = dict[int, JobActivity]()
 
@@ -79,9 +79,9 @@ async def _ask_about(
     now_ms = wire.clock.unix_ms()
     activity = entry_activity(entry, listing.sent_at_ms, now_ms)
     if entry.state == "closed" and entry.ending in ("completed", "stopped early", "failed"):
-        job_log.reported_end = ReportedEnd(Outcome(entry.ending), plain(entry.reason), entry.validation_micro)
-        write_reported_end(job_log.journal, contract.job, job_log.reported_end)
-        return READY
+        job_log.claimed_end = ReportedEnd(Outcome(entry.ending), plain(entry.reason), entry.validation_micro)
+        write_reported_end(job_log.journal, contract.job, job_log.claimed_end)
+        return JobActivity(JobState.UNKNOWN, "its worker says that it has ended, which the chain does not show yet")
     if entry.state == "closed":
         if is_chain_off and entry.ending == "cancelled":  # The contract's end is all that the job still needs.
             return with_blocker(activity, chain_blocker(wire.policy))

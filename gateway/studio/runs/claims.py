@@ -6,7 +6,6 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
 from ....client.network.roster import load_roster
-from ....client.record.run_view import stored_contract
 from ....client.requester.offline import Offline
 from ....client.requester.session import JobSession
 from ....common.records import report_damage
@@ -54,7 +53,7 @@ def claim_rows(job_log: JobLog, names: NodeNames) -> Iterator[RunClaim]:
     unpaid_outcomes: dict[tuple[bytes, bytes], ClaimOutcome] = {
         (contract.job, contract.unpaid_claim): "failed" for contract in contracts
     }
-    if (current := stored_contract(job_log)) is not None and current.claim is not None:
+    if (current := job_log.contract) is not None and current.claim is not None:
         unpaid_outcomes[current.job, current.claim.digest] = "open"
     for job in dict.fromkeys(announcement.job for announcement in job_log.jobs):
         checks = read_checks(job_log.journal, job, report_damage)

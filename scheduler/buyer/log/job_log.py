@@ -18,6 +18,7 @@ from itertools import islice
 from msgspec import structs
 
 from ....protocol import stored
+from ....protocol.contract.accounts import Contract
 from ....protocol.errors import DamagedRecord, LocalError
 from ....protocol.evidence.verification import Basis, PaidUnits, Verification, verification_of
 from ....protocol.job_kinds import traits
@@ -113,7 +114,7 @@ class JobLog:
     is_delay_damaged: bool = False  # Unlike `damaged`, this leaves the cost known.
     task: str = ""  # What that worker was doing between two steps, in its own words.
     stop: Stop | None = None  # as it was stored when the log was read
-    reported_end: ReportedEnd | None = None  # Its worker has finished it, and keeps the result.
+    claimed_end: ReportedEnd | None = None  # What its worker says. Views read `reported_end`.
     interruption: str = ""  # Why its last worker has left it, or why no other took it. A new contract clears this.
     interruption_fix: str = ""
     checkpoint_uri: str = ""  # The last downloaded result of an instalment that left work to do, in any contract.
@@ -130,6 +131,21 @@ class JobLog:
         if self._named_outcome is not None or not self.ended:
             return self._named_outcome
         return PHASE_OUTCOMES[self.phase]
+
+    @property
+    def contract(self) -> Contract | None:
+        """The job's current contract, as it was last read from the chain."""
+        record = None if self.job is None else self.costs.contracts.get(self.job)
+        return None if record is None else record.contract
+
+    @property
+    def reported_end(self) -> ReportedEnd | None:
+        """The end that its worker has reported, if the chain shows a closed contract with such a result."""
+        end = self.claimed_end
+        if end is None or (contract := self.contract) is None or not (contract.closed and contract.paid_units):
+            return None
+        is_complete = contract.paid_units == contract.terms.units or traits(self.kind).has_single_claim
+        return end if is_complete or end.outcome is not Outcome.COMPLETED else None
 
     @property
     def done_units(self) -> int | None:
@@ -511,7 +527,7 @@ def read_job_log(journal: Journal, number: int) -> JobLog | None:
             job_log.blocker = delay_blocker(job_log.delay)
         job_log.task = (journal.get(TASK_PREFIX + job_log.job) or b"").decode(errors="replace")
     if job_log.job is not None and not job_log.ended:
-        job_log.reported_end = read_reported_end(journal, job_log.job)
+        job_log.claimed_end = read_reported_end(journal, job_log.job)
     job_log.stop = read_stop(journal, number)
     job_log.is_unsaved = bool(journal.get(_unsaved_key(number))) and not job_log.is_deleted
     return job_log

@@ -209,7 +209,7 @@ class InterruptedJob:
         process = await scene.start_process()
         session = process.session
         for summary in await session.summaries(1):
-            if summary.job_id and summary.outcome is None and not self.name and scene.contracts:
+            if summary.job_id and summary.job_state != "ended" and not self.name and scene.contracts:
                 self.name = summary.job_id  # The buyer never got the id, but `job list` shows it.
         if self.name:
             await self._check_result(session)

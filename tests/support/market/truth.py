@@ -320,8 +320,8 @@ class Witness:
         """Compare the views with each other, and an outcome with the chain."""
         has_ended = summary.job_state is JobState.ENDED
         self._has_shown_end |= has_ended
-        if has_ended != (summary.outcome is not None):
-            self._record("exactly the jobs that have ended have an outcome", answers[0])
+        if summary.job_state is not JobState.READY and has_ended != (summary.outcome is not None):
+            self._record("a job has an outcome exactly if it has ended, unless it is ready", answers[0])
         if summary.outcome == "completed" and not self._was_true_within(Fact.ALL_PAID, 0):
             self._record("a job is shown as completed before it is", answers[0])
         for answer in answers:

@@ -162,15 +162,18 @@ def test_a_number_that_gets_its_log_late_is_indexed(job_index, journal):
     assert names(job_index) == ["fast", "slow"]
 
 
-def test_a_new_journal_does_not_inherit_the_records_of_a_deleted_one(job_index, journal, tmp_path):
+@pytest.mark.parametrize("states", [["named"], ["draft"], ["named", "draft"], ["named", None]])
+def test_a_new_journal_does_not_inherit_the_records_of_a_deleted_one(states, job_index, journal, tmp_path):
     for name in "abc":
         add(journal, name=name)
     job_index.records.update(job_index.find_record("a").id, key="ada")
     new_journal = MemoryJournal()
-    new_log = begin_job_log(new_journal)
-    tell(new_log, AT_MS + 99_000, replace(PLACED, name="new"))
-    tell(new_log, AT_MS + 99_000, NAMED)
-    assert [(record.name, record.key) for record in JobIndex(tmp_path, new_journal).newest(ALL, 9)] == [("new", "")]
+    for state in states:
+        new_log = begin_job_log(new_journal)
+        for event in (replace(PLACED, name="new"), *STATES[state][1:]) if state else ():
+            tell(new_log, AT_MS + 99_000, event)
+    records = JobIndex(tmp_path, new_journal).newest(ALL, 9)
+    assert [(record.name, record.key) for record in records] == [("new", "") for state in states if state]
 
 
 def test_an_old_snapshot_does_not_undo_what_a_newer_reader_has_indexed(tmp_path):

@@ -10,10 +10,10 @@ from cyxnode.cli.job.queue import queue_lines
 from cyxnode.cli.job.text import list_lines
 from cyxnode.cli.job.watch import follow_blockers
 from cyxnode.cli.submit.render import last_lines
-from cyxnode.client.record.run_view import stored_contract
 from cyxnode.client.requester.result import read_result
 from cyxnode.client.requester.session import JobSession
 from cyxnode.gateway.jobs.looking import VisibleJobs, show_queue
+from cyxnode.gateway.runs.catalogue import Catalogue
 from cyxnode.node.status.members import with_activity
 from cyxnode.node.status.status import JobRow
 from cyxnode.p2p.memory.network import constant_latency
@@ -58,11 +58,13 @@ async def test_every_view_follows_detached_jobs_through_the_queue(autojump_clock
         jobs = [(job.member, job.own, job.name, job.activity.position) for job in queue.providers[0].jobs]
         assert jobs == [("ada", True, "long", None), ("ben", False, "", 1), ("ada", True, "short", 2)]
         assert all(part in queue_lines(queue)[3] for part in ("ada (you)", "short", "queued", "second, starts"))
-        async with aclosing(follow_blockers(ben.service.party.wire, stored_contract(last_job))) as stages:
+        async with aclosing(follow_blockers(ben.service.party.wire, last_job.contract)) as stages:
             assert (await anext(stages)).delay.position == 2
         row = JobRow(job_id=last_job.name, role="bought", status="detached")
         assert with_activity(row, None, queue.providers).activity.position == 2
-        guest = VisibleJobs(ada, SimpleNamespace(jobs=lambda key: [last_job.name]), SimpleNamespace(sees_all=False))
+        ada.job_index.records.update(ada.job_index.record_of(last_job).id, key="guest")
+        guest_key = SimpleNamespace(sees_all=False, record_key="guest")
+        guest = VisibleJobs(ada, Catalogue(ada, SimpleNamespace(key=guest_key)))
         guest_jobs = (await show_queue(guest)).providers[0].jobs
         assert [job.job_id + job.member + job.name for job in guest_jobs[:2]] == ["", ""]
         assert guest_jobs[2].name == "short"

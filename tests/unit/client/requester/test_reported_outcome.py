@@ -1,21 +1,31 @@
 """A detached job shows how it has ended before its result is fetched, and the fetched result agrees."""
 
+import dataclasses
+
 import pytest
 import trio
 from msgspec.structs import replace
 
 from cyxnode.cli.job.text import list_lines
 from cyxnode.client.record.job_record import Selection
-from cyxnode.client.record.run_view import RunView
+from cyxnode.client.record.run_view import RunView, needs_report
+from cyxnode.client.record.store import RunRecord
 from cyxnode.client.requester.explanation import explain
 from cyxnode.client.requester.removal import end_discarded_job
 from cyxnode.client.requester.session import JobSession
+from cyxnode.client.requester.summary import summarise
+from cyxnode.protocol.errors import LocalError
+from cyxnode.scheduler.buyer.log.costs import ContractRecord, write_contract
+from cyxnode.scheduler.buyer.log.job_log import read_job_log
+from cyxnode.scheduler.buyer.log.phases import Outcome
+from cyxnode.scheduler.buyer.log.reported_end import ReportedEnd, write_reported_end
 from cyxnode.scheduler.buyer.result_release import release_result
-from cyxnode.scheduler.contract.events import Paid
+from cyxnode.scheduler.contract.events import Paid, Worked
+from cyxnode.scheduler.contract.training_metrics import TrainingMetrics
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from cyxnode.simulation.cheaters.orders import sabotage
 from cyxnode.simulation.world.world import BALANCE
-from support.market.chronicles import NAMED_ONLY, PLACED, RUNNING, job_log_of
+from support.market.chronicles import CONTRACT, JOB, NAMED_ONLY, PLACED, RUNNING, SETTLED, job_log_of
 from support.market.laptop_world import open_laptop
 from support.market.node_world import sample_request
 
@@ -79,3 +89,47 @@ def test_the_chat_of_a_killed_process_has_ended_once_no_contract_is_open(events,
     assert RunView.of(job_log, 0, running=running).label == label
     if label == "completed":
         assert "nothing is left to do" in explain(job_log, 0, running=False).why
+
+
+@pytest.mark.parametrize(
+    ("paid_units", "closed", "outcome", "is_believed"),
+    [
+        (0, False, "completed", False),
+        (0, True, "failed", False),
+        (32, False, "failed", False),
+        (32, True, "completed", False),
+        (32, True, "failed", True),
+        (32, True, "stopped early", True),
+        (64, True, "completed", True),
+    ],
+)
+def test_a_worker_s_report_counts_only_if_the_chain_agrees(paid_units, closed, outcome, is_believed):
+    job_log = job_log_of(RUNNING)
+    contract = dataclasses.replace(CONTRACT, paid_units=paid_units, closed=closed)
+    write_contract(job_log.journal, job_log.number, ContractRecord(job=JOB, status="open", contract=contract))
+    write_reported_end(job_log.journal, JOB, ReportedEnd(Outcome(outcome), validation_micro=1))
+    job_log = read_job_log(job_log.journal, job_log.number)
+    summary = summarise(job_log, running=False)
+    assert (summary.outcome, summary.validation_loss) == ((outcome, 1e-6) if is_believed else (None, None))
+    assert needs_report(job_log) != is_believed
+
+
+@pytest.mark.parametrize(
+    "metrics",
+    [
+        TrainingMetrics(paid_validation_micro=500_000),
+        TrainingMetrics(paid_validation_micro=500_000, batch_micro={"loss": 1}, validation_micro={"loss": 3_000_000}),
+        TrainingMetrics(paid_validation_micro=900_000, result_micro={"loss": 500_000}, is_best=True),
+    ],
+    ids=["never followed", "followed for a while", "best checkpoint"],
+)
+def test_the_validation_loss_of_a_fetched_job_is_that_of_its_paid_result(metrics):
+    job_log = job_log_of((*SETTLED, Worked(progress_ppm=1, epoch=0, loss_micro=1, metrics=metrics)))
+    assert summarise(job_log, running=False).validation_loss == 0.5
+
+
+async def test_a_run_cannot_take_the_name_of_a_sweep(autojump_clock, tmp_path):
+    RunRecord.create(tmp_path / "requester", name="bank-1", sweep="bank")
+    async with open_laptop(1, private=True) as laptop, plain_nursery() as nursery:
+        with pytest.raises(LocalError, match="bank is the name of a sweep"):
+            await left_overnight(laptop.world, nursery, tmp_path, sample_request(40).with_terms(name="bank"))
