@@ -21,7 +21,7 @@ from .several import job_ids_argument
 @home_option
 @name_option("requester")
 def delete(job_ids: tuple[str, ...], yes: bool, home: Path, name: str) -> None:
-    """Delete the results, settings and curves of jobs that have ended, and free their names. Their receipts and costs
+    """Delete the results, settings and curves of each JOB_ID that has ended, and free its name. Its receipt and cost
     stay, and so does a folder that --output has named."""
     from ...client.requester.deleting import deletable_paths, delete_paths, mark_deleted
     from ...client.requester.job_index import JobIndex, open_job_index
