@@ -147,7 +147,12 @@ def _ending(run: OlderRun, job_outcome: Outcome | None) -> Ending:
     else:
         outcome = Outcome.FAILED if job_outcome is None or job_outcome.is_success else job_outcome
     reason = run.error["message"] if run.error else run.reason
-    return Ending(run.outcome or outcome, 1_000 * (run.finished_at or run.created_at), reason, run.fix)
+    return Ending(
+        outcome if run.status == "cancelled" else run.outcome or outcome,
+        1_000 * (run.finished_at or run.created_at),
+        reason,
+        run.fix,
+    )
 
 
 def _facts(run: OlderRun) -> JobFacts:

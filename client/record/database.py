@@ -118,5 +118,5 @@ class RecordDatabase:
         except (OSError, sqlite3.Error, msgspec.DecodeError, json.JSONDecodeError) as error:
             fix = "check the disk's free space and permissions, or restore the file from a backup"
             if self._shared_schema:
-                fix += "; if you delete it, it is rebuilt without sweeps and gateway keys"
+                fix += "; if you delete it, it is rebuilt without sweeps, and the gateway loses its runs"
             raise LocalError(f"{self._path}: {error}", field="run record", fix=fix) from None

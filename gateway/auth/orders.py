@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 import trio
 
+from ...client.record.job_records import JobRecords
 from ...client.requester.session import JobSession
 from ...common.records import reporting_damage
 from ...protocol.errors import DamagedRecord
@@ -18,6 +19,7 @@ from ...protocol.limits.job import ACCOUNTS_RETRY_S, DEFAULT_BUDGET_PRICES
 from ...protocol.order import ScriptOrder
 from ...protocol.units import JobId, MicroCyx, format_cyx, parse_id
 from ...scheduler.buyer.log.blocker import JobPaused
+from ...scheduler.buyer.log.job_log import number_named
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.wire.supervision import supervised
 from ..refusals import Refused
@@ -63,14 +65,18 @@ class Orders:
             )
             max_cost = max(reserved, min(preferred_limit, int(remaining) // job_count))
         reserved = max_cost or reserved
+        # `JobIndex` would fall back to a copy in memory. A key must not pay for a job that it cannot find again.
+        records = JobRecords(self.session.folder)
+        journal = self.session.service.party.journal
+        records.catch_up(journal)
         async with self.budgets.reserve(key, reserved):
             self._check_covered(key, reserved)
             job_id = await self.session.submit(quote.with_terms(max_cost=max_cost))
             self.budgets.owe(key, job_id, reserved)
         self._follow(key, job_id)
-        job_index = self.session.job_index
-        if (entry := job_index.record_of(job_index.find(job_id))) is not None and entry.key != key.record_key:
-            job_index.records.update(entry.id, key=key.record_key)
+        records.catch_up(journal)
+        if (entry := records.of_job(number_named(journal, job_id))) is not None and entry.key != key.record_key:
+            records.update(entry.id, key=key.record_key)
         return job_id
 
     def _check_covered(self, key: Key, cost: int) -> None:

@@ -28,6 +28,7 @@ from ...extensions.serving.buyer.chat.adapter_folder import has_hub_base, read_a
 from ...extensions.serving.buyer.chat.job_adapter import with_origin
 from ...extensions.serving.models.home_registry import home_identities, register_model, registered_model
 from ...prepare.datasets.eval_cases import TRAINED_DOCUMENT
+from ...prepare.finetuning.settings import CONFIG
 from ...prepare.spec import SPECS, FinetuneSpec, JobSpec
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
 from ...protocol.problems import Problem
@@ -145,9 +146,8 @@ class ActiveRun:
                 await self._session.cancel(job)
             raise ExecutionFailed("the gateway was restarted, which ends a run on several nodes; rerun it")
         folder = self._runs.work_folder(self.run.id)
-        if (
-            self._record.settings() is None
-        ):  # An earlier release submitted the job, without adapter plan and run record.
+        # An earlier release has submitted such a job, without an adapter plan or a run record.
+        if (folder / CONFIG).is_file() and self._record.settings() is None:
             self._host.adapter = plan_of_folder(folder).encode()
         if self._is_cancelled:
             await self._driver.cancel()
@@ -246,6 +246,8 @@ class ActiveRun:
         assert result.outcome is not None
         if result.reason:
             self._warn(f"the run ended early: {result.reason}")
+        if self._is_cancelled and result.outcome.is_success:  # Its clients have seen `cancelled`, which is final.
+            return self._end(Outcome.CANCELLED, "cancelled after its last step")
         if self.run.route == "fine_tuning" and self._runs.key.sees_all and result.outcome.is_success:
             await self._make_usable(Path(result.files["adapter"]))
         self._end(result.outcome, result.reason, result.fix)

@@ -208,4 +208,6 @@ def _run_object(run: KeyRun) -> Run:
 def _run_id(run: KeyRun, record_id: str) -> str | None:
     """Return the id of a related run. One that this API does not list has only that of its record."""
     entry = run.session.job_index.records.get(record_id) if record_id else None
-    return None if entry is None else entry.alias or entry.id
+    if entry is None or not Catalogue(run.session, run.runs).may_see(entry):
+        return None
+    return entry.alias or entry.id

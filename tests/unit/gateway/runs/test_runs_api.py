@@ -1,6 +1,7 @@
 """Tests the life of a run over HTTP: its record, rerun, cancellation, restart, budget and privacy."""
 
 import hashlib
+import shutil
 import tomllib
 from io import BytesIO
 from pathlib import Path
@@ -11,6 +12,7 @@ import trio
 
 from cyxnode.client.requester.adapter import WEIGHTS
 from cyxnode.gateway.auth.budgets import Budgets
+from cyxnode.gateway.runs.active import ActiveRun
 from cyxnode.prepare.spec import FinetuneSpec
 from support.gateway.runs_world import run_with, runs_world, start_run
 
@@ -107,6 +109,32 @@ async def test_a_cancelled_run_keeps_what_was_paid_even_across_a_restart(tmp_pat
             assert run["checkpoints"][-1]["step"] < 1_800
             unstarted = await run_with(http, unstarted_id)
             assert (unstarted["status"], unstarted["jobs"], unstarted["error"]) == ("cancelled", [], None)
+
+
+async def test_a_resumed_run_delivers_although_its_record_s_folder_is_gone(tmp_path, monkeypatch, autojump_clock):
+    async with runs_world(tmp_path, monkeypatch) as world:
+        async with world.gateway() as http:
+            run_id = await start_run(http, max_steps=1_800, save_steps=250)
+            await run_with(http, run_id, "checkpoints")
+        shutil.rmtree(world.session.folder / "runs")
+        async with world.gateway() as http:
+            run = await run_with(http, run_id)
+            assert (run["status"], len(run["result_files"])) == ("succeeded", 1)
+
+
+async def test_a_run_that_is_cancelled_while_its_result_is_stored_stays_cancelled(
+    tmp_path, monkeypatch, autojump_clock
+):
+    conclude = ActiveRun._conclude
+
+    async def conclude_after_cancel(active_run, outcome):
+        await active_run.cancel()
+        await conclude(active_run, outcome)
+
+    monkeypatch.setattr(ActiveRun, "_conclude", conclude_after_cancel)
+    async with runs_world(tmp_path, monkeypatch) as world, world.gateway() as http:
+        run = await run_with(http, await start_run(http), "finished_at")
+        assert (run["status"], len(run["result_files"])) == ("cancelled", 1)
 
 
 async def test_a_restart_cancels_the_jobs_of_a_run_on_several_nodes(tmp_path, monkeypatch, autojump_clock):
