@@ -42,7 +42,7 @@ def test_a_rule_is_studied_and_then_sets_the_prices_of_a_real_node(tmp_path, mon
         assert ready_line(node)["price_rule"] == str(rule)
 
         rule.write_text("def price(job, node, market):\n    return job.secnds\n")
-        refusal = in_process(home, *submit, "--wait", "1s")
+        refusal = in_process(home, *submit, "--wait", "5m")  # The decline ends it sooner.
         assert refusal.returncode and "its price rule has failed" in refusal.stdout + refusal.stderr
         assert "undercut.py, line 2: AttributeError" in (home / "node.log").read_text()
 
