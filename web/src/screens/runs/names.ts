@@ -48,4 +48,5 @@ export function jobLink(job: Job, status: Status): string {
 
 export const runState = (run: RunRow) => run.outcome ?? run.job_state;
 /** A job that a node of this home has worked on or verified has the status of its contract. */
-export const jobState = (job: Job) => job.outcome ?? job.job_state ?? (job.status === "paid" ? "completed" : job.status);
+export const jobState = (job: Job) =>
+  job.outcome ?? job.job_state ?? (job.status === "paid" ? "completed" : job.status);
