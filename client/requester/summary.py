@@ -232,6 +232,7 @@ def _without_job(record: JobRecord) -> JobSummary:
         transactions={},
         progress={},
         notes=(),
+        verification=combined_verification([], ended=record.ending is not None and not record.is_led),
         activity=activity,
         job_state=activity.state,
     )

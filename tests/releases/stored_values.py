@@ -25,13 +25,16 @@ def expected_outputs(release):
     """Return what each check gave with the release, after the accepted changes.
 
     A change has its reason in `why`. `now` has new values by their path, and `first` a new entry at the head of a list
-    of fixed length. `ignored` has the paths of values that are gone, or that differ at each run.
+    of fixed length. `last` has entries that have moved up into such a list. `ignored` has the paths of values that are
+    gone, or that differ at each run.
     """
     stages = json.loads((release / "checks.json").read_text())["stages"]
     expected = {check["what"]: check["gives"] for stage in stages for check in stage}
     for what, change in accepted_changes(release).items():
         if "first" in change:
             expected[what] = [change["first"], *expected[what][:-1]]
+        if "last" in change:
+            expected[what] = [*expected[what], *change["last"]]
         for path, value in change.get("now", {}).items():
             *parents, key = _parts(path)
             reduce(getitem, parents, expected[what])[key] = value

@@ -137,6 +137,13 @@ def test_a_record_that_a_gateway_leads_is_preparing_then_saving_then_ended(job_i
     assert names(job_index, key="ada") == ["api"]
 
 
+def test_nothing_is_paid_for_a_run_that_has_ended_without_a_job(job_index, tmp_path):
+    run = RunRecord.create(tmp_path, is_led=True)
+    assert job_index.summary(job_index.find_record(run.id)).verification.verdict == "undecided"
+    run.update(is_led=False, ending=Ending(Outcome.FAILED, AT_MS, "the data has no rows"))
+    assert job_index.summary(job_index.find_record(run.id)).verification.verdict == "nothing paid"
+
+
 def test_a_sweep_s_name_stands_for_its_runs(job_index, journal, tmp_path):
     runs = [RunRecord.create(tmp_path, name=f"rates-{n}", sweep="rates") for n in (1, 2)]
     assert job_index.summary(job_index.find_record("rates-2")).view.label == "stopped"
