@@ -15,6 +15,7 @@ from ..client.record.job_record import Ending, record_id
 from ..client.record.job_records import JobRecords
 from ..client.record.store import RunRecord
 from ..client.requester.job_index import JobIndex
+from ..common.files import move_durably
 from ..common.records import read_stored, report_damage, reporting_damage
 from ..protocol.errors import LocalError, file_errors
 from ..protocol.evidence.verification import PaidUnits, Verification, verification_of
@@ -126,7 +127,7 @@ def _complete_record(run: OlderRun, record: RunRecord) -> None:
     """Store the documents that only the gateway had. A job without a link has kept its events under another id."""
     earlier_folder = record.folder.with_name(run.record or record.id)
     if earlier_folder.is_dir() and not record.folder.exists():
-        earlier_folder.rename(record.folder)
+        move_durably(earlier_folder, record.folder)
     try:
         with closing(record):
             record.create_files()

@@ -16,6 +16,8 @@ import cyxnode
 RESULTS = {"LocalNetwork", "Run", "Predictions", "RecordedRun"}
 # Plain records that users receive. `help()` lists their fields.
 RECORDS = (
+    "Sweep",
+    "SweepRun",
     "Result",
     "Estimate",
     "JobSummary",
@@ -53,7 +55,17 @@ RECORDS = (
 # AsyncClient's methods are Client's, and those of the others are for internal use.
 WITHOUT_METHODS = {"AsyncClient", "Job", "PredictJob", "Recipe", "ScriptJob"}
 # These records get their fields listed, because programs read them most, also from `--json`.
-WITH_FIELDS = ("Result", "Estimate", "JobSummary", "JobActivity", "BlockerCause", "NetworkQueue", "Money")
+WITH_FIELDS = (
+    "Sweep",
+    "SweepRun",
+    "Result",
+    "Estimate",
+    "JobSummary",
+    "JobActivity",
+    "BlockerCause",
+    "NetworkQueue",
+    "Money",
+)
 
 
 def parameters_of(function: Callable[..., Any]) -> list[inspect.Parameter]:

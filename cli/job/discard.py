@@ -44,6 +44,7 @@ def discard(job_id: str, profile: Profile, bootstrap: SeedSources) -> None:
             await release_result(wire, worker, job)
 
     trio.run(release)
-    with closing(open_buyer_journal(job_index.folder / "journal")) as journal:
-        end_discarded_job(JobIndex(job_index.folder, journal), job_log.name)
+    if not job_log.ended:
+        with closing(open_buyer_journal(job_index.folder / "journal")) as journal:
+            end_discarded_job(JobIndex(job_index.folder, journal), job_log.name)
     click.echo(f"the worker may now delete the files of {job_log.name}")

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import shutil
 from contextlib import closing
 from pathlib import Path
 
+from ...common.files import read_or_map, write_atomically
 from ...prepare.finetuning.adapter_files import adapter_files
 from ...prepare.finetuning.lineage import run_of_adapter, starting_folder
 from ...prepare.finetuning.settings import CONFIG
@@ -29,7 +29,7 @@ def link_start(record: RunRecord, settings: RunSettings) -> None:
         for name in sorted(adapter_files(adapter), key=lambda name: name == CONFIG):  # It marks a complete copy.
             copy = record.folder / _START_FOLDER / name
             copy.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copyfile(adapter / name, copy)
+            write_atomically(copy, read_or_map(adapter / name))
     with closing(JobRecords(record.folder.parent.parent)) as records:
         if (parent := records.get(run_of_adapter(adapter))) is not None:
             records.update(record.id, parent=parent.id)

@@ -16,6 +16,7 @@ from support.harness.patience import HANG_S
 ROOT = Path(__file__).parents[3]
 EXEMPT = {
     "extensions/serving/cli/demo:prepare": "only the running demo reads these weights",
+    "cli/help:_format_options": "it writes to click's formatter",
     "cli/help:_short_help": "it writes to click's formatter",
     "client/local/processes:open_child": "a child's log grows in place",
     "client/programs:collect_stores": "the blobs are flushed, and are found under either name",

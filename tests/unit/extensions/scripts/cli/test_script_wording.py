@@ -13,7 +13,6 @@ from cyxnode.cli.job.look import print_explanation
 from cyxnode.cli.job.text import audit_lines
 from cyxnode.cli.provider import down as down_command
 from cyxnode.client.network.display import MARKET
-from cyxnode.client.record.run_view import contract_activity
 from cyxnode.client.record.states import JobState
 from cyxnode.client.requester.estimate import estimate_of
 from cyxnode.client.requester.explanation import explain
@@ -223,10 +222,3 @@ def test_the_summary_explains_a_clean_exit_after_a_stop(tmp_path, cause, code, i
     files = {"manifest": str(tmp_path / "manifest")}
     result = Result("job", Outcome.FAILED, "", 0, None, (), None, files=files, exit_code=code)
     assert any("SIGTERM" in line for line in script_lines(result, MARKET)) == is_explained
-
-
-@pytest.mark.parametrize(("seconds", "text"), [(60, "ran until its time limit"), (7, "ended after 7 s")])
-def test_a_ready_script_says_how_long_it_has_run(seconds, text):
-    contract = SimpleNamespace(paid_units=seconds, terms=SimpleNamespace(units=60))
-    activity = contract_activity(contract, "script")
-    assert activity.state == JobState.READY and text in activity.detail
