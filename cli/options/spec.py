@@ -63,6 +63,9 @@ class _OneOrSeveral(click.ParamType[Any]):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         return value if isinstance(value, str) and "," in value else self._value_type.convert(value, param, ctx)
 
+    def to_info_dict(self) -> Any:
+        return self._value_type.to_info_dict()
+
     def get_metavar(self, param: click.Parameter, ctx: click.Context) -> str | None:
         return self._value_type.get_metavar(param, ctx)
 

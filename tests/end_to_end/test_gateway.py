@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.util
 import json
 import math
+import re
 import signal
 from collections.abc import Callable, Iterator
 from io import BytesIO
@@ -31,13 +32,13 @@ pytestmark = pytest.mark.long
 PICTURES = Path(__file__).parents[2] / "build" / "dashboard"
 FRANCE = "What is the capital of France?"
 SECTIONS = {
-    "members": ".group-member",
-    "balances": "th:has-text('Escrow')",
-    "network": "th:has-text('CYX per hour')",
-    "jobs": "main :is(.runs-name, .ui-empty)",
-    "ask": ".chat-composer",
+    "/group/members": ".group-member",
+    "/group/balances": "th:has-text('Escrow')",
+    "/group/network": "th:has-text('CYX per hour')",
+    "/runs?tab=jobs": "main :is(.runs-name, .ui-empty)",
+    "/chat": ".chat-composer",
 }
-"""Fragments of release 0.4.0's page, each with something that it must show."""
+"""Fragments of the page, each with something that it must show."""
 
 
 def sumprod(one: list[float], other: list[float]) -> float:
@@ -341,7 +342,7 @@ def test_the_dashboard_fits_the_window_and_has_enough_contrast(
         page.wait_for_selector(content)
         assert page.evaluate(FITS_WIDTH), fragment
         assert page.evaluate(CONTRAST) >= 4.5, fragment
-        page.screenshot(path=PICTURES / f"{fragment}-{scheme}-{width}.png")
+        page.screenshot(path=PICTURES / f"{re.split(r'[/=]', fragment)[-1]}-{scheme}-{width}.png")
 
 
 @pytest.mark.parametrize(
