@@ -134,7 +134,7 @@ async def award_twice(world: World, peer: Peer) -> None:
         runs = peer.service.runs if peer.service is not None else []
         sales = [run.seller.sale for run in runs]
         for sale in [candidate for candidate in sales if candidate is not None and len(candidate._awards) == 1]:
-            [raw] = sale._awards.values()
+            [(raw, _)] = sale._awards.values()
             award = audit(raw, world.cluster.genesis_hash, LOCAL_PROGRAM_ID)
             losing_bids = [(turn, bid) for turn, bid in enumerate(award.ranking) if bid.sender != award.worker]
             for turn, bid in losing_bids[:1]:

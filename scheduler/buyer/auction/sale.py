@@ -157,7 +157,8 @@ class Sale:
     _changed: trio.Event = field(default_factory=trio.Event)
     _signed_announce: bytes = b""
     _latest_announce: Announce = field(init=False)
-    _awards: dict[tuple[NodeId, Terms], bytes] = field(default_factory=dict)  # a node that bids again has several
+    _awards: dict[tuple[NodeId, Terms], tuple[bytes, Bid]] = field(default_factory=dict)
+    """Each award with its bid. A node that bids again has several, and may start by one that was dropped."""
     _gossiped_awards: dict[NodeId, bytes] = field(default_factory=dict)  # The latest of each winner.
 
     @property
@@ -212,11 +213,11 @@ class Sale:
                 cause, fix = mismatch
                 return Unsold(cause, fix=fix)
             return outcome
-        if (award := self._awards.get((outcome.worker, outcome.terms))) is None:
+        if (awarded := self._awards.get((outcome.worker, outcome.terms))) is None:
             raise LocalError("another job already used this number", field="number", fix="use the next number")
         ignore_list.record_success(outcome.worker)
-        bid = next(entry.bid for entry in reversed(auction.winners.entries) if entry.bid.sender == outcome.worker)
-        return Sold(outcome, award, self.started.get(outcome.worker, ""), bid.message.queue)
+        award, bid = awarded
+        return Sold(outcome, award, self.started.get(outcome.worker, ""), bid.queue)
 
     async def _new_auction(self) -> Auction:
         ledger = self.party.ledger
@@ -328,7 +329,8 @@ class Sale:
             sellers = self.sellers.among(self.party.wire.members, bidders.bids)
             failed_nodes = self.sales.ignored.nodes(self._now_ms())
             bidders.sellers, bidders.shunned = self.sales.rules.after_failures(sellers, failed_nodes)
-            for effect in auction.advance(self._now_ms()):
+            now_ms = self._now_ms()  # A deadline that passes from here on wakes the loop at once.
+            for effect in auction.advance(now_ms):
                 match effect:
                     case PublishAnnounce(repetition):
                         start(self._publish_announce, repetition)
@@ -348,7 +350,7 @@ class Sale:
                         assert_never(effect)
             if auction.outcome is not None:
                 return auction.outcome
-            with trio.move_on_after((auction.next_wake_ms(self._now_ms()) - self._now_ms()) / 1_000):
+            with trio.move_on_after(max(0, auction.next_wake_ms(now_ms) - self._now_ms()) / 1_000):
                 await self._changed.wait()
 
     async def _publish_announce(self, repetition: int) -> None:
@@ -413,7 +415,7 @@ class Sale:
             bids=tuple(bid.raw for bid in award.bids),
         )
         raw = wire.seal(award_record)
-        self._awards[award.worker, terms] = raw
+        self._awards[award.worker, terms] = raw, award.bids[award.turn].message
         facts = StageFacts(worker=base58(award.worker))
         self.on_event(Reached("awarded", clipped(f"{facts.worker[:8]}: {award.why}"), facts=facts))
         self.on_event(Kept("award", raw))
