@@ -158,7 +158,7 @@ class Sale:
     _signed_announce: bytes = b""
     _latest_announce: Announce = field(init=False)
     _awards: dict[tuple[NodeId, Terms], tuple[bytes, Bid]] = field(default_factory=dict)
-    """Each award with its bid. A node that bids again has several, and may start by one that was dropped."""
+    """Each award with its bid. A node that bids again has several."""
     _gossiped_awards: dict[NodeId, bytes] = field(default_factory=dict)  # The latest of each winner.
 
     @property

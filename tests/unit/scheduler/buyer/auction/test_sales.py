@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import count
 from types import SimpleNamespace
 from typing import cast
 
@@ -12,6 +13,7 @@ from cyxnode.protocol.envelope.envelope import open_as
 from cyxnode.protocol.errors import Refusal
 from cyxnode.protocol.messages.deal import OrderAnswer, OrderRequest
 from cyxnode.protocol.units import NodeId
+from cyxnode.scheduler.buyer.auction.auction import Auction
 from cyxnode.scheduler.buyer.auction.effects import Sold
 from cyxnode.scheduler.buyer.auction.sale import Sale
 from cyxnode.scheduler.wire.party import Party
@@ -49,3 +51,20 @@ async def test_a_winner_gets_the_order_while_it_is_for_sale(autojump_clock: obje
         assert not admitted
         assert await ask(seller.party, outcome.award) == ORDER
         assert admitted == [seller.me]
+
+
+async def test_a_deadline_may_pass_between_two_readings_of_the_clock(autojump_clock, monkeypatch):
+    readings = count()
+    read_clock = Sale._now_ms
+    monkeypatch.setattr(Sale, "_now_ms", lambda self: read_clock(self) + next(readings))
+    next_wake_ms = Auction.next_wake_ms
+    early_wakes = iter([True] * 3)
+    monkeypatch.setattr(
+        Auction,
+        "next_wake_ms",
+        lambda self, now_ms: now_ms + 0.5 if next(early_wakes, 0) else next_wake_ms(self, now_ms),
+    )
+    async with world() as market:
+        await market.seller()
+        job_sale, _ = sale(await market.buyer(), announce())
+        assert isinstance(await job_sale.run(), Sold)
