@@ -9,8 +9,8 @@ import click
 
 from ...common.text import aligned, plain
 from ...prepare.datasets import store
+from ...prepare.readers.byte_windows import WINDOW
 from ...prepare.readers.load import ReadOptions, pieces
-from ...prepare.readers.text import WINDOW
 from ..options.settings import home_option
 from .look import dataset_entries, dataset_json, first_rows, summary
 

@@ -15,8 +15,8 @@ from threading import Lock
 from ...common.files import link_or_copy
 from ...prepare.graphs.reader import parse_graph
 from ...prepare.ipfs.uri import is_ipfs, parse_uri
-from ...prepare.readers.layout_options import options_of
-from ...prepare.readers.sources import EXCEL_SUFFIXES, JSON_SUFFIXES, data_suffix, split_sheet
+from ...prepare.readers.data_file import EXCEL_SUFFIXES, JSON_SUFFIXES, data_suffix, split_options
+from ...prepare.readers.file_options import parse_options
 from ...prepare.spec import FinetuneSpec, GraphSpec, JobSpec
 from ...protocol.errors import LocalError
 from ...protocol.hub import REPOSITORY_PATTERN
@@ -69,7 +69,7 @@ def with_local_paths(spec: JobSpec, runs: KeyRuns) -> JobSpec:
         if name in MODEL_SETTINGS:
             settings[name] = unpack_adapter(file, runs.files, name)
         else:
-            settings[name] = f"{_link_data(file, runs.files, spec)}{split_sheet(settings[name])[1]}"
+            settings[name] = f"{_link_data(file, runs.files, spec)}{split_options(settings[name])[1]}"
     return type(spec)(**settings)
 
 
@@ -89,11 +89,11 @@ def _check_source(name: str, value: str, runs: KeyRuns) -> File | None:
 
 
 def _check_data(name: str, value: str, runs: KeyRuns) -> File | None:
-    file_id = split_sheet(value)[0]
+    file_id, query = split_options(value)
     try:
         if _FILE_ID.fullmatch(file_id):
             file = runs.files.records.get(file_id)
-            if data_suffix(file.filename) not in EXCEL_SUFFIXES and options_of(value).sheet is not None:
+            if data_suffix(file.filename) not in EXCEL_SUFFIXES and parse_options(query[1:], name).sheet is not None:
                 raise LocalError("is not an Excel file, so it has no sheets", fix="give the file's id alone")
             return file
         if is_ipfs(value):

@@ -19,7 +19,7 @@ from ...prepare.graphs.inspection import GraphReport, inspect_graph
 from ...prepare.graphs.reader import ID_PATTERN, parse_graph
 from ...prepare.graphs.templates import EXAMPLES, TEMPLATES, Template
 from ...prepare.limits import JOB_DOCUMENT_MAX_BYTES
-from ...prepare.readers.sources import split_sheet
+from ...prepare.readers.data_file import split_options
 from ...prepare.spec.graph_draft import GraphDraft, read_draft, write_draft
 from ...protocol.errors import LocalError
 from ..files.files import File, Files
@@ -127,10 +127,10 @@ async def export_code(request: Request) -> GraphCode:
 async def save_graph(files: Files, request: Request) -> GraphJobFile:
     """Convert the editor's draft to a job file, which expects uploaded data beside it as `data_file`."""
     draft = await _DRAFT.read(request)
-    upload_id, sheet_suffix = split_sheet(str(draft.settings.get("dataset_uri")))
+    upload_id, query = split_options(str(draft.settings.get("dataset_uri")))
     upload = _find_upload(files, upload_id)
     if upload:
-        draft = replace(draft, settings=draft.settings | {"dataset_uri": _file_name(upload) + sheet_suffix})
+        draft = replace(draft, settings=draft.settings | {"dataset_uri": _file_name(upload) + query})
     text = await trio.to_thread.run_sync(write_draft, draft, upload.id if upload else "")
     return GraphJobFile(text=text, data_file=_file_name(upload) if upload else None)
 
@@ -145,9 +145,9 @@ async def open_graph(files: Files, request: Request) -> GraphDraft:
         raise LocalError("has content that is not Base64", field="files", fix="encode each file's bytes") from None
     draft, upload_id = await trio.to_thread.run_sync(read_draft, contents)
     upload = _find_upload(files, upload_id)
-    file_name, sheet_suffix = split_sheet(str(draft.settings.get("dataset_uri")))
+    file_name, query = split_options(str(draft.settings.get("dataset_uri")))
     if upload and _file_name(upload) == file_name:
-        draft = replace(draft, settings=draft.settings | {"dataset_uri": upload.id + sheet_suffix})
+        draft = replace(draft, settings=draft.settings | {"dataset_uri": upload.id + query})
     return draft
 
 

@@ -17,7 +17,6 @@ from ...executor.data.tensors import Array, as_numeric
 from ...protocol.errors import LocalError
 from .dataset import Dataset
 from .manifest import Column
-from .optional import import_arrow
 
 _CSV_CELLS = 65_536  # The number of cells converted to Python objects at a time.
 
@@ -103,7 +102,7 @@ def _write_safetensors(dataset: Dataset, path: Path) -> None:
 
 
 def _write_parquet(dataset: Dataset, path: Path) -> None:
-    arrow = import_arrow(str(path))
+    import pyarrow as arrow
     from pyarrow import parquet
 
     def table(piece: Columns) -> Any:

@@ -22,12 +22,13 @@ from ..datasets.preprocessed import array_preprocessing, fit_table, holds_dates,
 from ..datasets.preprocessing import gaps_in
 from ..datasets.problem_groups import valid_unicode
 from ..datasets.targets import select_columns
+from ..readers.data_file import EXCEL_SUFFIXES, SHEET_QUERY, parse_file
 from ..readers.excel import list_sheets
 from ..readers.labels import UnreadableNumbers
 from ..readers.load import ReadOptions, pieces
 from ..readers.opening import opened
 from ..readers.raw_tables import load_raw_table
-from ..readers.sources import EXCEL_SUFFIXES, SHEET_QUERY, format_suffix
+from ..readers.text_formats import format_of
 from ..spec import GraphSpec
 from .column_guesses import guess_roles, look_like_numbers, mixed_column_notes, unused_reason
 from .reports import ColumnRole, GraphData
@@ -49,8 +50,8 @@ def describe_data(spec: GraphSpec) -> GraphData:
     report = GraphData()
     try:
         with opened(spec.dataset_uri) as content:
-            if isinstance(content, str | Path) and format_suffix(content) in EXCEL_SUFFIXES:
-                sheets = list_sheets(Path(content))
+            if isinstance(content, str | Path) and (file := parse_file(content)).suffix in EXCEL_SUFFIXES:
+                sheets = list_sheets(file)
                 report.sheet = sheets.chosen
                 report.sheets = list(sheets.names)
             cells = {
@@ -234,7 +235,7 @@ def _add_shapes(report: GraphData, columns: Columns, spec: GraphSpec) -> None:
     report.examples = columns.rows - report.rows_without_target
     report.input_shape = list(x.shape[1:])
     report.classes = [valid_unicode(name) for name in classes[:_CLASSES_SHOWN]]
-    if format_suffix(columns.source) == ".txt":
+    if format_of(parse_file(columns.source)) == ".txt":
         report.input_dtype = "int64"
         report.outputs = _BYTE_TOKENS
         report.guessed_settings["auto_preprocess"] = False  # A text has no names or statistics to carry.

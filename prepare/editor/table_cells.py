@@ -10,9 +10,10 @@ from typing import Any
 from ..datasets.problem_groups import valid_unicode
 from ..readers.chat_records import read_records
 from ..readers.csv_records import open_csv
+from ..readers.data_file import CSV_SUFFIXES, DOCUMENT_SUFFIXES, EXCEL_SUFFIXES, RECORD_SUFFIXES, parse_file
 from ..readers.record import plain_value
-from ..readers.sources import CSV_SUFFIXES, DOCUMENT_SUFFIXES, EXCEL_SUFFIXES, RECORD_SUFFIXES, format_suffix
 from ..readers.split_files import split_files
+from ..readers.text_formats import format_of
 
 ARRAY_CELL = "[…]"  # stands for an image or a list
 
@@ -30,9 +31,10 @@ def table_cells(content: Any, rows_max: int) -> dict[str, list[str]]:
 
 def _rows(source: Any) -> Iterator[dict[str, str]]:
     if isinstance(source, str | Path):
-        suffix = format_suffix(source)
+        data_file = parse_file(source)
+        suffix = format_of(data_file)
         if suffix in (*CSV_SUFFIXES, *EXCEL_SUFFIXES):
-            file = open_csv(Path(source))
+            file = open_csv(data_file)
             places = {name: place for place, name in enumerate(file.names) if name or not place}
             for _, columns in file.pieces(list(places.values())):
                 yield from (dict(zip(places, row, strict=True)) for row in zip(*columns, strict=True))

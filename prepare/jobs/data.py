@@ -37,6 +37,8 @@ from ..datasets.preprocessing import Preprocessing
 from ..datasets.store import resolve_source
 from ..datasets.table_columns import formats_for_later_files, reading_as_trained
 from ..datasets.targets import select_columns
+from ..readers.byte_windows import are_text_windows, split_text
+from ..readers.data_file import split_options
 from ..readers.detection import is_chats
 from ..readers.epochs import EpochRecording, TrainingLength, record_loader
 from ..readers.load import ReadOptions, is_indexed_dataset, load, pieces, transformed_splits
@@ -46,8 +48,6 @@ from ..readers.pictures import height_and_width
 from ..readers.raw_tables import load_raw_table
 from ..readers.redrawing import differs_when_read_again, random_state, record_dataset
 from ..readers.sampling import is_plain, origins_of, split_loader, with_batch_size
-from ..readers.sources import split_sheet
-from ..readers.text import are_text_windows, split_text
 from ..trainers.batches import STEP
 from ..trainers.settings import TrainerData
 from .auto_preprocess import for_model, unscaled_notes
@@ -121,7 +121,7 @@ def training_encoding(job: Job) -> Columns | None:
     if job.target is not None:
         return with_pixels(load_job_data(job))
     source = resolve_source(job.data)
-    is_gone = isinstance(source, str | Path) and not is_indirect(source) and not Path(split_sheet(source)[0]).exists()
+    is_gone = isinstance(source, str | Path) and not is_indirect(source) and not Path(split_options(source)[0]).exists()
     if isinstance(source, DataLoader | Iterator) or is_gone:
         return None
     first = next(

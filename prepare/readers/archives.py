@@ -15,8 +15,8 @@ from ...executor.data import scratch
 from ...executor.limits import DATASET_MAX_BYTES
 from ...protocol.errors import LocalError
 from .compression import expanded_bytes_max, reporting_damage
+from .data_file import data_suffix, name_suffix, split_options
 from .pictures import SUFFIXES as PICTURE_SUFFIXES
-from .sources import data_suffix, format_suffix
 
 ENTRIES_MAX = 1_000_000
 DEPTH_MAX = 16
@@ -27,7 +27,9 @@ _END_RECORDS_BYTES = 98  # the ZIP64 end record, its locator and the plain end r
 
 def is_archive(source: object) -> bool:
     """Return whether a source is a ZIP file whose name, unlike `table.csv.zip`, does not tell its content."""
-    return isinstance(source, str | Path) and format_suffix(source) == ".zip" and not os.path.isdir(source)
+    return (
+        isinstance(source, str | Path) and name_suffix(split_options(source)[0]) == ".zip" and not os.path.isdir(source)
+    )
 
 
 def open_archive(path: Path) -> zipfile.ZipFile:
@@ -95,7 +97,7 @@ def _unpack(path: Path, version: object) -> Path:
         content = children[0]
     if is_archive(content):
         raise LocalError("holds another archive", field=str(path), fix="unpack it")
-    if format_suffix(content) in PICTURE_SUFFIXES and content.is_file():
+    if name_suffix(content) in PICTURE_SUFFIXES and content.is_file():
         return content.parent
     if content.is_dir() or data_suffix(content.name):
         return content

@@ -32,11 +32,10 @@ from ..datasets.number_formats import (
 )
 from ..datasets.table_columns import TableColumns, trained_formats
 from .arrow_records import features_of
+from .file_options import FileOptions
 from .labels import are_quantities, read_as_numbers, spelling_note
-from .layout_options import options_of
 from .pictures import ImageReader
 from .reading import ReadOptions
-from .suffixes import JSON_SUFFIXES, name_suffix
 from .values import LEAVE_OUT, Classes, class_names, numbers
 
 Read = Callable[[Sequence[str]], Iterator[Any]]
@@ -86,6 +85,7 @@ class ArrowSource:
 
     This is off by default, so that the author of an untrusted table cannot pull the user's local files into a job.
     """
+    options: FileOptions | None = None  # None for a source that takes none.
 
     def pieces(self, reading: ReadOptions) -> Iterator[Columns]:
         """Yield the selected columns, batch by batch."""
@@ -121,7 +121,7 @@ class ArrowSource:
         notes += dash_note(number_readings)
         readers = {name: self._image_reader(name, reading) for name in names if is_image(kinds[name])}
         size = next((reader.resized for reader in readers.values()), None)
-        locale = options_of(self.source).locale
+        locale = self.options.locale if self.options else ""
         date_order = date_order_in(locale) if locale else ""
         row = 0
         for batch in filter(len, self.read(names)):
@@ -186,8 +186,8 @@ class ArrowSource:
                 evidence_by_column[name] = evidence
         file = FileEvidence(
             self.source,
-            locale=options_of(self.source).locale,
-            takes_options=name_suffix(self.source) in JSON_SUFFIXES,
+            locale=self.options.locale if self.options else "",
+            takes_options=self.options is not None,
             decimal_mark=lambda: common_decimal_mark(evidence_by_column.values()),
         )
         columns = {

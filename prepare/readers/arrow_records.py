@@ -10,7 +10,6 @@ from typing import Any
 
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
-from ..datasets.optional import import_arrow
 from .chat_masks import PREFERENCE_KEYS
 from .record import ChatRecord, Struct, numbered
 
@@ -20,7 +19,8 @@ BATCH_ROWS = 16
 @contextmanager
 def reporting_arrow_errors(path: Path) -> Iterator[Any]:
     """Yield pyarrow, and turn its errors about a file into LocalError."""
-    arrow = import_arrow(str(path))
+    import pyarrow as arrow
+
     try:
         yield arrow
     except FileNotFoundError:

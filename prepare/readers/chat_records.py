@@ -14,36 +14,35 @@ from ..datasets.notes import summarize_names
 from .arrow_records import arrow_records, ipc_records, parquet_records, with_class_names
 from .chat_exports import exported_conversation
 from .chat_forms import RECORD_COLUMNS
-from .json_records import json_records
-from .layout_options import LayoutOptions, options_of
-from .option_checks import check_options
-from .parts import SPLIT_FIX, part_of, splits_of
-from .record import ChatRecord as ChatRecord
-from .record import OnBadLine, numbered, refuse_line
-from .role_guesses import layout_roles
-from .sources import (
+from .data_file import (
     ARROW_SUFFIXES,
     CSV_SUFFIXES,
     DOCUMENT_SUFFIXES,
     EXCEL_SUFFIXES,
     JSON_SUFFIXES,
-    format_suffix,
-    is_instance,
+    DataFile,
+    parse_file,
 )
+from .decoding import encoding_notes
+from .json_records import json_records
+from .parts import SPLIT_FIX, part_of, splits_of
+from .record import ChatRecord as ChatRecord
+from .record import OnBadLine, numbered, refuse_line
+from .role_guesses import layout_roles
+from .sources import is_instance
 from .split_files import SplitFiles, split_files
-from .suffixes import file_of, name_suffix
 from .table_rows import open_table
-from .text import encoding_notes
+from .text_formats import format_of
 from .text_records import table_records, text_sections
 
 _DATASET_BATCH_ROWS = 256
 _TABLE_AS_TEXT = "it looks like a table, but is learnt as plain text; to learn from its columns, give them roles"
-_FILE_READERS: dict[str, Callable[[Path, OnBadLine], Iterator[ChatRecord]]] = {
+_FILE_READERS: dict[str, Callable[[DataFile, OnBadLine], Iterator[ChatRecord]]] = {
     **dict.fromkeys(JSON_SUFFIXES, json_records),
     **dict.fromkeys((*CSV_SUFFIXES, *EXCEL_SUFFIXES), table_records),
-    **dict.fromkeys(ARROW_SUFFIXES, lambda path, _: ipc_records(path)),
-    ".parquet": lambda path, _: parquet_records(path),
-    **dict.fromkeys(DOCUMENT_SUFFIXES, lambda path, _: text_sections(path)),
+    **dict.fromkeys(ARROW_SUFFIXES, lambda file, _: ipc_records(file.path)),
+    ".parquet": lambda file, _: parquet_records(file.path),
+    **dict.fromkeys(DOCUMENT_SUFFIXES, lambda file, _: text_sections(file)),
 }
 
 
@@ -54,9 +53,9 @@ def read_records(source: Any, on_bad_line: OnBadLine = refuse_line) -> Iterator[
 
 def learnt_records(source: Any, roles: Collection[str], on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
     """Yield the records that a language model learns. `roles` lists the columns to which the user has given one."""
-    if not is_learnt_as_text(source, roles) or format_suffix(source) in DOCUMENT_SUFFIXES:
+    if not is_learnt_as_text(source, roles) or format_of(file := parse_file(source)) in DOCUMENT_SUFFIXES:
         return read_records(source, on_bad_line)
-    records = _file_records(Path(source), ".txt", on_bad_line)
+    records = _file_records(file, ".txt", on_bad_line)
     return (replace(record, source_notes=(*record.source_notes, _TABLE_AS_TEXT)) for record in records)
 
 
@@ -67,12 +66,12 @@ def is_learnt_as_text(source: Any, roles: Collection[str]) -> bool:
     """
     if not isinstance(source, str | Path):
         return False
-    if format_suffix(source) in DOCUMENT_SUFFIXES:
+    file = parse_file(source)
+    if format_of(file) in DOCUMENT_SUFFIXES:
         return True
-    options = options_of(source)
-    if name_suffix(source) != ".txt" or options != LayoutOptions(encoding=options.encoding) or set(roles) - {"text"}:
+    if file.suffix != ".txt" or file.options.describes_content or set(roles) - {"text"}:
         return False
-    with suppress(LocalError), open_table(Path(source), RECORD_COLUMNS, is_text=True) as table:
+    with suppress(LocalError), open_table(file, RECORD_COLUMNS, is_text=True) as table:
         return not layout_roles(dict.fromkeys(table.layout.names, ""))
     return True
 
@@ -81,7 +80,8 @@ def _stored_records(source: Any, on_bad_line: OnBadLine) -> Iterator[ChatRecord]
     if isinstance(source, str | Path):
         if files := split_files(source, for_text=True):
             return _folder_records(Path(source), files, on_bad_line)
-        return _file_records(Path(source), format_suffix(source), on_bad_line)
+        file = parse_file(source)
+        return _file_records(file, format_of(file), on_bad_line)
     if has_splits(source):
         return _split_records(source)
     if is_instance(source, "datasets", "Dataset"):
@@ -163,21 +163,21 @@ def _folder_records(folder: Path, files: SplitFiles, on_bad_line: OnBadLine) -> 
 
     for number, path in enumerate((*files.train, *files.validation)):
         name = path.relative_to(folder).as_posix()
-        suffix = name_suffix(path) if name_suffix(path) in DOCUMENT_SUFFIXES else format_suffix(path)
-        for record in _file_records(path, suffix, partial(report, name)):
+        file = parse_file(path)
+        suffix = file.suffix if file.suffix in DOCUMENT_SUFFIXES else format_of(file)
+        for record in _file_records(file, suffix, partial(report, name)):
             notes = (files.note, *(f"{name}: {note}" for note in record.source_notes))
             yield replace(record, file=name, validation=number >= len(files.train), source_notes=notes)
 
 
-def _file_records(path: Path, suffix: str, on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
-    check_options(path)
+def _file_records(file: DataFile, suffix: str, on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
     if read := _FILE_READERS.get(suffix):
-        records = read(path, on_bad_line)
-        notes = encoding_notes(path)
+        records = read(file, on_bad_line)
+        notes = encoding_notes(file)
         return (
             (replace(record, source_notes=(*record.source_notes, *notes)) for record in records) if notes else records
         )
     fix = f"give a file that ends with {', '.join(_FILE_READERS)}"
     raise LocalError(
-        "is not a file of conversations" if file_of(path).exists() else "does not exist", field=str(path), fix=fix
+        "is not a file of conversations" if file.path.exists() else "does not exist", field=file.name, fix=fix
     )

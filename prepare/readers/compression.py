@@ -14,7 +14,6 @@ from typing import Any, BinaryIO
 from ...executor.limits import EXAMPLE_MAX_BYTES
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
-from ..datasets.optional import import_arrow
 
 _MAGIC = re.compile(
     rb"(?P<gzip>\x1f\x8b)|(?P<bz2>BZh[1-9](?:1AY&SY|\x17rE8P))|(?P<lzma>\xfd7zXZ\0)"
@@ -44,7 +43,9 @@ def expanded_bytes_max(path: Path) -> int:
 
 def _decompressor(codec: str, file: BinaryIO, path: Path) -> Any:
     if codec == "zstd":
-        return import_arrow(str(path)).CompressedInputStream(file, codec)
+        from pyarrow import CompressedInputStream
+
+        return CompressedInputStream(file, codec)
     if codec != "zip":
         return import_module(codec).open(file)
     archive = zipfile.ZipFile(file)

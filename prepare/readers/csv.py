@@ -14,7 +14,6 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from itertools import chain, islice
-from pathlib import Path
 
 import numpy as np
 
@@ -41,6 +40,7 @@ from ..datasets.number_formats import (
 )
 from ..datasets.table_columns import TableColumns, trained_formats
 from .csv_records import CsvFile, open_csv
+from .data_file import DataFile
 from .excel_cell_types import number_positions
 from .labels import NumberColumn, are_quantities, read_as_numbers, spelling_note
 from .values import Classes, class_names
@@ -53,7 +53,7 @@ _BARE_NUMBER = re.compile(r"[-+−－]?(\d*[.,．]?\d*(e[-+−]?\d+)?|nan|inf|in
 
 
 def csv_pieces(
-    path: Path,
+    source: DataFile,
     keep: Collection[str] | None = None,
     categorical: Collection[str] = (),
     target: str | None = None,
@@ -61,13 +61,13 @@ def csv_pieces(
 ) -> Iterator[Columns]:
     """Yield a file's columns, or only those in `keep`. Columns in `categorical` are always read as classes."""
     trained = {**(earlier_formats or {}), **trained_formats()}
-    file = open_csv(path, [*(keep or ()), *filter(None, [target])])
+    file = open_csv(source, [*(keep or ()), *filter(None, [target])])
     if missing := [name for name in keep or () if name not in file.names]:
         next(file.pieces([]), None)  # If a title was taken for the header, the rows below it show that.
         fix = f"it has {shortened(', '.join(filter(None, file.names)), 200)}"
-        raise LocalError(f"has no column {missing[0]!r}", field=str(path), fix=fix)
+        raise LocalError(f"has no column {missing[0]!r}", field=source.name, fix=fix)
     columns = [
-        _Column(str(path), name, place, is_text=name in categorical)
+        _Column(source.name, name, place, is_text=name in categorical)
         for place, name in enumerate(file.names)
         if keep is None or name in keep
     ]
@@ -89,7 +89,7 @@ def csv_pieces(
         places = np.array(lines, np.int64)
         yield TableColumns(
             arrays,
-            str(path),
+            source.name,
             classes,
             places,
             in_lines=True,
@@ -118,7 +118,7 @@ def _scan(file: CsvFile, columns: Sequence[_Column]) -> list[str]:
                 raise file.unnamed_column_error(column.place)
         if sum(len(column.texts) for column in columns) > TABLE_CLASSES_MAX:
             message = f"has more than {TABLE_CLASSES_MAX} distinct text values"
-            raise LocalError(message, field=str(file.path), fix="choose columns with inputs=[…] (--columns)")
+            raise LocalError(message, field=file.source.name, fix="choose columns with inputs=[…] (--columns)")
     return [f"{summarize_names([f'line {line}' for line in lines])}: {note}" for note, lines in lines_by_note.items()]
 
 
@@ -134,7 +134,7 @@ class _Conventions:
         file = self.file
         delimiter = "" if file.is_workbook else file.delimiter
         evidence = FileEvidence(
-            str(file.path),
+            file.source.name,
             locate=lambda cell: f"{_place_word(file)} {cell.line}",
             delimiter=delimiter,
             locale=file.locale,
@@ -169,7 +169,7 @@ class _Conventions:
             for column in columns
             if (cell := column.evidence.unclear_point) and column.evidence.decimal_marks != {"."}
         }
-        numbers = number_positions(self.file.path, set(positions.values()))
+        numbers = number_positions(self.file.source, set(positions.values()))
         return {name for name, position in positions.items() if position in numbers}
 
     def _first_stored_number(self, column: _Column) -> Cell | None:
@@ -182,7 +182,7 @@ class _Conventions:
             for line, text in zip(lines, texts, strict=True)
             if _UNCLEAR_POINT.fullmatch(text)
         }
-        positions = number_positions(self.file.path, cells)
+        positions = number_positions(self.file.source, cells)
         return cells[min(positions)] if positions else None
 
     @cached_property

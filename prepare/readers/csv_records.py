@@ -7,10 +7,10 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 from operator import itemgetter
-from pathlib import Path
 
 from ...executor.limits import EXAMPLES_MAX
 from ...protocol.errors import LocalError
+from .data_file import DataFile
 from .layout import Layout, clean_cells
 from .table_rows import misfit_errors, open_table
 
@@ -22,7 +22,7 @@ Piece = tuple[list[int], list[Sequence[str]]]  # the line in which each record b
 class CsvFile:
     """A file whose table has been found."""
 
-    path: Path
+    source: DataFile
     layout: Layout
     expected_names: tuple[str, ...]
     _complete_notes: list[tuple[str, ...]] = field(default_factory=list)  # Filled by the first pass to the end.
@@ -70,13 +70,13 @@ class CsvFile:
             del lines[:piece_rows], flat[:end]
             return piece
 
-        with open_table(self.path, self.expected_names) as table:
+        with open_table(self.source, self.expected_names) as table:
             for rows in table.batches:
-                for error in misfit_errors(rows, self.layout, self.path).values():
+                for error in misfit_errors(rows, self.layout, self.source).values():
                     raise error
                 if (count := count + len(rows)) > EXAMPLES_MAX:
                     fix = f"at most {EXAMPLES_MAX} examples"
-                    raise LocalError("has too many lines", field=str(self.path), fix=fix)
+                    raise LocalError("has too many lines", field=self.source.name, fix=fix)
                 if lines_by_note is not None:
                     for line, _, note in filter(itemgetter(2), rows):
                         lines_by_note.setdefault(note, []).append(line)
@@ -91,10 +91,10 @@ class CsvFile:
     def unnamed_column_error(self, place: int) -> LocalError:
         """Return the error for a column without a name that turns out to be no index."""
         message = f"column {self.layout.places[place] + 1} has no name, and is not just the number of the row"
-        return LocalError(message, field=str(self.path), fix="name it")
+        return LocalError(message, field=self.source.name, fix="name it")
 
 
-def open_csv(path: Path, expected_names: Collection[str] = ()) -> CsvFile:
+def open_csv(source: DataFile, expected_names: Collection[str] = ()) -> CsvFile:
     """Find a file's table. `expected_names` lists column names that the user has mentioned."""
-    with open_table(path, expected_names) as table:
-        return CsvFile(path, table.layout, tuple(expected_names))
+    with open_table(source, expected_names) as table:
+        return CsvFile(source, table.layout, tuple(expected_names))

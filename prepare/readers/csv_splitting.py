@@ -20,16 +20,15 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain, count, islice, repeat
 from operator import itemgetter
-from pathlib import Path
 from typing import TextIO
 
 from ...executor.limits import CHAT_RECORD_MAX_CHARS, CSV_RECORD_MAX_CHARS
 from ...protocol.errors import LocatedError
+from .data_file import CSV_SUFFIXES, DataFile
+from .decoding import open_text
+from .file_options import SPACES, WIDE_SPACES
 from .layout_cells import Row
-from .layout_options import SPACES, WIDE_SPACES, options_of
 from .layout_separator import find_separator, is_padded, sample_rows, split_at_spaces
-from .suffixes import CSV_SUFFIXES, name_suffix
-from .text import open_text
 
 _UNQUOTED_DELIMITERS = "\t|"
 _SAMPLED_LINES = 200
@@ -44,7 +43,7 @@ _QUOTE_FIX = 'remove the quote, or enclose the cell in quotes and write each quo
 
 @contextmanager
 def split_csv(
-    path: Path, *, is_text: bool = False, find_first_line: Callable[[list[Row]], int] = lambda sample: 0
+    source: DataFile, *, is_text: bool = False, find_first_line: Callable[[list[Row]], int] = lambda sample: 0
 ) -> Iterator[tuple[str, Iterator[Row]]]:
     """Yield a file's delimiter, and its rows that are not blank. Raises LocalError.
 
@@ -55,16 +54,16 @@ def split_csv(
     try:
         if is_text:
             csv.field_size_limit(CHAT_RECORD_MAX_CHARS)
-        with open_text(path) as file:
-            lines = _Lines(file, path, 4 * CHAT_RECORD_MAX_CHARS if is_text else CSV_RECORD_MAX_CHARS)
+        with open_text(source) as file:
+            lines = _Lines(file, source, 4 * CHAT_RECORD_MAX_CHARS if is_text else CSV_RECORD_MAX_CHARS)
             head = lines.peek()
             hint = _DELIMITER_LINE.match(head[0]) if head else None
             if hint:
                 next(lines)
                 del head[0]
-            suffix = name_suffix(path)
+            suffix = source.suffix
             delimiter = (
-                options_of(path).separator
+                source.options.separator
                 or (hint and hint[1])
                 or find_separator(head, is_text, is_csv=suffix in CSV_SUFFIXES)
                 or ("\t" if suffix == ".tsv" else ",")
@@ -113,8 +112,8 @@ def _filled_width(cells: Sequence[str]) -> int:
 class _Lines:
     """Feeds lines to `csv.reader`, limits the length of a record, and keeps its lines so that they can be put back."""
 
-    def __init__(self, file: TextIO, path: Path, record_max_chars: int) -> None:
-        self.path = path
+    def __init__(self, file: TextIO, source: DataFile, record_max_chars: int) -> None:
+        self.source = source
         self.first_number = 1  # The number of the current record's first line.
         self.record = list[str]()  # The lines of the current record.
         self.has_ended = False  # Whether the file ended before the current record did.
@@ -134,7 +133,7 @@ class _Lines:
         if len(line) > self._record_max_chars:
             place = f"line {self.first_number + len(self.record)}"
             problem = f" cannot be read: it has more than {self._record_max_chars} characters"
-            raise LocatedError(place, problem, field=str(self.path), fix="save it as CSV")
+            raise LocatedError(place, problem, field=self.source.name, fix="save it as CSV")
         self.record.append(line)
         self._record_chars += len(line)
         if self._record_chars > self._record_max_chars:
@@ -319,4 +318,6 @@ class _Splitter:
         lines = self._lines
         last_number = lines.first_number + len(lines.record) - 1
         problem = problem or f"a quote opens a cell that would swallow the lines up to {last_number}"
-        return LocatedError(f"line {lines.first_number}", f" cannot be read: {problem}", field=str(lines.path), fix=fix)
+        return LocatedError(
+            f"line {lines.first_number}", f" cannot be read: {problem}", field=lines.source.name, fix=fix
+        )

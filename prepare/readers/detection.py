@@ -9,9 +9,10 @@ from typing import Any
 
 from .chat_forms import ANSWER_COLUMNS, MESSAGE_COLUMNS, RECORD_COLUMNS, has_messages
 from .chat_records import has_splits, is_column_lists, is_map_style, read_records
-from .sources import JSON_SUFFIXES, RECORD_SUFFIXES, format_suffix, is_instance
+from .data_file import JSON_SUFFIXES, RECORD_SUFFIXES, parse_file
+from .sources import is_instance
 from .split_files import split_files
-from .suffixes import file_of
+from .text_formats import format_of
 
 _CONTAINERS = (
     ("datasets", "Dataset"),
@@ -47,13 +48,15 @@ def is_chats(source: Any, tokenizer: object) -> bool:
     """Return whether a source holds conversations. With a tokenizer, any table of untokenized text does."""
     if isinstance(source, _Lookahead):
         source = source.head
+    suffix = ""
     if isinstance(source, str | Path):
         if files := split_files(source, for_text=tokenizer is not None):
             source = files.train[0]
-        suffixes = JSON_SUFFIXES if tokenizer is None else RECORD_SUFFIXES
-        if format_suffix(source) not in suffixes or Path(source).is_dir():
+        file = parse_file(source)
+        suffix = format_of(file)
+        if suffix not in (JSON_SUFFIXES if tokenizer is None else RECORD_SUFFIXES) or file.path.is_dir():
             return False
-        if not file_of(source).is_file():  # A pipe can be read only once.
+        if not file.path.is_file():  # A pipe can be read only once.
             return True
     elif tokenizer is None:
         dataset: Any = next(iter(source.values()), None) if has_splits(source) else source
@@ -72,8 +75,7 @@ def is_chats(source: Any, tokenizer: object) -> bool:
             return has_text([row]) and all(has_text([cell]) for cell in (row if isinstance(row, list) else ()))
         return isinstance(source, str | Path) or has_text([row])
     if "input_ids" in row:
-        is_json = isinstance(source, str | Path) and format_suffix(source) in JSON_SUFFIXES
-        if not has_messages(row) and (not is_json or "label" in row):
+        if not has_messages(row) and (suffix not in JSON_SUFFIXES or "label" in row):
             return False
         return tokenizer is not None and has_text(row[name] for name in row.keys() & RECORD_COLUMNS)
     if tokenizer is None:

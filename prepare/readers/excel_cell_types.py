@@ -5,25 +5,24 @@ from __future__ import annotations
 import warnings
 from collections.abc import Collection
 from contextlib import closing
-from pathlib import Path
 
+from .data_file import DataFile
 from .excel import list_sheets
-from .suffixes import file_of
 
 Position = tuple[int, int]  # a row, counted from 1, and a column, counted from 0
 
 
-def number_positions(path: Path, positions: Collection[Position]) -> set[Position]:
+def number_positions(source: DataFile, positions: Collection[Position]) -> set[Position]:
     """Return those of some positions that store a float, in a workbook that has already been read without an error."""
     if not positions:
         return set()
     from openpyxl import load_workbook
 
-    title = list_sheets(path).chosen
+    title = list_sheets(source).chosen
     columns = {column for _, column in positions}
     with (
         warnings.catch_warnings(action="ignore"),  # They concern styles and extensions.
-        file_of(path).open("rb") as file,
+        source.path.open("rb") as file,
         closing(load_workbook(file, read_only=True, data_only=True, keep_links=False)) as workbook,
     ):
         rows = workbook[title].iter_rows(1, max(positions)[0], 1, max(columns) + 1, values_only=True)

@@ -8,14 +8,14 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from itertools import chain, islice
-from pathlib import Path
 from typing import Any
 
 from ...executor.limits import CHAT_RECORD_MAX_CHARS, LOADED_MAX_BYTES
 from ...protocol.errors import LocalError, LocatedError
 from .chat_forms import RECORD_COLUMNS
+from .data_file import DataFile
+from .decoding import open_text
 from .record import ChatRecord, OnBadLine, numbered, refuse_line
-from .text import open_text
 
 _SPACE = re.compile(r"\s*")
 _TABLE_START = re.compile(r'\{"(columns":\[|[^"]*":\{)')
@@ -43,11 +43,11 @@ class _Decoder(json.JSONDecoder):
         return record
 
 
-def json_records(path: Path, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatRecord]:
+def json_records(source: DataFile, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatRecord]:
     """Yield the records of a JSON or JSON Lines file. Raises LocalError."""
-    records = _top_level_values(path, on_bad_line)
+    records = _top_level_values(source, on_bad_line)
     head = list(islice(records, 1))
-    rows = _frame_rows(head[0].value, path) if head and isinstance(head[0].value, dict) else None
+    rows = _frame_rows(head[0].value, source) if head and isinstance(head[0].value, dict) else None
     if rows is not None:
         head += islice(records, 1)
     if rows is None or len(head) > 1:
@@ -56,14 +56,14 @@ def json_records(path: Path, on_bad_line: OnBadLine = refuse_line) -> Iterator[C
         yield from (replace(record, source_notes=head[0].notes) for record in numbered(rows))
 
 
-def _frame_rows(document: dict[str, Any], path: Path) -> Iterable[Any] | None:
+def _frame_rows(document: dict[str, Any], source: DataFile) -> Iterable[Any] | None:
     """Return the rows of a table in the orient "split", "table", "columns" or "index", or None for a single record."""
     rows = document.get("data")
     if isinstance(rows, list) and document.keys() - {"index"} == {"columns", "data"}:
         names = list(map(str, document["columns"])) if isinstance(document["columns"], list) else []
         if len(set(names)) < len(names) or any(not isinstance(row, list) or len(row) != len(names) for row in rows):
             fix = "give each column a name of its own, and each row a value for each column"
-            raise LocalError("has rows that do not match its columns", field=str(path), fix=fix)
+            raise LocalError("has rows that do not match its columns", field=source.name, fix=fix)
         return (dict(zip(names, row, strict=True)) for row in rows)
     if isinstance(rows, list) and len(document) == 2 and isinstance(document.get("schema"), dict):
         for row in rows if document["schema"].get("primaryKey", ["index"]) == ["index"] else ():
@@ -82,10 +82,10 @@ def _frame_rows(document: dict[str, Any], path: Path) -> Iterable[Any] | None:
     return document.values() if is_by_row and not has_known_columns else None
 
 
-def _top_level_values(path: Path, on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
+def _top_level_values(source: DataFile, on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
     """Read JSON Lines. If the file starts with an array or an indented object, read it as one JSON document."""
     decoder = _Decoder()
-    with open_text(path) as file:
+    with open_text(source) as file:
         first = True
         for number, line in enumerate(iter(lambda: file.readline(CHAT_RECORD_MAX_CHARS + 1), ""), 1):
             if not line.strip():
@@ -95,20 +95,22 @@ def _top_level_values(path: Path, on_bad_line: OnBadLine) -> Iterator[ChatRecord
                 text = "\n" * (number - 1) + line + file.read(LOADED_MAX_BYTES)
                 if file.read(1):
                     fix = "write one conversation a line"
-                    raise LocalError(f"is one document of over {LOADED_MAX_BYTES >> 20} MiB", field=str(path), fix=fix)
-                yield from _document_records(text, path)
+                    raise LocalError(
+                        f"is one document of over {LOADED_MAX_BYTES >> 20} MiB", field=source.name, fix=fix
+                    )
+                yield from _document_records(text, source)
                 return
             first = False
             if len(line) > CHAT_RECORD_MAX_CHARS:
                 message = f" has over {CHAT_RECORD_MAX_CHARS} characters"
-                raise LocatedError(f"line {number}", message, field=str(path), fix="write one conversation a line")
+                raise LocatedError(f"line {number}", message, field=source.name, fix="write one conversation a line")
             try:
                 yield decoder.record(decoder.decode(line), number, in_lines=True)
             except (ValueError, RecursionError) as error:
-                on_bad_line(_not_json(path, number, error))
+                on_bad_line(_not_json(source, number, error))
 
 
-def _document_records(text: str, path: Path) -> Iterator[ChatRecord]:
+def _document_records(text: str, source: DataFile) -> Iterator[ChatRecord]:
     """Decode a JSON document one value at a time, so that each has a line number and errors surface early."""
     decoder = _Decoder()
     offset = _skip_whitespace(text, 0)
@@ -128,13 +130,13 @@ def _document_records(text: str, path: Path) -> Iterator[ChatRecord]:
         try:
             value, offset = decoder.raw_decode(text, offset)
         except (ValueError, RecursionError) as error:
-            raise _not_json(path, getattr(error, "lineno", line), error) from None
+            raise _not_json(source, getattr(error, "lineno", line), error) from None
         yield decoder.record(value, count if one_line else line, in_lines=not one_line)
         offset = _skip_whitespace(text, offset)
         if in_array and text.startswith(",", offset):
             offset = _skip_whitespace(text, offset + 1)
     if in_array and text[offset:].strip() != "]":
-        raise _not_json(path, text.count("\n", 0, offset) + 1, "the array does not end with the file")
+        raise _not_json(source, text.count("\n", 0, offset) + 1, "the array does not end with the file")
 
 
 def _skip_whitespace(text: str, offset: int) -> int:
@@ -142,6 +144,8 @@ def _skip_whitespace(text: str, offset: int) -> int:
     return match.end() if match else offset
 
 
-def _not_json(path: Path, line: int, error: object) -> LocalError:
+def _not_json(source: DataFile, line: int, error: object) -> LocalError:
     reason = getattr(error, "msg", error)  # without the decoder's own line number
-    return LocatedError(f"line {line}", f" is not valid JSON: {reason}", field=str(path), fix="write one object a line")
+    return LocatedError(
+        f"line {line}", f" is not valid JSON: {reason}", field=source.name, fix="write one object a line"
+    )

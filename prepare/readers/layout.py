@@ -11,11 +11,11 @@ from unicodedata import normalize
 from ...executor.limits import COLUMNS_MAX
 from ...protocol.errors import LocalError
 from ..datasets.notes import summarize_names
+from .file_options import SPACES, FileOptions
 from .layout_cells import Pattern, Row, cell_at, filled_places, kind_of, pattern_of
 from .layout_header import Head, find_head
 from .layout_keeping import Keeping, keeping_for
 from .layout_names import distinct_names, joined_names
-from .layout_options import SPACES, LayoutOptions
 
 _UNNAMED_LAST_COLUMNS_MAX = 2  # More suggest that separators within cells have moved the values to the right.
 _ESCAPED_FORMULA = re.compile(r"^'(?='*[-=+@])")  # as `export` and spreadsheets write text that looks like a formula
@@ -25,7 +25,7 @@ _ESCAPED_FORMULA = re.compile(r"^'(?='*[-=+@])")  # as `export` and spreadsheets
 class Layout:
     """Where a table lies in a file. The rows between and below its examples are found while they are read."""
 
-    options: LayoutOptions
+    options: FileOptions
     separator: str  # Empty in a workbook.
     head: Head
     header_lines: range  # Empty without a header.
@@ -48,7 +48,7 @@ def row_word(separator: str) -> str:
     return "line" if separator else "row"
 
 
-def choose_head(rows: Sequence[Row], options: LayoutOptions, expected_names: Collection[str]) -> Head:
+def choose_head(rows: Sequence[Row], options: FileOptions, expected_names: Collection[str]) -> Head:
     """Return the top of the table, which is guessed as far as the options leave it open."""
 
     def index_of(line: int) -> int:
@@ -73,7 +73,7 @@ def choose_head(rows: Sequence[Row], options: LayoutOptions, expected_names: Col
 
 
 def find_layout(
-    rows: Sequence[Row], separator: str, options: LayoutOptions, expected_names: Collection[str], is_text: bool
+    rows: Sequence[Row], separator: str, options: FileOptions, expected_names: Collection[str], is_text: bool
 ) -> Layout:
     """Return the layout of the table that begins in `rows`. Raises LocalError, without a field."""
     word = row_word(separator)

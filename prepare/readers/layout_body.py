@@ -12,6 +12,7 @@ from operator import itemgetter
 
 from ..datasets.class_checks import header_key
 from ..datasets.table_columns import is_read_for_prediction
+from .file_options import SPACES, WIDE_SPACES
 from .layout import Layout
 from .layout_cells import (
     Row,
@@ -25,7 +26,6 @@ from .layout_cells import (
     may_repeat,
 )
 from .layout_notes import Findings, Reason
-from .layout_options import SPACES, WIDE_SPACES
 from .layout_totals import Totals, is_bare_label, label_of, labels_among
 
 _BATCH_CELLS = 4_096

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from .chat_forms import RECORD_COLUMNS
+from .file_options import SPACES, WIDE_SPACES
 from .layout_cells import Row, filled_places, is_comment, is_plain_number, is_value, pattern_of
-from .layout_options import SPACES, WIDE_SPACES
 
 _DELIMITERS = ",;\t|"
 _SPACED_CELLS = {

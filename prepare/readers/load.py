@@ -21,50 +21,43 @@ from ..datasets.table_columns import formats_for_later_files
 from ..datasets.targets import select_columns
 from ..datasets.token_examples import TokenExamples
 from .arrays import bunch_columns, columns_of, digits
+from .byte_windows import text_pieces
 from .chat_examples import RecordFormat
 from .chats import chat_pieces, chat_tokens
 from .csv import csv_pieces
+from .data_file import ARROW_SUFFIXES, CSV_SUFFIXES, DATA_SUFFIXES, EXCEL_SUFFIXES, JSON_SUFFIXES, DataFile, parse_file
+from .decoding import encoding_notes
 from .detection import is_chats, with_lookahead
 from .examples import example_pieces
 from .folders import folder_pieces
 from .loaders import loader_columns
 from .npz import npy_pieces, npz_pieces
 from .opening import is_indirect, opened
-from .option_checks import check_options
 from .parquet import parquet_pieces
 from .parts import splits_of
 from .reading import ReadOptions as ReadOptions
 from .record import ChatRecord
 from .row_rules import NO_RULES, RowRules
-from .sources import (
-    ARROW_SUFFIXES,
-    CSV_SUFFIXES,
-    EXCEL_SUFFIXES,
-    JSON_SUFFIXES,
-    format_suffix,
-    is_instance,
-    source_label,
-)
+from .sources import is_instance, source_label
 from .split_files import SplitFiles, split_files
-from .suffixes import DATA_SUFFIXES
 from .table_files import ipc_pieces, json_pieces
 from .tables import arrow_pieces, has_transform, hugging_face_pieces, pandas_pieces
-from .text import encoding_notes, text_pieces
+from .text_formats import format_of
 
 _PATH_MAX_CHARS = 1_024  # The gateway hides its own paths in an error only if they are whole.
-_FILE_READERS: dict[str, Callable[[Path, ReadOptions], Iterator[Columns]]] = {
+_FILE_READERS: dict[str, Callable[[DataFile, ReadOptions], Iterator[Columns]]] = {
     **dict.fromkeys(
         (*CSV_SUFFIXES, *EXCEL_SUFFIXES),
-        lambda path, reading: csv_pieces(
-            path, reading.keep, reading.categorical, reading.target_column, reading.number_formats
+        lambda file, reading: csv_pieces(
+            file, reading.keep, reading.categorical, reading.target_column, reading.number_formats
         ),
     ),
-    ".parquet": parquet_pieces,
-    **dict.fromkeys(ARROW_SUFFIXES, ipc_pieces),
+    ".parquet": lambda file, reading: parquet_pieces(file.path, reading),
+    **dict.fromkeys(ARROW_SUFFIXES, lambda file, reading: ipc_pieces(file.path, reading)),
     **dict.fromkeys(JSON_SUFFIXES, json_pieces),
-    ".npz": lambda path, _: npz_pieces(path),
-    ".npy": lambda path, _: npy_pieces(path),
-    ".txt": lambda path, reading: text_pieces(path, reading.window),
+    ".npz": lambda file, _: npz_pieces(file.path),
+    ".npy": lambda file, _: npy_pieces(file.path),
+    ".txt": lambda file, reading: text_pieces(file, reading.window),
 }
 
 
@@ -92,7 +85,8 @@ def load_tokens(
 ) -> TokenExamples | Columns:
     """Read a source as `load` does, but leave conversations and texts unpadded."""
     with opened(source) as content:
-        check_options(content)
+        if isinstance(content, str | Path):
+            parse_file(content)  # Below, a bad option would pass for a bad first record.
         content = with_lookahead(content)
         if not has_records(content, tokenizer, rules):
             return load(source if is_indirect(source) else content)
@@ -145,7 +139,6 @@ def pieces(source: Any, reading: ReadOptions | None = None) -> Iterator[Columns]
         return iter([source])
     if is_indirect(source):
         return _indirect_pieces(source, reading)
-    check_options(source)
     if reading.tokenizer is not None:
         source = with_lookahead(source)
     if is_chats(source, reading.tokenizer):
@@ -201,27 +194,31 @@ def _path_pieces(source: str | Path, reading: ReadOptions) -> Iterator[Columns]:
         return _split_pieces(files, reading)
     if str(source) and path.is_dir():
         return folder_pieces(path, reading.size)
-    read = _FILE_READERS.get(format_suffix(path))
+    return _file_pieces(parse_file(source), reading)
+
+
+def _file_pieces(file: DataFile, reading: ReadOptions) -> Iterator[Columns]:
+    read = _FILE_READERS.get(format_of(file))
     if read is None:
         suffixes = ", ".join((*_FILE_READERS, *DATA_SUFFIXES))
         fix = (
             "digits, a name from `cyxnode data ls`, ipfs://CID, OWNER/NAME on Hugging Face, a folder or its ZIP, "
             f"or a file that ends with {suffixes}"
         )
-        raise LocalError("is not a dataset", field=str(source)[:_PATH_MAX_CHARS] or "data", fix=fix)
+        raise LocalError("is not a dataset", field=file.name[:_PATH_MAX_CHARS] or "data", fix=fix)
     return (
-        replace(piece, notes=(*piece.notes, *notes)) if (notes := encoding_notes(path)) else piece
-        for piece in read(path, reading)
+        replace(piece, notes=(*piece.notes, *notes)) if (notes := encoding_notes(file)) else piece
+        for piece in read(file, reading)
     )
 
 
 def _split_pieces(files: SplitFiles, reading: ReadOptions) -> Iterator[Columns]:
     """Yield a folder's tables. A column's class names or numbers in one file are read alike in the later ones."""
-    for number, path in enumerate((*files.train, *files.validation)):
-        for piece in _path_pieces(path, reading):
+    for number, file in enumerate(map(parse_file, (*files.train, *files.validation))):
+        for piece in _file_pieces(file, reading):
             held_out = piece.rows if number >= len(files.train) else 0
             yield replace(piece, held_out=held_out, notes=(files.note, *piece.notes))
-            if format_suffix(path) in (*CSV_SUFFIXES, *EXCEL_SUFFIXES):
+            if format_of(file) in (*CSV_SUFFIXES, *EXCEL_SUFFIXES):
                 reading = replace(reading, categorical=tuple(piece.classes))
             formats = formats_for_later_files(piece, piece.keys() - piece.classes.keys())
             earlier_formats = {name: earlier for name, earlier in reading.number_formats.items() if earlier}

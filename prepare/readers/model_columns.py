@@ -11,10 +11,12 @@ from ...executor.data.columns import Columns
 from ...protocol.errors import LocalError
 from ..datasets.notes import summarize_names
 from .chat_records import has_splits, read_records
+from .data_file import RECORD_SUFFIXES, parse_file
 from .detection import has_text, is_chats, is_row_container
 from .load import is_indexed_dataset, load
 from .opening import opened
-from .sources import RECORD_SUFFIXES, format_suffix, is_instance, split_sheet
+from .sources import is_instance
+from .text_formats import format_of
 
 _LABEL_NAMES = ("label", "label_ids")
 
@@ -24,7 +26,8 @@ def first_row(source: Any) -> Mapping[str, Any]:
     with opened(source) as content:
         table = next(iter(content.values()), None) if has_splits(content) else content
         if isinstance(table, str | Path):
-            is_table = format_suffix(table) in RECORD_SUFFIXES and Path(split_sheet(table)[0]).is_file()
+            file = parse_file(table)
+            is_table = format_of(file) in RECORD_SUFFIXES and file.path.is_file()
         else:
             is_stream = is_instance(table, "datasets", "IterableDataset")
             is_table = is_row_container(table) and not (is_stream or is_indexed_dataset(table))

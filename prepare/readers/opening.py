@@ -10,10 +10,10 @@ from typing import Any
 from ...protocol.errors import LocalError
 from ..ipfs.uri import is_ipfs
 from .archives import is_archive, unpack
+from .data_file import split_options
 from .hub_datasets import HubDataset, load_saved_dataset
 from .ipfs import download
 from .sources import is_hub_dataset, is_saved_dataset
-from .suffixes import file_of, split_sheet
 
 
 def is_indirect(source: Any) -> bool:
@@ -27,8 +27,8 @@ def opened(source: Any) -> Iterator[Any]:
     if not is_indirect(source):
         yield source
     elif is_ipfs(source) or (is_archive(source) and not is_hub_dataset(source)):
-        path = download(str(source)) if is_ipfs(source) else unpack(file_of(source))
-        options = "" if is_ipfs(source) else split_sheet(source)[1]
+        place, options = (str(source), "") if is_ipfs(source) else split_options(source)
+        path = download(place) if is_ipfs(source) else unpack(Path(place))
         if options and path.is_dir():
             raise LocalError("has several files, so it takes no options", field=str(source), fix="unpack it")
         path = Path(f"{path}{options}")

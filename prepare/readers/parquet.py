@@ -11,7 +11,6 @@ from ...executor.data.columns import Columns
 from ...executor.limits import CLASS_NAME_MAX_CHARS, DATASET_MAX_BYTES, EXAMPLE_MAX_BYTES, EXAMPLES_MAX, PIECE_MAX_BYTES
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
-from ..datasets.optional import import_arrow
 from .arrow import PAD_LISTS, ArrowSource, chosen_columns, class_labels, is_text
 from .reading import ReadOptions
 from .values import LEAVE_OUT
@@ -25,7 +24,7 @@ _BUFFER_BYTES = 64 * 1024  # The buffer per column. Without it, pyarrow reads a 
 
 def parquet_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
     """Yield the rows of a Parquet file in pieces of bounded size."""
-    arrow = import_arrow(str(path))
+    import pyarrow as arrow
     from pyarrow import parquet
 
     try:

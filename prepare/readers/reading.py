@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from .byte_windows import WINDOW
 from .pictures import Size
-from .text import WINDOW
 
 if TYPE_CHECKING:
     from ..datasets.number_formats import TrainedFormats

@@ -12,16 +12,8 @@ from typing import Any
 
 from ...protocol.errors import LocalError
 from ..ipfs.uri import is_ipfs
+from .data_file import split_options
 from .hub_datasets import HUB_PREFIX, HUB_SOURCE, HubDataset
-from .suffixes import ARROW_SUFFIXES as ARROW_SUFFIXES
-from .suffixes import CSV_SUFFIXES as CSV_SUFFIXES
-from .suffixes import DATA_SUFFIXES, VAGUE_SUFFIXES, file_of, name_suffix
-from .suffixes import DOCUMENT_SUFFIXES as DOCUMENT_SUFFIXES
-from .suffixes import EXCEL_SUFFIXES as EXCEL_SUFFIXES
-from .suffixes import JSON_SUFFIXES as JSON_SUFFIXES
-from .suffixes import RECORD_SUFFIXES as RECORD_SUFFIXES
-from .suffixes import SHEET_QUERY as SHEET_QUERY
-from .suffixes import split_sheet as split_sheet
 
 _FILE_ENDING = re.compile(r"\.([a-z]{2,8}|bz2|h5)\Z", re.IGNORECASE)
 
@@ -30,27 +22,6 @@ def is_instance(value: Any, module: str, name: str) -> bool:
     """Check a value's type without importing its module. A user who passes a DataFrame has imported pandas."""
     kind = getattr(sys.modules.get(module), name, None)
     return isinstance(kind, type) and isinstance(value, kind)
-
-
-def format_suffix(path: str | Path) -> str:
-    """Return the suffix that names a file's format, such as ".jsonl" for `chats.JSONL.gz`. Raises LocalError.
-
-    Where the name says little, the content decides: a table in `sales.txt` gives ".csv".
-    """
-    suffix = name_suffix(path)
-    if suffix not in VAGUE_SUFFIXES or not os.path.isfile(file_of(path)):
-        return suffix
-    from .text_formats import content_suffix  # It imports NumPy, which reading settings does not need.
-
-    return content_suffix(Path(path)) or suffix
-
-
-def data_suffix(filename: str) -> str:
-    """Return the whole suffix of a data file, such as ".jsonl.gz", or "" if no reader knows it."""
-    suffix = name_suffix(filename)
-    if suffix not in (*RECORD_SUFFIXES, *DATA_SUFFIXES, ".npz", ".npy", ".zip") or split_sheet(filename)[1]:
-        return ""
-    return suffix + filename.lower().rpartition(suffix)[2]
 
 
 def is_hub_dataset(source: object) -> bool:
@@ -84,7 +55,7 @@ def source_name(source: object) -> str | None:
     name = str(source)
     if is_hub_dataset(source):
         return name if name.startswith("hf://") else HUB_PREFIX + name
-    return os.path.abspath(name) if source != "digits" and os.path.exists(split_sheet(name)[0]) else name
+    return os.path.abspath(name) if source != "digits" and os.path.exists(split_options(name)[0]) else name
 
 
 def source_label(source: object) -> str:
@@ -103,7 +74,7 @@ def source_hash(source: object) -> str | None:
         return str(source)
     if is_hub_dataset(source):
         return f"hf:{HubDataset.parse(str(source)).info().sha}"
-    path = Path(split_sheet(source)[0])
+    path = Path(split_options(source)[0])
     try:
         if path.is_dir():
             return f"sha256:{_folder_digest(path)}"

@@ -10,10 +10,10 @@ from pathlib import Path
 from ...protocol.errors import LocalError
 from ..datasets.dataset import MANIFEST
 from ..datasets.notes import summarize_names
+from .data_file import DATA_SUFFIXES, DOCUMENT_SUFFIXES, MARKDOWN_SUFFIXES, RECORD_SUFFIXES, name_suffix
 from .parts import Part, part_of
 from .pictures import SUFFIXES as PICTURE_SUFFIXES
 from .sources import walk_once
-from .suffixes import DATA_SUFFIXES, DOCUMENT_SUFFIXES, MARKDOWN_SUFFIXES, RECORD_SUFFIXES, name_suffix
 
 _DESCRIPTIONS = ("readme", "license", "licence", "dataset_info")
 _EXPORTED_CHATS = re.compile(r"conversations(-\d+)?\.json")

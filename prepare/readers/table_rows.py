@@ -7,19 +7,18 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from itertools import chain
 from operator import itemgetter
-from pathlib import Path
 
 from ...protocol.errors import LocalError, LocatedError
 from ..datasets.class_checks import header_key, repeats_header
 from .csv_splitting import split_csv
+from .data_file import EXCEL_SUFFIXES, DataFile
 from .excel import open_sheet
 from .excel_merges import MergedCells
+from .file_options import FileOptions
 from .layout import Layout, choose_head, find_layout, row_word
 from .layout_body import Body
 from .layout_cells import Row, kind_of, may_repeat
 from .layout_notes import Findings
-from .layout_options import LayoutOptions, options_of
-from .suffixes import EXCEL_SUFFIXES, name_suffix
 
 _SAMPLED_ROWS = 400
 _SAMPLED_CELLS = 20_000
@@ -39,20 +38,20 @@ class Table:
 
 
 @contextmanager
-def open_table(path: Path, expected_names: Collection[str] = (), *, is_text: bool = False) -> Iterator[Table]:
+def open_table(source: DataFile, expected_names: Collection[str] = (), *, is_text: bool = False) -> Iterator[Table]:
     """Find a file's table, and yield it. The file is read once, so it may be a pipe. Raises LocalError.
 
     `expected_names` lists the column names that the caller looks for. With `is_text`, cells are texts for a language
     model: they may be long, and a workbook's numbers are given as it shows them.
     """
     with ExitStack() as stack:
-        if name_suffix(path) in EXCEL_SUFFIXES:
+        if source.suffix in EXCEL_SUFFIXES:
             separator = ""
-            rows, merges, options, notes = stack.enter_context(open_sheet(path, is_text=is_text))
+            rows, merges, options, notes = stack.enter_context(open_sheet(source, is_text=is_text))
         else:
-            merges, options, notes = {}, options_of(path), ()
+            merges, options, notes = {}, source.options, ()
             if options.sheet is not None:
-                raise LocalError("is not an Excel file, so it has no sheets", field=str(path), fix="remove sheet=")
+                raise LocalError("is not an Excel file, so it has no sheets", field=source.name, fix="remove sheet=")
 
             def first_line(sample: list[Row]) -> int:
                 if options.header or not sample:
@@ -60,15 +59,15 @@ def open_table(path: Path, expected_names: Collection[str] = (), *, is_text: boo
                 sample = _sample(iter(sample), options)
                 return sample[min(len(sample) - 1, choose_head(sample, options, expected_names).header.start)][0]
 
-            separator, rows = stack.enter_context(split_csv(path, is_text=is_text, find_first_line=first_line))
+            separator, rows = stack.enter_context(split_csv(source, is_text=is_text, find_first_line=first_line))
         errors = list[LocalError]()
         rows = _until_error(rows, errors)
         if not (sample := _sample(rows, options)):
-            raise errors[0] if errors else LocalError("is empty", field=str(path), fix="give a table with a header")
+            raise errors[0] if errors else LocalError("is empty", field=source.name, fix="give a table with a header")
         try:
             layout = find_layout(sample, separator, options, expected_names, is_text)
         except LocalError as error:
-            raise (errors[0] if errors else error.for_field(str(path))) from None
+            raise (errors[0] if errors else error.for_field(source.name)) from None
         findings = Findings(row_word(separator))
         head = layout.head
         for index, row in enumerate(sample[: head.first_example]):
@@ -90,13 +89,13 @@ def open_table(path: Path, expected_names: Collection[str] = (), *, is_text: boo
         yield Table(layout, batches(), findings, (*notes, *layout.notes))
 
 
-def misfit_errors(rows: Sequence[Row], layout: Layout, path: Path) -> dict[int, LocalError]:
+def misfit_errors(rows: Sequence[Row], layout: Layout, source: DataFile) -> dict[int, LocalError]:
     """Return an error for each row whose cells may be in the wrong columns, by its line."""
     word = row_word(layout.separator)
     errors = dict[int, LocalError]()
 
     def refuse(line: int, problem: str, fix: str) -> None:
-        errors.setdefault(line, LocatedError(f"{word} {line}", problem, field=str(path), fix=fix))
+        errors.setdefault(line, LocatedError(f"{word} {line}", problem, field=source.name, fix=fix))
 
     if set(map(len, map(itemgetter(1), rows))) - {layout.width}:
         fix = f"give each line the same number of cells, and quote cells that contain {layout.separator!r}"
@@ -127,7 +126,7 @@ def _until_error(rows: Iterator[Row], errors: list[LocalError]) -> Iterator[Row]
         errors.append(error)
 
 
-def _sample(rows: Iterator[Row], options: LayoutOptions) -> list[Row]:
+def _sample(rows: Iterator[Row], options: FileOptions) -> list[Row]:
     """Read the first rows. Those down to a header that the user has named do not count towards the limits."""
     sample = list[Row]()
     header_end = min(options.header.stop, _HEADER_LINE_MAX) if options.header else 0

@@ -12,7 +12,6 @@ from ...executor.data.columns import Columns
 from ...executor.limits import PIECE_MAX_BYTES
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
-from ..datasets.optional import import_arrow
 from .arrow import ArrowSource, class_labels
 from .examples import example_pieces
 from .parts import splits_of
@@ -23,7 +22,8 @@ _ROWS_MAX = 65_536  # The maximum number of rows per piece.
 
 def pandas_pieces(frame: Any, reading: ReadOptions) -> Iterator[Columns]:
     """Yield a DataFrame in pieces, without its index. Categorical text columns keep their codes."""
-    arrow = import_arrow("data")
+    import pyarrow as arrow
+
     if not frame.columns.is_unique:
         duplicate = frame.columns[frame.columns.duplicated()][0]
         raise LocalError(f"has two columns named {str(duplicate)!r}", field="data", fix="rename one of them")

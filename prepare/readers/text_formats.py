@@ -7,15 +7,14 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import lru_cache
-from pathlib import Path
 
 from ...protocol.errors import LocalError
+from .data_file import DATA_SUFFIXES, DataFile
+from .decoding import open_text
+from .file_options import SPACES, WIDE_SPACES
 from .layout_cells import cell_at, pattern_of
 from .layout_header import find_head
-from .layout_options import SPACES, WIDE_SPACES, LayoutOptions, options_of
 from .layout_separator import find_separator, sample_rows
-from .suffixes import DATA_SUFFIXES, file_of, name_suffix
-from .text import open_text
 
 _SAMPLE_CHARS = 1 << 18
 _SAMPLED_LINES = 200
@@ -24,22 +23,22 @@ _NAME = re.compile(r"\S{1,30}( \S{1,20}){0,3}(?<![.!?:])")
 _JSON_START = re.compile(r'\s*(\[\s*)?\{\s*"')
 
 
-def content_suffix(path: Path) -> str | None:
-    """Return ".csv", ".jsonl" or ".txt" if a file's content or options show that format. Raises LocalError."""
-    options = options_of(path)
-    if options.format or options != LayoutOptions(encoding=options.encoding):
-        return ".txt" if options.format == "text" else ".csv"
-    with suppress(OSError, LocalError):  # The file's reader reports it.
-        status = file_of(path).stat()
-        return _detect(path.absolute(), (status.st_size, status.st_ctime_ns))
-    return None
+def format_of(source: DataFile) -> str:
+    """Return the suffix that names a file's format. Where the name says little, a table in `sales.txt` gives ".csv"."""
+    if (stated_format := source.stated_format) is not None:
+        return stated_format
+    if source.path.is_file():  # A pipe can be read only once.
+        with suppress(OSError, LocalError):  # The file's reader reports it.
+            status = source.path.stat()
+            return _detect(source, (status.st_ino, status.st_size, status.st_ctime_ns)) or source.suffix
+    return source.suffix
 
 
 @lru_cache(maxsize=64)
-def _detect(path: Path, version: tuple[int, int]) -> str | None:
-    with open_text(path) as file:
+def _detect(source: DataFile, version: tuple[int, ...]) -> str | None:
+    with open_text(source) as file:
         text = file.read(_SAMPLE_CHARS)
-    suffix = name_suffix(path)
+    suffix = source.suffix
     if _JSON_START.match(text):
         return None if suffix == ".txt" else ".jsonl"
     lines = re.findall(r"[^\r\n]*(?:\r\n?|\n|\Z)", text)[: -2 if len(text) == _SAMPLE_CHARS else -1]

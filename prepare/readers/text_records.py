@@ -4,33 +4,33 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
 
 from ...protocol.errors import LocalError
 from .chat_forms import RECORD_COLUMNS
+from .data_file import DataFile
+from .decoding import open_text
 from .record import ChatRecord, OnBadLine, refuse_line
 from .table_rows import misfit_errors, open_table
-from .text import open_text
 
 SECTION_CHARS = 1 << 18  # A tokenizer needs several hundred bytes of memory for each character of one text.
 _HELD_ERRORS_MAX = 100
 
 
-def text_sections(path: Path) -> Iterator[ChatRecord]:
+def text_sections(source: DataFile) -> Iterator[ChatRecord]:
     """Yield a text file as one document, or a long file as sections that end with a line."""
     line = 1
-    with open_text(path) as file:
+    with open_text(source) as file:
         while text := file.read(SECTION_CHARS) + file.readline(SECTION_CHARS):
             if "\0" in text:
-                raise LocalError("has null bytes, so it is not a text", field=str(path), fix="save the file as UTF-8")
+                raise LocalError("has null bytes, so it is not a text", field=source.name, fix="save the file as UTF-8")
             text = text.replace("\r\n", "\n").replace("\r", "\n")
             yield ChatRecord({"text": text}, line, in_lines=True)
             line += text.count("\n")
 
 
-def table_records(path: Path, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatRecord]:
+def table_records(source: DataFile, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatRecord]:
     """Yield the examples of a table. The last one carries the note on what was left out, which is only known then."""
-    with open_table(path, RECORD_COLUMNS, is_text=True) as table:
+    with open_table(source, RECORD_COLUMNS, is_text=True) as table:
         layout = table.layout
         names = [name or "Unnamed: 0" for name in layout.names]  # pandas writes its index without a name.
         held_record = list[ChatRecord]()
@@ -52,7 +52,7 @@ def table_records(path: Path, on_bad_line: OnBadLine = refuse_line) -> Iterator[
                 raise
             if rows is None:
                 break
-            errors = misfit_errors(rows, layout, path)
+            errors = misfit_errors(rows, layout, source)
             for line, cells, note in rows:
                 if line not in errors or len(held_errors) == _HELD_ERRORS_MAX:
                     yield from release()

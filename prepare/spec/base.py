@@ -13,7 +13,7 @@ import msgspec
 from msgspec import UNSET
 
 from ...protocol.errors import LocalError
-from ..readers.sources import split_sheet
+from ..readers.data_file import split_options
 from .aliases import UNSUPPORTED, is_same, normal_key, translate
 from .checks import nearest
 from .overrides import overlay
@@ -177,7 +177,11 @@ class Spec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
         values = {}
         for name, setting in self.settings().items():
             value = getattr(spec, name) if setting.is_local or setting.is_default_implicit else spec.value(name)
-            if setting.is_path and isinstance(value, str) and os.path.exists(os.path.expanduser(split_sheet(value)[0])):
+            if (
+                setting.is_path
+                and isinstance(value, str)
+                and os.path.exists(os.path.expanduser(split_options(value)[0]))
+            ):
                 value = Path(os.path.expanduser(value)).absolute()
             if value is not None and not (setting.is_local and setting.is_path):
                 values[name] = value

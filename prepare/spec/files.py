@@ -11,7 +11,7 @@ import tomli_w
 from ...protocol.errors import LocalError
 from ..graphs.documents import UnreadableFile, parse_json, parse_toml, read_text
 from ..limits import JOB_DOCUMENT_MAX_BYTES
-from ..readers.sources import split_sheet
+from ..readers.data_file import split_options
 from .base import Spec
 from .grid import combinations
 from .setting import TABLES, Setting
@@ -65,7 +65,7 @@ def _locate(setting: Setting, value: str, folder: Path) -> str:
         return value
     path = folder / os.path.expanduser(value)
     # A name that exists only in the working directory is moved as well, so that it is not read by mistake.
-    exists = any(os.path.exists(split_sheet(candidate)[0]) for candidate in (path, value))
+    exists = any(os.path.exists(split_options(candidate)[0]) for candidate in (path, value))
     is_path = setting.type.flag_type is Path or value.startswith((".", "~")) or exists
     return str(path.absolute()) if is_path else value
 

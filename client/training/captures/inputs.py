@@ -18,7 +18,8 @@ from ....common.files import default_home
 from ....prepare.datasets.store import resolve_source
 from ....prepare.finetuning.lineage import starting_folder
 from ....prepare.finetuning.saved_adapter import SavedAdapter
-from ....prepare.readers.sources import source_hash, source_name, split_sheet, walk_once
+from ....prepare.readers.data_file import split_options
+from ....prepare.readers.sources import source_hash, source_name, walk_once
 from ....prepare.spec import FinetuneSpec
 from ....protocol.errors import CyxError
 from .limits import CACHED_CAPTURE_MAX_BYTES
@@ -80,7 +81,7 @@ def _inputs_of(spec: FinetuneSpec) -> Inputs | None:
 
 
 def _local_bytes(source: str | Path) -> int:
-    path = Path(split_sheet(source)[0])
+    path = Path(split_options(source)[0])
     files = [path, *(Path(folder, name) for folder, _, names in walk_once(path) for name in names)]
     return sum(file.stat().st_size for file in files if file.is_file())
 

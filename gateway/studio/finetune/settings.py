@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from ....prepare.readers.sources import data_suffix, split_sheet
+from ....prepare.readers.data_file import data_suffix, split_options
 from ....prepare.spec import JobSpec
 from ....prepare.spec.command import command_of
 from ....protocol.errors import LocalError
@@ -57,7 +57,7 @@ def run_command(spec: JobSpec, runs: KeyRuns) -> RunCommand:
             path += suffix
         if path in command_of(spec).files or path.lower() in map(str.lower, downloads):
             path = f"{name}-{path}"
-        settings[name] = f"./{path}" if is_adapter else path + split_sheet(settings[name])[1]
+        settings[name] = f"./{path}" if is_adapter else path + split_options(settings[name])[1]
         downloads[path] = CommandDownload(id=file.id, path=path, is_archive=is_adapter)
     command = command_of(type(spec)(**settings))
     return RunCommand(line=command.line, files=command.files, downloads=list(downloads.values()))

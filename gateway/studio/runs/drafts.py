@@ -16,7 +16,7 @@ from ....client.record.sources import hashed_source
 from ....client.record.views import NOT_RECORDED
 from ....client.requester.adapter import CONFIG
 from ....prepare.finetuning.lineage import starting_folder
-from ....prepare.readers.sources import split_sheet
+from ....prepare.readers.data_file import split_options
 from ....prepare.spec import FinetuneSpec
 from ....protocol.errors import LocalError
 from ...files.files import Files, Purpose
@@ -58,8 +58,8 @@ def draft_of(training: Training, adapter: Output | None, used_names: set[str], s
     for name in DATA_SETTINGS:
         if isinstance(source := settings.get(name), str):
             try:
-                file, sheet_suffix = split_sheet(source)
-                settings[name] = _data_source(training, file, earlier.data.get(name), notes) + sheet_suffix
+                file, query = split_options(source)
+                settings[name] = _data_source(training, file, earlier.data.get(name), notes) + query
             except (OSError, LocalError) as error:
                 del settings[name]
                 notes.append(f"Choose {name} again: {error}")

@@ -17,7 +17,7 @@ from ....client.requester.progress import MONEY_STAGES, stage_text
 from ....client.requester.summary import JobSummary
 from ....extensions.serving.models.home_registry import name_of
 from ....node.status.bought import bought_row, with_history
-from ....prepare.readers.sources import split_sheet
+from ....prepare.readers.data_file import split_options
 from ....prepare.spec import FinetuneSpec
 from ....protocol.errors import LocalError
 from ....protocol.limits.shared import MICRO
@@ -162,9 +162,9 @@ def _source_name(training: Training, source: object) -> str:
     """Return a short name for a model or a dataset: that of its upload, file or repository."""
     if not isinstance(source, str):
         return ""
-    upload_id, sheet_suffix = split_sheet(source)
+    upload_id, query = split_options(source)
     with suppress(Refused):
-        return training.runs.files.records.get(upload_id).filename + sheet_suffix
+        return training.runs.files.records.get(upload_id).filename + query
     return PurePath(source).name if PurePath(source).is_absolute() else source
 
 

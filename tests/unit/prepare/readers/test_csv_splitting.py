@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from cyxnode.prepare.readers import csv_splitting
 from cyxnode.prepare.readers.chat_records import read_records
 from cyxnode.prepare.readers.csv_splitting import split_csv
+from cyxnode.prepare.readers.data_file import parse_file
 from cyxnode.prepare.readers.load import load
 from cyxnode.protocol.errors import LocalError
 
@@ -33,7 +34,7 @@ def write_table(path, delimiter, remarks, place=2):
 
 def split(tmp_path, text, name="table.csv"):
     (path := tmp_path / name).write_bytes(text.encode())
-    with split_csv(path, is_text=True) as (_, rows):
+    with split_csv(parse_file(path), is_text=True) as (_, rows):
         return list(rows)
 
 
@@ -180,19 +181,19 @@ def test_commas_of_prose_in_a_cell_of_several_lines_give_no_note(tmp_path, cells
     path = tmp_path / "table.csv"
     with path.open("w", newline="") as file:
         csv.writer(file).writerows([header, cells])
-    with split_csv(path, is_text=True) as (_, rows):
+    with split_csv(parse_file(path), is_text=True) as (_, rows):
         assert list(rows) == [(1, header, ""), (2, cells, "")]
 
 
 def test_stray_quotes_are_still_found_after_a_cell_with_commas_of_prose(tmp_path):
     path = tmp_path / "table.csv"
     path.write_text('id,a,b\n7,"Dear Ann, thanks\nBest, Bob",sent\n9,x,"check\n' + "0,y,fine\n" * 40 + '50,z,disk 5"\n')
-    with split_csv(path) as (_, rows):
+    with split_csv(parse_file(path)) as (_, rows):
         assert [number for number, _, note in rows if "quotes join several lines" in note] == [4]
 
 
 def test_stray_quotes_in_different_columns_before_an_empty_cell_get_a_note(tmp_path):
     path = tmp_path / "table.csv"
     path.write_text('name,size,remark\nAnn,1,"check\nBob,5",\n')
-    with split_csv(path) as (_, rows):
+    with split_csv(parse_file(path)) as (_, rows):
         assert list(rows)[1][2].startswith("quotes join several lines")

@@ -10,8 +10,9 @@ from openpyxl import Workbook
 
 from cyxnode.prepare.readers.chat_records import read_records
 from cyxnode.prepare.readers.csv_records import open_csv
+from cyxnode.prepare.readers.data_file import parse_file
 from cyxnode.prepare.readers.load import load
-from cyxnode.prepare.readers.sources import format_suffix
+from cyxnode.prepare.readers.text_formats import format_of
 from cyxnode.protocol.errors import LocalError
 
 pytestmark = pytest.mark.filterwarnings("ignore::cyxnode.prepare.datasets.notes.DataWarning")
@@ -57,7 +58,7 @@ def write(folder, text, name="table.csv"):
 
 def read(path, options=""):
     """Return the header and the rows that both the reader of tables and that of records give, and the notes."""
-    file = open_csv(path.with_name(path.name + options))
+    file = open_csv(parse_file(path.with_name(path.name + options)))
     rows = [list(row) for _, columns in file.pieces(range(len(file.names))) for row in zip(*columns, strict=True)]
     records = list(read_records(f"{path}{options}"))
     assert [[cell.strip() for cell in record.value.values()] for record in records] == rows
@@ -282,7 +283,7 @@ def test_chats_in_a_txt_file_are_a_table_unless_the_user_says_otherwise(tmp_path
     path = save(tmp_path, [["prompt", "completion"], *CHATS], "\t").rename(tmp_path / "chats.txt")
     assert [list(record.value.values()) for record in read_records(path)] == CHATS
     assert [list(record.value) for record in read_records(f"{path}?format=text")] == [["text"]]
-    assert format_suffix(f"{write(tmp_path, PROSE['a play'], 'play.txt')}?format=table") == ".csv"
+    assert format_of(parse_file(f"{write(tmp_path, PROSE['a play'], 'play.txt')}?format=table")) == ".csv"
 
 
 OPTIONS = {
@@ -329,31 +330,13 @@ FIRST_SHEETS = {
 @pytest.mark.parametrize("title", FIRST_SHEETS)
 def test_a_sheet_of_notes_gives_way_to_the_table(tmp_path, title):
     path = save_book(tmp_path, **{title: FIRST_SHEETS[title]}, Figures=[HEADER, *ROWS])
-    assert open_csv(path).names == tuple(HEADER) and "'Figures' is read" in open_csv(path).notes[0]
+    assert (
+        open_csv(parse_file(path)).names == tuple(HEADER) and "'Figures' is read" in open_csv(parse_file(path)).notes[0]
+    )
 
 
 def test_a_small_table_comes_before_a_larger_one_and_any_sheet_can_be_named(tmp_path):
-    path = save_book(tmp_path, Chats=[["q", "a"], *CHATS[:3]], **{"R&D&header=2": [HEADER, *ROWS], "R&D": ROWS})
+    path = save_book(tmp_path, Chats=[["q", "a"], *CHATS[:3]], **{"R&D&more=2": [HEADER, *ROWS], "R&D": ROWS})
     assert len(list(read_records(path))) == 3
-    assert read(path, "?sheet=R&D&header=2")[0] == [HEADER, *ROWS]
+    assert read(path, "?sheet=R&D&more=2")[0] == [HEADER, *ROWS]
     assert read(path, "?sheet=R&D&header=3")[0] == ROWS[2:]
-
-
-TOWNS = [
-    ("cp1250", "Příbram Plzeň Děčín Brno"),
-    ("cp1250", "Částka Měna Účet"),
-    ("cp1250", "Łódź Kraków Białystok"),
-    ("cp1250", "Győrújbarát Gödöllő Hűvösvölgy"),
-    ("cp1254", "Gümüşhane Çankırı Düzce"),
-    ("cp1257", "Šiauliai Kėdainiai Marijampolė Plungė Biržų"),
-    ("cp1252", "Genève Tromsø Málaga Forlì"),
-    ("cp1252", "Ísafjörður Þórshöfn"),
-    ("cp1252", "m³ 20°C £5 Nº1 µg/m³ Coruña"),
-]
-
-
-@pytest.mark.parametrize(("encoding", "towns"), TOWNS)
-def test_a_code_page_is_told_by_a_few_names_among_numbers(tmp_path, encoding, towns):
-    text = "town;count\n" + "".join(f"{town};{n};\n" for n in range(30) for town in towns.split())
-    (path := tmp_path / "a.csv").write_bytes(text.encode(encoding))
-    assert {record.value["town"] for record in read_records(path)} == set(towns.split())

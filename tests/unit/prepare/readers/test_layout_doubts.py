@@ -8,11 +8,12 @@ from cyxnode.prepare.jobs.predictions import load_raw
 from cyxnode.prepare.readers import excel_merges
 from cyxnode.prepare.readers.chat_records import learnt_records, read_records
 from cyxnode.prepare.readers.csv_records import open_csv
+from cyxnode.prepare.readers.data_file import parse_file
 from cyxnode.prepare.readers.layout_cells import is_plain_number
 from cyxnode.prepare.readers.load import load
 from cyxnode.prepare.readers.raw_tables import load_raw_table
 from cyxnode.prepare.readers.record import refuse_line
-from cyxnode.prepare.readers.sources import format_suffix
+from cyxnode.prepare.readers.text_formats import format_of
 from cyxnode.protocol.errors import LocalError
 
 pytestmark = pytest.mark.filterwarnings("ignore::cyxnode.prepare.datasets.notes.DataWarning")
@@ -24,7 +25,7 @@ def write(folder, lines, name="table.csv"):
 
 
 def table_lines(path):
-    file = open_csv(path)
+    file = open_csv(parse_file(path))
     rows = (row for _, columns in file.pieces(range(len(file.names))) for row in zip(*columns, strict=True))
     return [",".join(row) for row in (file.names, *rows)]
 
@@ -136,7 +137,7 @@ TABLE_LIKE_DOCUMENTS = {
 
 @pytest.mark.parametrize("lines", DOCUMENTS.values(), ids=DOCUMENTS)
 def test_logs_and_dialogues_are_no_tables(tmp_path, lines):
-    assert format_suffix(write(tmp_path, lines, "a.txt")) == ".txt"
+    assert format_of(parse_file(write(tmp_path, lines, "a.txt"))) == ".txt"
 
 
 @pytest.mark.parametrize("roles", [(), ("text",)])

@@ -12,6 +12,7 @@ from PIL import Image
 
 from cyxnode.prepare.readers import archives, compression, excel
 from cyxnode.prepare.readers.chat_records import read_records
+from cyxnode.prepare.readers.data_file import parse_file
 from cyxnode.prepare.readers.load import load
 from cyxnode.prepare.readers.sources import source_hash, source_name
 from cyxnode.protocol.errors import LocalError
@@ -83,7 +84,7 @@ def test_a_sheet_is_chosen_by_a_suffix_on_the_path(tmp_path, monkeypatch):
     assert "left out: 'Sheet', 'Days v1.csv'; to read another, add ?sheet=NAME" in load(path).notes[0]
     assert (load(source)["a"].tolist(), load(source).notes) == ([3, 5], ())
     assert [record.value["b"] for record in read_records(source)] == ["4", "6"]
-    assert excel.list_sheets(tmp_path / source) == excel.Sheets(("Months", "Days v1.csv"), "Days v1.csv")
+    assert excel.list_sheets(parse_file(source)) == excel.Sheets(("Months", "Days v1.csv"), "Days v1.csv")
     assert (source_name(source), source_hash(source)) == (str(tmp_path / source), source_hash(path))
     with pytest.raises(LocalError, match=r"has no sheet 'Weeks' \(fix: it has 'Sheet', 'Months', 'Days v1.csv'"):
         load("book.xlsx?sheet=Weeks")

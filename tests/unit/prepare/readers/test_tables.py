@@ -152,11 +152,8 @@ def test_refusals_name_column_and_row(source: Any, message: str) -> None:
         load(source)
 
 
-def test_damaged_files_and_missing_packages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_damaged_and_missing_files(tmp_path: Path) -> None:
     with pytest.raises(LocalError, match="cannot be read"):
         load(damaged(tmp_path / "a.parquet"))
     with pytest.raises(LocalError, match="does not exist"):
         load(tmp_path / "b.parquet")
-    monkeypatch.setitem(__import__("sys").modules, "pyarrow", None)
-    with pytest.raises(LocalError, match=r"-m cyxnode\.install .*--extras data"):
-        load(tmp_path / "a.parquet")

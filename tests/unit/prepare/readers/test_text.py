@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 
 from cyxnode.executor.data.tokens import END
+from cyxnode.prepare.readers.byte_windows import WINDOW
 from cyxnode.prepare.readers.load import load
-from cyxnode.prepare.readers.text import WINDOW
 from cyxnode.protocol.errors import LocalError
 
 TEXT = Path(__file__).parents[4] / "examples" / "tiny_lm.txt"
@@ -39,7 +39,7 @@ def test_the_window_is_configurable_and_a_bom_is_stripped(tmp_path: Path) -> Non
         assert load(path, window=8) == columns
 
 
-@pytest.mark.parametrize("content", [b"too short", b"", b"\xfc\0\x01" * 30, None])
+@pytest.mark.parametrize("content", [b"too short", b"", b"\x89PNG\r\n\x1a\n" + bytes(range(256)), None])
 def test_a_missing_or_invalid_text_file_is_refused(tmp_path: Path, content: bytes | None) -> None:
     path = tmp_path / "bad.txt"
     if content is not None:

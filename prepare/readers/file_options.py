@@ -1,4 +1,4 @@
-"""The options that overrule the guesses about a table, as in `sales.csv?header=3&rows=4-120&separator=;`."""
+"""The options after a file's name, which say how it is read, as in `sales.csv?header=3&rows=4-120&separator=;`."""
 
 from __future__ import annotations
 
@@ -7,12 +7,10 @@ import re
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 from ...executor.limits import COLUMNS_MAX
 from ...protocol.errors import LocalError
-from .suffixes import OPTION_NAMES, split_sheet
 
 SPACES = " "  # The separator that stands for any run of spaces and tabs.
 WIDE_SPACES = "  "  # The separator that stands for a tab or at least two spaces.
@@ -22,8 +20,8 @@ _TEXT_ENCODING = re.compile(r"utf-(8|16|32).*|(cp|iso8859|mac|koi8|euc|gb|big5|s
 
 
 @dataclass(frozen=True, slots=True)
-class LayoutOptions:
-    """What the user has said about a table. Rows are numbered from 1 as in the file, and columns from 0."""
+class FileOptions:
+    """What the user has said about a file. Rows are numbered from 1 as in the file, and columns from 0."""
 
     sheet: str | None = None
     header: range | None = None  # Empty if the table has no header.
@@ -33,11 +31,16 @@ class LayoutOptions:
     encoding: str = ""
     locale: str = ""
     format: str = ""  # "table" or "text"
+    hidden: str = ""  # "include" or "exclude"
+
+    @property
+    def describes_content(self) -> bool:
+        """Whether the options say if the file is a table. Its encoding does not."""
+        return self != FileOptions(encoding=self.encoding)
 
 
-def options_of(path: str | Path) -> LayoutOptions:
-    """Return the options after a path's `?`. Raises LocalError."""
-    query = split_sheet(path)[1][1:]
+def parse_options(query: str, field: str) -> FileOptions:
+    """Parse the text after a file's `?`. Raises LocalError."""
     # A sheet may be called "R&D", so there only a known name begins the next option.
     parts = re.split(rf"&(?=(?:{'|'.join(OPTION_NAMES)})=)", query) if query else []
     values = dict[str, Any]()
@@ -48,8 +51,8 @@ def options_of(path: str | Path) -> LayoutOptions:
         except (ValueError, LookupError):
             is_joined = len(text) > 1 and "&" in text
             fix = f"the options are {', '.join(OPTION_NAMES)}" if is_joined else f"write {example}"
-            raise LocalError(f"has the option {name}={text[:60]!r}", field=str(path), fix=fix) from None
-    return LayoutOptions(**values)
+            raise LocalError(f"has the option {name}={text[:60]!r}", field=field, fix=fix) from None
+    return FileOptions(**values)
 
 
 def _match(pattern: str, text: str) -> re.Match[str]:
@@ -95,4 +98,6 @@ _PARSERS: dict[str, tuple[Callable[[str], Any], str]] = {
     "encoding": (lambda text: _match(_TEXT_ENCODING.pattern, codecs.lookup(text).name)[0], "encoding=cp1250"),
     "locale": (lambda text: _match(r"[a-z]{2,3}([-_][a-z\d]{2,4}){0,2}", text)[0], "locale=de or locale=en_US"),
     "format": (lambda text: _match("table|text", text.lower())[0], "format=table or format=text"),
+    "hidden": (lambda text: _match("include|exclude", text.lower())[0], "hidden=include or hidden=exclude"),
 }
+OPTION_NAMES = tuple(_PARSERS)

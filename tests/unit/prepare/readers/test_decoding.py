@@ -1,0 +1,62 @@
+"""Bytes become the same text in any encoding that people save, and `?encoding=` overrules the guess."""
+
+import pytest
+
+from cyxnode.prepare.readers.chat_records import read_records
+from cyxnode.prepare.readers.data_file import parse_file
+from cyxnode.prepare.readers.decoding import encoding_notes, open_text
+from cyxnode.protocol.errors import LocalError
+
+TOWNS = [
+    ("cp1250", "Příbram Plzeň Děčín Brno"),
+    ("cp1250", "Částka Měna Účet"),
+    ("cp1250", "Łódź Kraków Białystok"),
+    ("cp1250", "Győrújbarát Gödöllő Hűvösvölgy"),
+    ("cp1254", "Gümüşhane Çankırı Düzce"),
+    ("cp1257", "Šiauliai Kėdainiai Marijampolė Plungė Biržų"),
+    ("cp1252", "Zürich Köln Gießen"),
+    ("cp1254", "Muğla Aydın Eskişehir"),
+    ("cp1252", "Ísafjörður Þórshöfn"),
+]
+
+
+@pytest.mark.parametrize(("encoding", "towns"), TOWNS)
+def test_a_code_page_is_told_by_a_few_names_among_numbers(tmp_path, encoding, towns):
+    text = "town;count\n" + "".join(f"{town};{n};\n" for n in range(30) for town in towns.split())
+    (path := tmp_path / "a.csv").write_bytes(text.encode(encoding))
+    assert {record.value["town"] for record in read_records(path)} == set(towns.split())
+
+
+def text_of(source):
+    with open_text(parse_file(source)) as file:
+        return file.read()
+
+
+@pytest.mark.parametrize("towns", ["Genève Tromsø Málaga Forlì", "m³ 20°C £5 Nº1 µg/m³ Coruña"])
+def test_the_note_shows_the_guessed_words_and_the_option_that_overrules_them(tmp_path, towns):
+    text = "".join(f"{town};1\n" for town in towns.split())
+    (path := tmp_path / "a.csv").write_bytes(text.encode("cp1252"))
+    (note,) = encoding_notes(parse_file(path))
+    assert repr(text_of(path).partition(";")[0]) in note and "?encoding=cp1252" in note
+    assert text_of(f"{path}?encoding=cp1252") == text and not encoding_notes(parse_file(f"{path}?encoding=cp1252"))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize("town", ["Bern", "Łódź", "東京"])
+def test_unicode_is_read_without_a_note(tmp_path, encoding, town):
+    text = "town,count\r\n" + f"{town},12\r\n" * 9
+    (path := tmp_path / "a.csv").write_bytes(text.encode(encoding))
+    assert (text_of(path), encoding_notes(parse_file(path))) == (text, ())
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "cp1252"])
+def test_the_only_accent_may_stand_at_the_end_of_a_large_file(tmp_path, encoding):
+    text = "Bern,1\n" * 400_000 + "Zürich,2\n"
+    (path := tmp_path / "a.csv").write_bytes(text.encode(encoding))
+    assert text_of(path)[-16:] == "Bern,1\nZürich,2\n"
+
+
+def test_a_wrong_option_is_refused_with_the_line(tmp_path):
+    (path := tmp_path / "a.csv").write_bytes("Bern\nZürich\n".encode("cp1252"))
+    with pytest.raises(LocalError, match="line 2 is not in UTF-8"):
+        text_of(f"{path}?encoding=utf8")
