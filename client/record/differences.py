@@ -10,12 +10,13 @@ from ...common.text import plain
 from ...protocol.causes import shortened
 
 _VALUE_SHOWN_CHARS = 40
+_NOT_OF_THE_TRAINING = ("run_name", "output", "tensorboard", "budget", "max_cost")
 
 
 def differing_settings(specs: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """Return each run's values of the settings that are not the same in all. An empty spec is an unknown one."""
     known = [spec for spec in specs if spec]
-    names = dict.fromkeys(name for spec in known for name in spec if name != "run_name")
+    names = dict.fromkeys(name for spec in known for name in spec if name not in _NOT_OF_THE_TRAINING)
     differing = [name for name in names if any(spec.get(name) != known[0].get(name) for spec in known)]
     return [{name: spec[name] for name in differing if name in spec} for spec in specs]
 

@@ -11,12 +11,12 @@ from typing import Any
 
 from ...common.records import report_damage
 from ...protocol.errors import LocalError
+from ...protocol.loss_curve import LOSS_MAX
+from ...scheduler.buyer.log.phases import Outcome
 from ..record.differences import differing_settings
 from ..record.entries import RunSettings
 from ..record.store import RunRecord
 from .summary import JobSummary
-
-_NOT_OF_THE_TRAINING = ("output", "tensorboard", "budget", "max_cost")
 
 
 @dataclass(slots=True)
@@ -37,11 +37,11 @@ def standings(identity: Path, jobs: Sequence[JobSummary]) -> list[Standing]:
     for index, job in enumerate(jobs):
         if (settings := _settings_of(identity, job)) is None:
             continue
-        spec = {name: value for name, value in settings.spec.items() if name not in _NOT_OF_THE_TRAINING}
+        spec = settings.spec
         specs_by_model[job.sweep or (settings.kind, str(spec.get("model") or spec.get("job")))][index] = spec
         rows = job.sweep or settings.captured.get("validation data")
-        if rows and job.validation_loss is not None and job.outcome is not None and job.outcome.is_success:
-            losses_by_rows[rows][index] = job.validation_loss
+        if rows and (loss := ranked_loss(job.outcome, job.validation_loss)) is not None:
+            losses_by_rows[rows][index] = loss
     for specs in specs_by_model.values():
         for index, differences in zip(specs, differing_settings(list(specs.values())), strict=True):
             results[index].differing_settings = differences
@@ -49,6 +49,12 @@ def standings(identity: Path, jobs: Sequence[JobSummary]) -> list[Standing]:
         if len(losses) > 1:
             results[min(losses, key=losses.__getitem__)].is_best = True
     return results
+
+
+def ranked_loss(outcome: Outcome | None, validation_loss: float | None) -> float | None:
+    """Return the loss by which a run is ranked, or None unless it has succeeded with a finite one."""
+    is_finite = validation_loss is not None and abs(validation_loss) < LOSS_MAX
+    return validation_loss if is_finite and outcome is not None and outcome.is_success else None
 
 
 def _settings_of(identity: Path, job: JobSummary) -> RunSettings | None:

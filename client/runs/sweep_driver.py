@@ -21,11 +21,14 @@ import trio
 
 from ...common.text import plain
 from ...protocol.errors import CyxError, LocalError
+from ...protocol.units import format_cyx
 from ...scheduler.buyer.draft import RunCancelled, request_draft
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import Outcome
+from ...scheduler.buyer.terms import JobTerms
 from ...scheduler.wire.supervision import plain_nursery
 from ..limits import SWEEP_NAME_MAX_CHARS
+from ..record.entries import RunSettings
 from ..record.states import JobState
 from ..record.store import RunRecord
 from ..requester.adapter import AdapterPlan, prepare_adapter_folder
@@ -169,7 +172,8 @@ class SweepDriver:
             ensure_writable(folder)
         measure = plan.measure and partial(self._call_alone, plan.measure)
         with_upload = plan.with_upload and partial(self._call_alone, plan.with_upload)
-        return replace(plan, request=request, measure=measure, with_upload=with_upload)
+        describe = plan.describe and partial(_with_own_limits, plan.describe, request.terms)
+        return replace(plan, request=request, measure=measure, with_upload=with_upload, describe=describe)
 
     def _call_alone(self, function: Callable[[Any], T], argument: Any) -> T:
         with self._model_lock:
@@ -214,3 +218,11 @@ class SweepDriver:
                 record.set_outcome(ending, str(error), error.fix)
         finally:
             announced.set()
+
+
+def _with_own_limits(describe: Callable[[], RunSettings], terms: JobTerms) -> RunSettings:
+    """Record a run's share of the sweep's limits, or each rerun of one run could spend all of them again."""
+    settings = describe()
+    limits = {"max_cost": terms.max_cost, "budget": terms.budget}
+    shares = {name: format_cyx(limit) for name, limit in limits.items() if limit}
+    return msgspec.structs.replace(settings, spec=settings.spec | shares, given=settings.given | shares)

@@ -12,13 +12,14 @@ from typing import Any
 
 from ...common.text import aligned, plain
 from ...protocol.errors import CyxError, LocalError
-from ...protocol.loss_curve import LOSS_MAX, metric_text
+from ...protocol.loss_curve import metric_text
 from ...protocol.units import format_cyx
 from ...scheduler.buyer.log.phases import Outcome
 from ..record.differences import differing_settings, setting_text
 from ..record.run_view import NEVER_ANNOUNCED
 from ..record.states import JobState
 from ..record.store import RunRecord
+from ..requester.standings import ranked_loss
 from ..requester.summary import JobSummary
 
 
@@ -44,8 +45,7 @@ class SweepRun:
     @property
     def is_ranked(self) -> bool:
         """Whether the run has delivered all that was ordered, with a finite validation loss."""
-        is_finite = self.validation_loss is not None and abs(self.validation_loss) < LOSS_MAX
-        return is_finite and self.job_state is JobState.ENDED and self.outcome is not None and self.outcome.is_success
+        return self.job_state is JobState.ENDED and ranked_loss(self.outcome, self.validation_loss) is not None
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ import trio
 from ...client.record.job_records import JobRecords
 from ...client.requester.session import JobSession
 from ...common.records import reporting_damage
-from ...protocol.errors import DamagedRecord
+from ...protocol.errors import DamagedRecord, LocalError
 from ...protocol.limits.job import ACCOUNTS_RETRY_S, DEFAULT_BUDGET_PRICES
 from ...protocol.order import ScriptOrder
 from ...protocol.units import JobId, MicroCyx, format_cyx, parse_id
@@ -74,9 +74,13 @@ class Orders:
             job_id = await self.session.submit(quote.with_terms(max_cost=max_cost))
             self.budgets.owe(key, job_id, reserved)
         self._follow(key, job_id)
-        records.catch_up(journal)
-        if (entry := records.of_job(number_named(journal, job_id))) is not None and entry.key != key.record_key:
-            records.update(entry.id, key=key.record_key)
+        try:
+            records.catch_up(journal)
+            if (entry := records.of_job(number_named(journal, job_id))) is not None and entry.key != key.record_key:
+                records.update(entry.id, key=key.record_key)
+        except LocalError:  # The index could be read, but cannot be written.
+            await self.session.cancel(job_id)
+            raise
         return job_id
 
     def _check_covered(self, key: Key, cost: int) -> None:

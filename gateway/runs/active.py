@@ -246,10 +246,11 @@ class ActiveRun:
         assert result.outcome is not None
         if result.reason:
             self._warn(f"the run ended early: {result.reason}")
-        if self._is_cancelled and result.outcome.is_success:  # Its clients have seen `cancelled`, which is final.
-            return self._end(Outcome.CANCELLED, "cancelled after its last step")
-        if self.run.route == "fine_tuning" and self._runs.key.sees_all and result.outcome.is_success:
+        is_owners_fine_tuning = self.run.route == "fine_tuning" and self._runs.key.sees_all
+        if is_owners_fine_tuning and result.outcome.is_success and not self._is_cancelled:
             await self._make_usable(Path(result.files["adapter"]))
+        if self._is_cancelled and result.outcome is not Outcome.CANCELLED:  # Its clients have seen that final status.
+            return self._end(Outcome.CANCELLED, result.reason or "cancelled after its last step")
         self._end(result.outcome, result.reason, result.fix)
 
     async def _make_usable(self, adapter: Path) -> None:

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from cyxnode.client.record.entries import RunLink, RunSettings
 from cyxnode.client.record.store import RunRecord
 from cyxnode.ledger.identity_journal import open_buyer_journal
+from cyxnode.protocol.loss_curve import LOSS_MAX
 from cyxnode.scheduler.buyer.log.job_log import last_number
 from cyxnode.scheduler.contract.events import Worked
 from cyxnode.scheduler.contract.training_metrics import TrainingMetrics
@@ -50,6 +51,12 @@ def test_the_list_names_the_failed_run_the_differences_and_the_best(command, add
     assert "best" not in other + wild + slow and "=" not in other
     jobs = listed(command)
     assert (jobs["good"]["is_best"], jobs["good"]["differing_settings"]) == (True, {"learning_rate": 3e-4})
+
+
+def test_a_run_without_a_finite_loss_is_never_the_best(command, add):
+    add("wild", loss=LOSS_MAX, learning_rate=1.0)
+    add("wilder", loss=LOSS_MAX, learning_rate=2.0)
+    assert [job["is_best"] for job in listed(command).values()] == [False, False]
 
 
 @pytest.mark.parametrize(

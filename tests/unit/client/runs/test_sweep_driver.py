@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from msgspec import structs
 
 from cyxnode.client.record.entries import RunSettings
+from cyxnode.client.record.store import RunRecord
 from cyxnode.client.runs.plan import RunPlan
 from cyxnode.client.runs.sweep_driver import SweepDriver, sweep_names
 from cyxnode.client.runs.sweep_quote import run_estimates, shares, total_estimate
@@ -17,6 +18,7 @@ from cyxnode.executor.inprocess.hash_chain import validation_at
 from cyxnode.executor.inprocess.simulated import simulated_order
 from cyxnode.prepare.limits import SWEEP_RUNS_MAX
 from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.units import format_cyx
 from cyxnode.scheduler.buyer.draft import RunCancelled
 from cyxnode.scheduler.buyer.job_sale import JobSeller
 from cyxnode.scheduler.buyer.request import JobRequest
@@ -110,6 +112,9 @@ async def test_all_runs_together_stay_below_max_cost(autojump_clock, tmp_path):
         driver = SweepDriver(session)
         sweep = await driver.start([plan(count, max_cost=needed + 1_000) for count in steps])
         limits = [job_log.limits.max_cost for job_log in driver.job_logs()]
+        records = [RunRecord.open(session.folder, record.id) for record in session.job_index.sweep(sweep.name)]
+    assert [record.settings().spec["max_cost"] for record in records] == list(map(format_cyx, limits))
+    assert {name for run in sweep.runs for name in run.settings} == {"max_steps"}
     assert set(outcomes(sweep).values()) == {"completed"}
     assert 0 < sum(run.cost_micro_cyx for run in sweep.runs) <= sum(limits) <= needed + 1_000
     assert limits[0] == limits[1] < limits[2]

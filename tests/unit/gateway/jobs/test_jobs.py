@@ -12,9 +12,11 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from cyxnode.client.record.job_records import JobRecords
 from cyxnode.client.record.states import JobState
 from cyxnode.gateway.files.files import Files
 from cyxnode.gateway.jobs import submitting
+from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.protocol.order import ConversationOrder
 from cyxnode.protocol.units import MicroCyx, NodeId, base58
@@ -48,6 +50,23 @@ async def test_a_job_is_followed_to_its_receipt(tmp_path: Path, autojump_clock: 
             await trio.sleep(1)
             (key,) = here.context.keys.all()
             assert here.context.budgets.spent(key).total == done["cost_micro_cyx"] > 0
+
+
+async def test_a_job_that_its_key_could_not_find_again_is_cancelled(tmp_path, monkeypatch, autojump_clock):
+    update = JobRecords.update
+
+    def refuse_key(records, record_id, **changes):
+        if "key" in changes:
+            raise LocalError("database is locked", field="run record")
+        return update(records, record_id, **changes)
+
+    async with opened(tmp_path) as here, httpx.AsyncClient(base_url=here.url, timeout=3_600) as client:
+        client.headers["x-api-key"] = here.context.keys.add("other")
+        monkeypatch.setattr(JobRecords, "update", refuse_key)
+        response = await client.post("/v1/jobs", json={"type": "inference", **REQUEST})
+        assert "database is locked" in response.json()["error"]["message"]
+        await trio.sleep(300)
+        assert [here.context.budgets.spent(key).total for key in here.context.keys.all()] == [0, 0]
 
 
 async def test_invalid_requests_get_the_right_status(tmp_path: Path, autojump_clock: MockClock) -> None:

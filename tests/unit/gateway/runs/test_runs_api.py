@@ -3,6 +3,7 @@
 import hashlib
 import shutil
 import tomllib
+from dataclasses import replace
 from io import BytesIO
 from pathlib import Path
 from zipfile import ZipFile
@@ -14,6 +15,7 @@ from cyxnode.client.requester.adapter import WEIGHTS
 from cyxnode.gateway.auth.budgets import Budgets
 from cyxnode.gateway.runs.active import ActiveRun
 from cyxnode.prepare.spec import FinetuneSpec
+from cyxnode.scheduler.buyer.log.phases import Outcome
 from support.gateway.runs_world import run_with, runs_world, start_run
 
 pytestmark = pytest.mark.slow
@@ -122,14 +124,15 @@ async def test_a_resumed_run_delivers_although_its_record_s_folder_is_gone(tmp_p
             assert (run["status"], len(run["result_files"])) == ("succeeded", 1)
 
 
+@pytest.mark.parametrize("outcome_of_job", [Outcome.COMPLETED, Outcome.FAILED])
 async def test_a_run_that_is_cancelled_while_its_result_is_stored_stays_cancelled(
-    tmp_path, monkeypatch, autojump_clock
+    tmp_path, monkeypatch, autojump_clock, outcome_of_job
 ):
     conclude = ActiveRun._conclude
 
     async def conclude_after_cancel(active_run, outcome):
         await active_run.cancel()
-        await conclude(active_run, outcome)
+        await conclude(active_run, replace(outcome, result=replace(outcome.result, outcome=outcome_of_job)))
 
     monkeypatch.setattr(ActiveRun, "_conclude", conclude_after_cancel)
     async with runs_world(tmp_path, monkeypatch) as world, world.gateway() as http:
