@@ -1,14 +1,17 @@
 """Decodes a dataset's images with Pillow into a common format.
 
 Images become uint8 arrays of shape (channels, height, width), with one or three channels. They are center-cropped and
-resized only if a size is given.
+resized only if a size is given. A JPEG is then decoded at down to an eighth of its size.
 """
 
 from __future__ import annotations
 
 import io
+import os
 import warnings
 from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -16,7 +19,7 @@ import numpy as np
 
 from ...common.hints import extra_command
 from ...executor.data.tensors import Array
-from ...executor.limits import EXAMPLE_MAX_BYTES, PIECE_MAX_BYTES
+from ...executor.limits import EXAMPLE_MAX_BYTES, IMAGE_PIXELS_MAX, JPEG_PIXELS_MAX, PIECE_MAX_BYTES
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 
@@ -35,6 +38,10 @@ _HIGH_DEPTH_MODES = frozenset({"I", "F", "I;16", "I;16B", "I;16L", "I;16N"})
 _READ_ERRORS = (OSError, ValueError, SyntaxError)  # what Pillow raises for a damaged file
 _SIDEWAYS = 5  # EXIF orientations from this value up swap width and height.
 _ORIENTATION = 0x0112
+_JPEG_START = b"\xff\xd8\xff"
+_DRAFT_MARGIN = 2  # Resizing from at least this many times the size gives nearly the pixels of a full decoding.
+_THREADS_MAX = 4  # Each holds a decoded image.
+_THREADED_PIXELS_MIN = 50_000  # Smaller images spend their time in Python, where threads only wait for each other.
 
 
 class ImageReader:
@@ -46,6 +53,7 @@ class ImageReader:
         self._changes = dict[str, str]()
         self.resized = None if size is None else height_and_width(size)
         self._channels = 1
+        self._pixels_max = 0
         first = None
         for file in files:
             with open_image(file, source) as image:
@@ -57,6 +65,8 @@ class ImageReader:
                     shape = _shape(image)
                 except _READ_ERRORS as error:
                     raise _damaged(file, source, error) from None
+                self._pixels_max = max(self._pixels_max, image.width * image.height)
+                self._draft(image, file)
             first = first or shape
             if size is None and shape != first:
                 sizes = f"{shape[1]}x{shape[0]} pixels, the first image {first[1]}x{first[0]}"
@@ -74,36 +84,54 @@ class ImageReader:
 
     def read(self, files: Iterable[Path | bytes]) -> Array:
         """Decode images into an array of shape (count, channels, height, width)."""
-        return np.stack([self._pixels(file) for file in files])
+        files = list(files)
+        if self._pixels_max < _THREADED_PIXELS_MIN:
+            decoded = list(map(self._decode, files))
+        else:
+            with ThreadPoolExecutor(min(_THREADS_MAX, os.cpu_count() or 1)) as threads:
+                decoded = list(threads.map(self._decode, files))
+        for file, (_, changes) in zip(files, decoded, strict=True):
+            for change in changes:
+                self._changes.setdefault(change, _display_name(file))
+        return np.stack([pixels for pixels, _ in decoded])
 
-    def _pixels(self, file: Path | bytes) -> Array:
+    def _draft(self, image: Image, file: Path | bytes) -> None:
+        """Let a JPEG be decoded no larger than needed. Raises LocalError if an image is still too large."""
+        if self.resized is not None:
+            image.draft(None, (_DRAFT_MARGIN * max(self.resized),) * 2)
+        if image.width * image.height > IMAGE_PIXELS_MAX:
+            raise _too_large(file, self._source)
+
+    def _decode(self, file: Path | bytes) -> tuple[Array, list[str]]:
+        """Return an image's pixels, and the changes that were made to it."""
         from PIL import ImageOps
 
-        with open_image(file, self._source) as image:
+        changes = []
+        with _open_header(file, self._source) as image:
             try:
+                self._draft(image, file)
                 if image.getexif().get(_ORIENTATION, 1) in range(2, 9):
-                    self._changes.setdefault(
-                        "images are rotated according to their EXIF orientation", _display_name(file)
-                    )
+                    changes.append("images are rotated according to their EXIF orientation")
                     ImageOps.exif_transpose(image, in_place=True)
-                flat = self._opaque(image, file).convert("L" if self._channels == 1 else "RGB")
+                flat = _opaque(image, changes).convert("L" if self._channels == 1 else "RGB")
             except _READ_ERRORS as error:
                 raise _damaged(file, self._source, error) from None
         height, width = self._size
         array = np.asarray(flat if flat.size == (width, height) else ImageOps.fit(flat, (width, height)))
-        return array[None] if self._channels == 1 else np.moveaxis(array, -1, 0)
+        return array[None] if self._channels == 1 else np.moveaxis(array, -1, 0), changes
 
-    def _opaque(self, image: Image, file: Path | bytes) -> Image:
-        """Composite onto white. Just dropping alpha would turn black strokes on transparency into a black square."""
-        from PIL import Image
 
-        if not image.has_transparency_data:
-            return image
-        layer = image.convert("RGBA")
-        if layer.getchannel("A").getextrema()[0] == 255:
-            return layer
-        self._changes.setdefault("transparent images are put on a white background", _display_name(file))
-        return Image.alpha_composite(Image.new("RGBA", layer.size, "white"), layer)
+def _opaque(image: Image, changes: list[str]) -> Image:
+    """Composite onto white. Just dropping alpha would turn black strokes on transparency into a black square."""
+    from PIL import Image
+
+    if not image.has_transparency_data:
+        return image
+    layer = image.convert("RGBA")
+    if layer.getchannel("A").getextrema()[0] == 255:
+        return layer
+    changes.append("transparent images are put on a white background")
+    return Image.alpha_composite(Image.new("RGBA", layer.size, "white"), layer)
 
 
 def height_and_width(size: Any) -> tuple[int, int]:
@@ -130,16 +158,43 @@ def open_image(file: Path | bytes, source: str) -> Image:
         from PIL import Image
     except ImportError:
         raise LocalError("images need Pillow", field=source, fix=extra_command("data")) from None
-    with warnings.catch_warnings():
-        warnings.simplefilter("error", Image.DecompressionBombWarning)
-        Image.init()
-        formats = [name for name in _FORMATS if name in Image.OPEN]
-        try:
-            if isinstance(file, Path) and not file.is_file():  # a pipe would never end
-                raise OSError("it is not a file, or is a broken link")
-            return Image.open(io.BytesIO(file) if isinstance(file, bytes) else file, formats=formats)
-        except (*_READ_ERRORS, Image.DecompressionBombWarning, Image.DecompressionBombError) as error:
-            raise _damaged(file, source, error) from None
+    with warnings.catch_warnings(action="ignore", category=Image.DecompressionBombWarning):
+        return _open_header(file, source)
+
+
+def _open_header(file: Path | bytes, source: str) -> Image:
+    """Do the part of `open_image` that threads may do. They may not change the filters of warnings."""
+    from PIL import Image, JpegImagePlugin
+
+    try:
+        if isinstance(file, Path) and not file.is_file():  # a pipe would never end
+            raise OSError("it is not a file, or is a broken link")
+        with io.BytesIO(file) if isinstance(file, bytes) else file.open("rb") as stream:
+            is_jpeg = stream.read(len(_JPEG_START)) == _JPEG_START
+        content = io.BytesIO(file) if isinstance(file, bytes) else file
+        # `Image.open` would refuse a phone's largest photos, although they are never decoded at that size.
+        image = JpegImagePlugin.JpegImageFile(content) if is_jpeg else Image.open(content, formats=_installed_formats())
+    except Image.DecompressionBombError:
+        raise _too_large(file, source) from None
+    except _READ_ERRORS as error:
+        raise _damaged(file, source, error) from None
+    if image.width * image.height > (JPEG_PIXELS_MAX if is_jpeg else IMAGE_PIXELS_MAX):
+        image.close()
+        raise _too_large(file, source)
+    return image
+
+
+@cache
+def _installed_formats() -> list[str]:
+    from PIL import Image
+
+    Image.init()
+    return [name for name in _FORMATS if name in Image.OPEN]
+
+
+def _too_large(file: Path | bytes, source: str) -> LocalError:
+    fix = f"shrink it; a JPEG may have {JPEG_PIXELS_MAX // 10**6} megapixels if a size is given, as size=64 (--size 64)"
+    return LocalError(f"{_display_name(file)} has over {IMAGE_PIXELS_MAX // 10**6} megapixels", field=source, fix=fix)
 
 
 def _damaged(file: Path | bytes, source: str, error: Exception) -> LocalError:

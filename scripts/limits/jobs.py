@@ -26,6 +26,10 @@ TABLES: dict[str, dict[str, str]] = {
             f"{size(executor.EXAMPLE_MAX_BYTES)} in NumPy, {size(parquet.ROW_MAX_BYTES)} in Parquet, "
             f"and {executor.CSV_RECORD_MAX_CHARS:,} characters in CSV"
         ),
+        "An image": (
+            f"{executor.IMAGE_PIXELS_MAX // 10**6} megapixels, "
+            f"or {executor.JPEG_PIXELS_MAX // 10**6} for a JPEG with a `size`"
+        ),
         "A `.txt` file without a tokenizer": size(executor.TEXT_MAX_BYTES),
         "A JSON file that is not JSON Lines": size(executor.LOADED_MAX_BYTES),
         "A compressed, ZIP or Excel file, when expanded": (

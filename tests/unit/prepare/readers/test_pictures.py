@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
-from PIL import Image
+from PIL import Image, ImageOps
 
 from cyxnode.prepare.datasets.notes import DataWarning
 from cyxnode.prepare.readers import pictures
@@ -113,3 +114,37 @@ def test_what_is_no_picture_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setitem(sys.modules, "PIL", None)
     with pytest.raises(LocalError, match=r"-m cyxnode\.install .*--extras data"):
         load(tmp_path)
+
+
+def test_photos_are_decoded_small_and_give_nearly_the_pixels_of_a_full_decoding(tmp_path, monkeypatch):
+    paths = [tmp_path / f"{number}.jpg" for number in range(6)]
+    for number, path in enumerate(paths):
+        photo = Image.effect_mandelbrot((1600, 1200), (-2, -1, 0.2 * number, 1), 30).convert("RGB")
+        exif = Image.Exif()
+        exif[0x0112] = 6 if number > 3 else 1
+        photo.save(path, exif=exif)
+    expected = [np.asarray(ImageOps.fit(ImageOps.exif_transpose(Image.open(path)), (64, 32))) for path in paths]
+    monkeypatch.setattr(ImageOps, "fit", fit := Mock(wraps=ImageOps.fit))
+    with pytest.warns(DataWarning, match=r"EXIF orientation, first .*/4\.jpg"):
+        pixels = np.moveaxis(load(tmp_path, size=(32, 64))["x"], 1, -1)
+    assert {max(call.args[0].size) for call in fit.call_args_list} == {200}
+    assert np.abs(pixels.astype(int) - expected).mean(axis=(1, 2, 3)).max() < 1
+
+
+@pytest.mark.parametrize(
+    ("name", "shape", "size", "is_read"),
+    [
+        ("a.jpg", (16_320, 12_240), 64, True),
+        ("a.jpg", (12_000, 9_000), None, False),
+        ("a.jpg", (20_000, 20_000), 64, False),
+        ("a.png", (12_000, 9_000), 64, False),
+        ("a.png", (20_000, 20_000), 64, False),
+    ],
+)
+def test_a_phone_s_largest_photo_is_read_and_a_larger_image_is_refused(tmp_path, name, shape, size, is_read):
+    Image.new("1", shape, 1).save(tmp_path / name)
+    if is_read:
+        assert load(tmp_path, size=size)["x"].min() == 255
+    else:
+        with pytest.raises(LocalError, match=r"has over 89 megapixels \(fix: shrink it"):
+            load(tmp_path, size=size)
