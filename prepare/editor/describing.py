@@ -23,11 +23,11 @@ from ..datasets.preprocessing import gaps_in
 from ..datasets.problem_groups import valid_unicode
 from ..datasets.targets import select_columns
 from ..readers.data_file import EXCEL_SUFFIXES, SHEET_QUERY, parse_file
-from ..readers.excel import list_sheets
 from ..readers.labels import UnreadableNumbers
 from ..readers.load import ReadOptions, pieces
 from ..readers.opening import opened
 from ..readers.raw_tables import load_raw_table
+from ..readers.rows.workbook import list_sheets
 from ..readers.text_formats import format_of
 from ..spec import GraphSpec
 from .column_guesses import guess_roles, look_like_numbers, mixed_column_notes, unused_reason

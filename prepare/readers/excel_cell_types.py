@@ -7,7 +7,7 @@ from collections.abc import Collection
 from contextlib import closing
 
 from .data_file import DataFile
-from .excel import list_sheets
+from .rows.workbook import list_sheets
 
 Position = tuple[int, int]  # a row, counted from 1, and a column, counted from 0
 

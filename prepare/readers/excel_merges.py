@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator
 from operator import attrgetter
 from typing import IO
 
 from .layout_cells import Row, cell_at
 
-Merges = Mapping[int, Sequence[tuple[int, int]]]  # For a first row: each merged cell's column index and last row.
+Merges = dict[int, list[tuple[int, int]]]  # For a first row: each merged cell's column index and last row.
 MERGES_MAX = 500_000
 _MERGE = re.compile(rb"mergeCell\s+ref=[\"']([A-Z]{1,3})(\d{1,7}):[A-Z]{1,3}(\d{1,7})[\"']")
 _CHUNK_BYTES = 1 << 20

@@ -12,13 +12,13 @@ from ...protocol.errors import LocalError, LocatedError
 from ..datasets.class_checks import header_key, repeats_header
 from .csv_splitting import split_csv
 from .data_file import EXCEL_SUFFIXES, DataFile
-from .excel import open_sheet
 from .excel_merges import MergedCells
 from .file_options import FileOptions
 from .layout import Layout, choose_head, find_layout, row_word
 from .layout_body import Body
 from .layout_cells import Row, kind_of, may_repeat
 from .layout_notes import Findings
+from .rows.workbook import open_sheet
 
 _SAMPLED_ROWS = 400
 _SAMPLED_CELLS = 20_000
@@ -47,7 +47,8 @@ def open_table(source: DataFile, expected_names: Collection[str] = (), *, is_tex
     with ExitStack() as stack:
         if source.suffix in EXCEL_SUFFIXES:
             separator = ""
-            rows, merges, options, notes = stack.enter_context(open_sheet(source, is_text=is_text))
+            sheet = stack.enter_context(open_sheet(source, is_text=is_text))
+            rows, merges, options, notes = sheet.rows, sheet.merges, source.options, tuple(sheet.notes)
         else:
             merges, options, notes = {}, source.options, ()
             if options.sheet is not None:

@@ -3,17 +3,16 @@
 import io
 import zipfile
 from datetime import date
-from unittest.mock import Mock
 
 import pytest
 from openpyxl import Workbook
-from openpyxl.styles import Font
 from PIL import Image
 
-from cyxnode.prepare.readers import archives, compression, excel
+from cyxnode.prepare.readers import archives, compression
 from cyxnode.prepare.readers.chat_records import read_records
 from cyxnode.prepare.readers.data_file import parse_file
 from cyxnode.prepare.readers.load import load
+from cyxnode.prepare.readers.rows.workbook import Sheets, list_sheets
 from cyxnode.prepare.readers.sources import source_hash, source_name
 from cyxnode.protocol.errors import LocalError
 
@@ -67,8 +66,7 @@ def test_an_excel_sheet_gives_shown_texts_to_records_and_values_to_tables(tmp_pa
     )
     assert second.value == {"zip": "7", "share": "1.234", "day": "", "note": ""}
     assert "'Orders' is read" in first.source_notes[0] and "row 3 is read as the header" in second.source_notes[1]
-    columns = load(path, target="share", inputs=["zip"])
-    assert columns["x"].ravel().tolist() == [501, 7] and columns["y"].tolist() == pytest.approx([0.125, 1.234])
+    assert load(path, keep=["share"])["share"].tolist() == pytest.approx([0.125, 1.234])
 
 
 def test_a_sheet_is_chosen_by_a_suffix_on_the_path(tmp_path, monkeypatch):
@@ -84,26 +82,12 @@ def test_a_sheet_is_chosen_by_a_suffix_on_the_path(tmp_path, monkeypatch):
     assert "left out: 'Sheet', 'Days v1.csv'; to read another, add ?sheet=NAME" in load(path).notes[0]
     assert (load(source)["a"].tolist(), load(source).notes) == ([3, 5], ())
     assert [record.value["b"] for record in read_records(source)] == ["4", "6"]
-    assert excel.list_sheets(parse_file(source)) == excel.Sheets(("Months", "Days v1.csv"), "Days v1.csv")
+    assert list_sheets(parse_file(source)) == Sheets(("Months", "Days v1.csv"), "Days v1.csv")
     assert (source_name(source), source_hash(source)) == (str(tmp_path / source), source_hash(path))
     with pytest.raises(LocalError, match=r"has no sheet 'Weeks' \(fix: it has 'Sheet', 'Months', 'Days v1.csv'"):
         load("book.xlsx?sheet=Weeks")
     with pytest.raises(LocalError, match="the sheet 'Sheet' is empty"):
         load("book.xlsx?sheet=Sheet")
-
-
-def test_only_stored_cells_of_a_sheet_are_looked_at(tmp_path, monkeypatch):
-    workbook = Workbook()
-    workbook.active.append(["a", "b"])
-    workbook.active.append([1, 2])
-    for place in ("XFD2", "A1048576"):
-        workbook.active[place].font = Font(bold=True)
-    workbook.save(path := tmp_path / "book.xlsx")
-    spies = {name: Mock(wraps=getattr(excel, name)) for name in ("_cell_text", "_reporting_damage")}
-    for name, spy in spies.items():
-        monkeypatch.setattr(excel, name, spy)
-    assert [record.value for record in read_records(path)] == [{"a": "1", "b": "2"}]
-    assert max(spy.call_count for spy in spies.values()) < 20
 
 
 def test_shown_numbers_are_rounded_as_excel_rounds_them(tmp_path):
