@@ -196,8 +196,10 @@ TABLES = {
         ),
     ],
     "table": [
-        Figure("CPU time for a million rows", "tables", "plain_cpu_s", "{:.1f} s"),
-        Figure("CPU time for a million rows, against release 0.7.0", "tables", "slowdown", TIMES, at_most=1.2),
+        Figure("A million clean rows, against pyarrow", "tables", "csv_of_pyarrow", TIMES, at_most=2.5),
+        Figure("The same with amounts, decimal commas and dates", "tables", "displayed_of_pyarrow", TIMES, at_most=6),
+        Figure("A workbook, against one pass of openpyxl", "tables", "workbook_of_openpyxl", TIMES, at_most=1.2),
+        Figure("2,000 photos, against a loop with Pillow", "tables", "photos_of_pillow", TIMES, at_most=1),
     ],
     "training": [
         Figure("Training time of a CNN, against plain PyTorch", "training", "cnn float32/ratio", TIMES, at_most=1.05),
