@@ -9,7 +9,7 @@ absent field has its default and is not signed.
 
 from __future__ import annotations
 
-import codecs
+import json
 from hashlib import sha256
 from pathlib import Path
 from typing import Annotated, Any
@@ -155,8 +155,7 @@ def _parse_toml(raw: bytes, source: str) -> dict[str, Any]:
     not_an_invite = LocalError(f"{source} is not a cyxnode invite", field="invite", fix=fix)
     if len(raw) > INVITE_MAX_BYTES:
         raise not_an_invite
-    utf16 = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # as PowerShell's `>` writes
-    text = raw.decode("utf-16" if utf16 else "utf-8-sig", errors="replace")
+    text = raw.decode(json.detect_encoding(raw), errors="replace")  # PowerShell's `>` writes UTF-16.
     if not text.strip():
         raise LocalError(f"{source} is empty", field="invite", fix=_RESEND_FIX)
     try:

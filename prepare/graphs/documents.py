@@ -29,8 +29,8 @@ def read_text(path: Path, field: str, max_bytes: int) -> str:
 
 
 def decode_text(data: bytes) -> str:
-    """Decode UTF-8, or UTF-16 if it has the byte order mark that Windows writes. Raises ValueError."""
-    return data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
+    """Decode UTF-8, or UTF-16 as PowerShell writes it. Raises ValueError."""
+    return data.decode(json.detect_encoding(data))
 
 
 def parse_json(text: str | bytes, field: str, max_bytes: int) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import csv
+import json
 import os
 import re
 import tempfile
@@ -65,7 +66,7 @@ def _suffix_of(path: Path) -> str:
         head = file.read(SNIFFED_BYTES)
     if detected_suffix := next((suffix for magic, suffix in _MAGIC.items() if head.startswith(magic)), None):
         return detected_suffix
-    text = head.decode("utf-16" if head[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", "replace")
+    text = head.decode(json.detect_encoding(head), "replace")
     if re.match(r'\s*(\{\s*"|\[\s*[\[{])', text):
         return ".json" if text.lstrip()[0] == "[" else ".jsonl"
     lines = text.splitlines()[: -1 if len(head) == SNIFFED_BYTES else None]

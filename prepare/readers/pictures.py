@@ -19,7 +19,7 @@ import numpy as np
 
 from ...common.hints import extra_command
 from ...executor.data.tensors import Array
-from ...executor.limits import EXAMPLE_MAX_BYTES, IMAGE_PIXELS_MAX, JPEG_PIXELS_MAX, PIECE_MAX_BYTES
+from ...executor.limits import DATASET_IMAGE_PIXELS_MAX, DATASET_JPEG_PIXELS_MAX, EXAMPLE_MAX_BYTES, PIECE_MAX_BYTES
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 
@@ -99,7 +99,7 @@ class ImageReader:
         """Let a JPEG be decoded no larger than needed. Raises LocalError if an image is still too large."""
         if self.resized is not None:
             image.draft(None, (_DRAFT_MARGIN * max(self.resized),) * 2)
-        if image.width * image.height > IMAGE_PIXELS_MAX:
+        if image.width * image.height > DATASET_IMAGE_PIXELS_MAX:
             raise _too_large(file, self._source)
 
     def _decode(self, file: Path | bytes) -> tuple[Array, list[str]]:
@@ -178,7 +178,7 @@ def _open_header(file: Path | bytes, source: str) -> Image:
         raise _too_large(file, source) from None
     except _READ_ERRORS as error:
         raise _damaged(file, source, error) from None
-    if image.width * image.height > (JPEG_PIXELS_MAX if is_jpeg else IMAGE_PIXELS_MAX):
+    if image.width * image.height > (DATASET_JPEG_PIXELS_MAX if is_jpeg else DATASET_IMAGE_PIXELS_MAX):
         image.close()
         raise _too_large(file, source)
     return image
@@ -193,8 +193,9 @@ def _installed_formats() -> list[str]:
 
 
 def _too_large(file: Path | bytes, source: str) -> LocalError:
-    fix = f"shrink it; a JPEG may have {JPEG_PIXELS_MAX // 10**6} megapixels if a size is given, as size=64 (--size 64)"
-    return LocalError(f"{_display_name(file)} has over {IMAGE_PIXELS_MAX // 10**6} megapixels", field=source, fix=fix)
+    megapixels, jpeg_megapixels = DATASET_IMAGE_PIXELS_MAX // 10**6, DATASET_JPEG_PIXELS_MAX // 10**6
+    fix = f"shrink it; a JPEG may have {jpeg_megapixels} megapixels if a size is given, as size=64 (--size 64)"
+    return LocalError(f"{_display_name(file)} has over {megapixels} megapixels", field=source, fix=fix)
 
 
 def _damaged(file: Path | bytes, source: str, error: Exception) -> LocalError:

@@ -27,8 +27,8 @@ TABLES: dict[str, dict[str, str]] = {
             f"and {executor.CSV_RECORD_MAX_CHARS:,} characters in CSV"
         ),
         "An image": (
-            f"{executor.IMAGE_PIXELS_MAX // 10**6} megapixels, "
-            f"or {executor.JPEG_PIXELS_MAX // 10**6} for a JPEG with a `size`"
+            f"{executor.DATASET_IMAGE_PIXELS_MAX // 10**6} megapixels, "
+            f"or {executor.DATASET_JPEG_PIXELS_MAX // 10**6} for a JPEG with a `size`"
         ),
         "A `.txt` file without a tokenizer": size(executor.TEXT_MAX_BYTES),
         "A JSON file that is not JSON Lines": size(executor.LOADED_MAX_BYTES),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import posixpath
 import re
@@ -146,5 +147,5 @@ def _invalid(requirement: str) -> Iterator[tuple[str, bool]]:
 def _text(file: Path) -> str:
     with suppress(OSError):
         data = file.read_bytes()
-        return data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig", "replace")
+        return data.decode(json.detect_encoding(data), "replace")
     return ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 from collections.abc import Iterable
@@ -86,8 +87,7 @@ class IgnoreRules:
         if not file.is_file():
             return self
         data = file.read_bytes()
-        encoding = "utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig"  # PowerShell writes UTF-16.
-        text = data.decode(encoding, "replace")
+        text = data.decode(json.detect_encoding(data), "replace")  # PowerShell writes UTF-16.
         lines = (text.lower() if self.folds_case else text).splitlines()
         try:
             patterns = parse_patterns(lines, str(file))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 from collections.abc import Iterable, Mapping
@@ -78,7 +79,7 @@ def _read_file(path: Path, field: str) -> dict[str, str]:
     with file_errors(path, field=field, fix="name a file with lines of NAME=VALUE"):
         data = path.read_bytes()
     try:
-        text = data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig")
+        text = data.decode(json.detect_encoding(data))
     except UnicodeError:
         raise LocalError(f"{path} is not UTF-8", field=field, fix="save it as UTF-8") from None
     variables = {}

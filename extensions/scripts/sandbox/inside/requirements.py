@@ -262,7 +262,7 @@ def _dependencies(metadata: str) -> list[str]:
 def _read_lines(file: Path, parents: tuple[Path, ...]) -> Iterator[str]:
     """Yield the lines of a requirements file, and of those that it includes, without comments."""
     data = file.read_bytes()  # PowerShell writes such files in UTF-16.
-    text = data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig", errors="replace")
+    text = data.decode(json.detect_encoding(data), errors="replace")
     for line in filter(None, (re.sub(r"(^|\s)#.*", "", line).strip() for line in text.splitlines())):
         included = (match := _INCLUDE.fullmatch(line)) and (file.parent / match[1]).resolve()
         if included and os.path.isfile(included) and included not in parents:

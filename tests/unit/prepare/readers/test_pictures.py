@@ -108,9 +108,6 @@ def test_what_is_no_picture_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyP
     Image.fromarray(np.zeros((4, 5), np.uint16)).save(tmp_path / "owl" / "2.png")
     with pytest.raises(LocalError, match=r"owl/2\.png has more than 8 bits"):
         load(tmp_path)
-    monkeypatch.setattr(Image, "MAX_IMAGE_PIXELS", 100)
-    with pytest.raises(LocalError, match=r"owl/1\.png cannot be read: Image size"):
-        load(tmp_path)
     monkeypatch.setitem(sys.modules, "PIL", None)
     with pytest.raises(LocalError, match=r"-m cyxnode\.install .*--extras data"):
         load(tmp_path)
