@@ -161,22 +161,21 @@ def write_photos(folder: Path, count: int) -> None:
         path.write_bytes(paths[number % 10].read_bytes())
 
 
-def clock_s(*arguments: object) -> float:
+def clock_s(*command: object) -> float:
     start_s = time.perf_counter()
-    subprocess.run([sys.executable, *map(str, arguments)], stdout=subprocess.DEVNULL, check=True)
+    subprocess.run(list(map(str, command)), stdout=subprocess.DEVNULL, check=True)
     return time.perf_counter() - start_s
 
 
 def measure_photos(folder: Path, count: int, repeats: int) -> dict[str, Any]:
     photos = folder / "photos"
     write_photos(photos, count)
+    program = Path(sys.executable).with_name("cyxnode")
     times_s = []
     reference_times_s = []
     for number in range(repeats):
-        times_s.append(
-            clock_s("-m", "cyxnode", "data", "add", photos, "--size", 64, "--home", folder / f"home{number}")
-        )
-        reference_times_s.append(clock_s("-c", PILLOW_LOOP, photos, folder / "photos.npy"))
+        times_s.append(clock_s(program, "data", "add", photos, "--size", 64, "--home", folder / f"home{number}"))
+        reference_times_s.append(clock_s(sys.executable, "-c", PILLOW_LOOP, photos, folder / "photos.npy"))
     return {"photos_of_pillow": min(times_s) / min(reference_times_s), "photos_s": min(times_s)}
 
 
