@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from ...client.requester.estimate import Estimate
     from ...client.requester.result import Result
     from ...client.runs.plan import RunPlan
+    from ...prepare.jobs.row_ids import RowIds
     from ...protocol.errors import LocalError
     from ...scheduler.buyer.capacity import NoNodeFits
     from ...scheduler.buyer.request import JobRequest, JobUpdate
@@ -35,15 +36,17 @@ WITHOUT_RESULT = 7  # The exit code for a job that has no result, or has failed.
 _CUT_BY = {"length": "--num-predict", "context": "the model's context"}  # by a response's `stop_reason`
 
 
-def submit_job(options: SubmitOptions, job: JobRequest | MakeRequest, file: Path | None = None) -> int:
-    """Estimate or run a job, and return the exit code. Predictions are also written to `file`."""
+def submit_job(
+    options: SubmitOptions, job: JobRequest | MakeRequest, file: Path | None = None, ids: RowIds | None = None
+) -> int:
+    """Estimate or run a job, and return the exit code. Predictions are also written to `file`, beside `ids`."""
     from .render import JobView
 
     if options.estimate:
         return estimate_job(options, job)
     view = JobView()
     result = show_run(options, job, view)
-    return conclude(result, view, as_json=options.as_json, file=file)
+    return conclude(result, view, as_json=options.as_json, file=file, ids=ids)
 
 
 def _begin_asking() -> None:
@@ -124,7 +127,15 @@ def show_run(
     return trio.run(run)
 
 
-def conclude(result: Result, view: JobView, *, as_json: bool, file: Path | None = None, **extra_fields: Any) -> int:
+def conclude(
+    result: Result,
+    view: JobView,
+    *,
+    as_json: bool,
+    file: Path | None = None,
+    ids: RowIds | None = None,
+    **extra_fields: Any,
+) -> int:
     """Print a job's result and return the exit code. `extra_fields` is added to the JSON output."""
     from ...client.requester.results import summary
     from ...scheduler.buyer.log.phases import Outcome
@@ -133,7 +144,7 @@ def conclude(result: Result, view: JobView, *, as_json: bool, file: Path | None 
     if file is not None and "outputs" in result.files:
         from .outputs import write_outputs
 
-        write_outputs(Path(result.files["outputs"]), file)
+        write_outputs(Path(result.files["outputs"]), file, ids)
         result = replace(result, files={**result.files, "outputs": str(file)})
     is_of_result = "loss" in result.validation_metrics or result.outcome == Outcome.COMPLETED
     validation_step = None if is_of_result else view.progress.validation_step

@@ -121,13 +121,16 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
         options = options.check_network()
     with importing("PyTorch"):
         from ...prepare.jobs.predictions import read_predictions
+        from ...prepare.jobs.row_ids import RowIds
     begin_phase(f"reading {job} and its data, and capturing the model")
     earlier = None
     if weights is None:
         with open_job_index(options.profile.home, options.profile.name) as job_index:
             earlier = last_result(job_index, job)
     given, stored = split_stored_limits(options.terms)
-    request = read_predictions(job, weights, options.data, options.size, given, options.precision, earlier)
+    ids: list[RowIds] = []
+    on_ids = ids.append if file is not None and file.suffix == ".csv" else None
+    request = read_predictions(job, weights, options.data, options.size, given, options.precision, earlier, on_ids)
     request = replace(request, terms=under_stored_limits(request.terms, stored))
     if options.dry_run:
         from .capturing import dry_run_job
@@ -137,4 +140,4 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     if file is not None:
         check_free_space(file.parent, request.size.state_bytes)
     request = request.with_terms(**options.waiting_terms)
-    return submit_job(options, request, file=file)
+    return submit_job(options, request, file=file, ids=next(iter(ids), None))

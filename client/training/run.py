@@ -27,7 +27,9 @@ from ...prepare.jobs.data import load_like, load_named
 from ...prepare.jobs.hub_weights import pin_base_revision
 from ...prepare.jobs.module import set_unsaved, unsaved_tensors, using_weights
 from ...prepare.jobs.predictions import load_raw, model_inputs, preprocessed_inputs
+from ...prepare.jobs.row_ids import read_ids
 from ...prepare.jobs.untrained import LAST_JOBS
+from ...protocol.errors import LocalError
 from ...protocol.loss_curve import metric_text
 from ..record.reader import RecordedRun, with_dead_step_rule
 from ..requester.client import home_of
@@ -216,6 +218,21 @@ class Run:
                 return outputs(module, examples)
             request = capture_prediction(module, examples, budget, more)
         return predict_on_network(request, examples.columns.rows, more)
+
+    def row_ids(self, data: Any) -> list[str]:
+        """Return the id of each row that `predict` has an output for, as the table writes it."""
+        if self._preprocessing is not None:
+            inputs = [column.name for column in self._preprocessing.columns]
+            target: str | None = self._preprocessing.target.name
+        else:
+            inputs = list(self._encoding.inputs) if self._encoding else []
+            target = self._encoding.target if self._encoding else None
+        with datasets_in(self._dataset_home):
+            ids = read_ids(data, inputs, target)
+        if ids is None:
+            fix = "give a file or a DataFrame with a column in which the rows differ"
+            raise LocalError("has no column of ids", field="data", fix=fix)
+        return ids.cells
 
     @contextmanager
     def trained(self) -> Iterator[nn.Module]:

@@ -78,6 +78,7 @@ class TrainOptions(TrainerNames, TermKeywords, total=False):
     categorical: Sequence[str]
     auto_preprocess: bool
     skip_invalid: bool
+    target_markers: str
     size: int | tuple[int, int]
     max_length: int
     trim_padding: bool

@@ -79,12 +79,10 @@ class ModelService:
         from ...prepare.editor.describing import describe_data
 
         _download_from_ipfs(spec)
-        report = describe_data(spec)
-        report.holds_texts = bool(report.columns) and self.read_kind(spec) == "texts"
-        return report
+        return describe_data(spec)
 
     def read_kind(self, spec: GraphSpec) -> TableKind:
-        """Return whether an upload holds texts, or numbers and categories."""
+        """Return whether an upload holds texts, images, or numbers and categories."""
         from ...prepare.readers.opening import opened
         from ...prepare.readers.table_kinds import source_kind
 

@@ -13,6 +13,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from ...common.files import default_home
 from ...extensions.serving.models.home_registry import name_of
 from ...protocol.errors import LocalError
 from ...protocol.evidence.verification import Verification
@@ -94,6 +95,12 @@ class KeyRuns:
     @property
     def folder(self) -> Path:
         return self.keys.folder_of(self.key).absolute()
+
+    @property
+    def command_home(self) -> Path | None:
+        """The home that a command must name to reach this gateway's network. Only the owner learns its path."""
+        home = self.keys.folder.absolute().parent.parent
+        return home if self.key.sees_all and home != default_home().absolute() else None
 
     @property
     def files(self) -> Files:

@@ -40,9 +40,9 @@ class GraphDataFields(Struct, kw_only=True):
 
 
 class FileKind(Struct, kw_only=True):
-    """Texts suit a fine-tuning, and values, which are numbers and categories, suit a graph."""
+    """Texts suit a fine-tuning, while images and values, which are numbers and categories, suit a graph."""
 
-    kind: Literal["texts", "values", "unclear"]
+    kind: Literal["texts", "values", "images", "unclear"]
 
 
 class TrialFields(Struct, kw_only=True):
@@ -58,6 +58,13 @@ class TrainedDate(Struct, kw_only=True):
     order: str
 
 
+class TrainedNumber(Struct, kw_only=True):
+    """How the training file wrote a column's numbers."""
+
+    decimal_mark: str
+    units: tuple[str, ...]
+
+
 class TrainedColumn(Struct, kw_only=True):
     """A column's categories, or else the mean and the standard deviation of its training rows, for dates in days."""
 
@@ -65,6 +72,7 @@ class TrainedColumn(Struct, kw_only=True):
     categories: tuple[str, ...]
     mean: float
     scale: float
+    number: TrainedNumber | UnsetType = UNSET
     date: TrainedDate | UnsetType = UNSET
 
 
@@ -119,7 +127,7 @@ async def describe_graph_data(runs: KeyRuns, processes: GraphProcesses, request:
 
 @route("GET", "/v1/studio/files/{name}/kind")
 async def show_file_kind(runs: KeyRuns, files: Files, processes: GraphProcesses, request: Request) -> FileKind:
-    """Get whether an upload's first rows hold texts for a fine-tuning, or numbers and categories for a graph."""
+    """Get whether an upload's first rows hold texts for a fine-tuning, or values or images for a graph."""
     spec = GraphSpec.parse({"dataset_uri": files.records.get(request.path_params["name"]).id})
     return FileKind(kind=await processes.call(request, runs, "read_kind", spec))
 

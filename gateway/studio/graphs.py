@@ -20,12 +20,14 @@ from ...prepare.graphs.reader import ID_PATTERN, parse_graph
 from ...prepare.graphs.templates import EXAMPLES, TEMPLATES, Template
 from ...prepare.limits import JOB_DOCUMENT_MAX_BYTES
 from ...prepare.readers.data_file import split_options
+from ...prepare.spec.command import in_home
 from ...prepare.spec.graph_draft import GraphDraft, read_draft, write_draft
 from ...protocol.errors import LocalError
 from ..files.files import File, Files
 from ..refusals import Refused
 from ..routes.body import Body
 from ..routes.declaration import route
+from ..runs.stored import KeyRuns
 
 
 class GraphFields(msgspec.Struct, kw_only=True):
@@ -71,6 +73,7 @@ class GraphCode(Struct, kw_only=True):
 class GraphJobFile(Struct, kw_only=True):
     text: str
     data_file: str | None
+    command: str  # trains the file, once it is saved as model.json
 
 
 class ExampleSettings(Struct, kw_only=True):
@@ -124,7 +127,7 @@ async def export_code(request: Request) -> GraphCode:
 
 
 @route("POST", "/v1/studio/graphs/save", _DRAFT)
-async def save_graph(files: Files, request: Request) -> GraphJobFile:
+async def save_graph(files: Files, runs: KeyRuns, request: Request) -> GraphJobFile:
     """Convert the editor's draft to a job file, which expects uploaded data beside it as `data_file`."""
     draft = await _DRAFT.read(request)
     upload_id, query = split_options(str(draft.settings.get("dataset_uri")))
@@ -132,7 +135,8 @@ async def save_graph(files: Files, request: Request) -> GraphJobFile:
     if upload:
         draft = replace(draft, settings=draft.settings | {"dataset_uri": _file_name(upload) + query})
     text = await trio.to_thread.run_sync(write_draft, draft, upload.id if upload else "")
-    return GraphJobFile(text=text, data_file=_file_name(upload) if upload else None)
+    command = in_home("cyxnode submit train model.json", runs.command_home)
+    return GraphJobFile(text=text, data_file=_file_name(upload) if upload else None, command=command)
 
 
 @route("POST", "/v1/studio/graphs/open", _FILES)

@@ -11,18 +11,38 @@ _REWORDINGS = {
     r"give categorical=\[.*?\] \(--categorical\)": "choose the role Category or Target: class",
     r"name the other columns in inputs=\[…\]": "choose the role Not used",
     r"choose columns with inputs=\[…\]": "choose the role Not used for some columns",
-    r"add \?locale=[^;]*? to the file's name": "choose Numbers and dates under How the file is read",
     r"add \?sheet=NAME to the file's name": "enter its name under How the file is read",
     r"give a size for all, as size=(\d+)": r"set Size to \1",
     r"give --max-length (\d+)": r"set Max length to \1",
     r"a lower --max-length": "a lower Max length",
+    r"give target_markers=class": "choose A class for it",
+    r"give target_markers=gap": "choose A missing value for it",
     r"set auto_preprocess": "turn on Auto preprocess",
     r" \(--[a-z-]+(?: \w+)?\)": "",
 }
+_OPTION_FIELDS = {
+    "sheet": "Sheet",
+    "header": "Header row",
+    "rows": "Data rows",
+    "columns": "Data columns",
+    "hidden": "Hidden rows",
+    "locale": "Numbers and dates",
+    "separator": "Separator",
+    "encoding": "Character set",
+    "format": "Content",
+}
+# An option that follows a file's name, as in sales.csv?rows=5-, is no advice.
+_OPTION = re.compile(rf"(?<![\w'])\?({'|'.join(_OPTION_FIELDS)})=((?:[\w&=-]|,(?=\d))*)")
+_ADDED_OPTIONS = re.compile(r"\b(?:add|give) (\?[^;]*?) (?:to|after) (?:the file's|its) name")
+_FORM = "under How the file is read"
 
 
 def without_flags(text: str) -> str:
     """Return a note or a fix that names the studio's fields instead of flags and Python arguments."""
     for pattern, replacement in _REWORDINGS.items():
         text = re.sub(pattern, replacement, text)
-    return text
+    if not _OPTION.search(text):
+        return text
+    text, count = _ADDED_OPTIONS.subn(rf"{_FORM}, choose \1", text)
+    text = _OPTION.sub(lambda match: f"{_OPTION_FIELDS[match[1]]} “{match[2]}”", text)
+    return text if count else f"{text} ({_FORM})"

@@ -44,9 +44,9 @@ def is_gap_marker(text: str) -> bool:
 
 
 def category_of(cell: object) -> str:
-    """Return a cell's category in a spelling that no file format changes, or "" if it is missing."""
+    """Return a cell's category in a spelling that no file format changes, or "" if it is empty, None or NaN."""
     text = "" if cell is None else str(cell).strip()
-    if is_missing(text):
+    if not isinstance(cell, str) and is_missing(text):
         return ""
     if text.lower() in ("true", "false"):
         return text.lower()
@@ -54,11 +54,21 @@ def category_of(cell: object) -> str:
 
 
 def category_index(category: str, categories: Sequence[str]) -> int:
-    """Return the index of a category, or of the only one that differs from it just in case, or else -1."""
+    """Return the index of a category, or of the only one that differs from it just in case, or else -1.
+
+    A marker such as NA that is no category of its own counts as an empty cell.
+    """
     if category in categories:
         return categories.index(category)
+    if is_missing(category):
+        return categories.index("") if "" in categories else -1
     matches = [index for index, known in enumerate(categories) if known.casefold() == category.casefold()]
     return matches[0] if len(matches) == 1 else -1
+
+
+def null_category(categories: Sequence[str]) -> str:
+    """Return the category of None and NaN. pandas makes these of an empty cell, but also of a marker such as NA."""
+    return min(filter(is_missing, categories), key=len, default="")
 
 
 def unknown_notes(column: str, values: Sequence[str], categories: Sequence[str], limit: int = 5) -> list[str]:

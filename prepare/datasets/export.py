@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import itertools
+import re
 import zipfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -19,6 +20,7 @@ from .dataset import Dataset
 from .manifest import Column
 
 _CSV_CELLS = 65_536  # The number of cells converted to Python objects at a time.
+_SIGNED_NUMBER = re.compile(r"[-+][$€£¥]?[\d.,]+([eE][-+]?\d+)? ?[%€]?")
 
 
 def export(dataset: Dataset, path: Path) -> None:
@@ -69,8 +71,14 @@ def _write_csv(dataset: Dataset, path: Path) -> None:
 
 
 def escape_formula(text: str) -> str:
-    """Prefix an apostrophe to text that a spreadsheet would otherwise run as a formula."""
-    return f"'{text}" if text.lstrip().lstrip("'").startswith(("=", "+", "-", "@")) else text
+    """Prefix an apostrophe to text that a spreadsheet would otherwise run as a formula. A signed number is none."""
+    is_formula = text.lstrip().lstrip("'").startswith(("=", "+", "-", "@")) and not _SIGNED_NUMBER.fullmatch(text)
+    return f"'{text}" if is_formula else text
+
+
+def number_text(number: float) -> str:
+    """Return a prediction with the nine digits that tell all float32 values apart, and a large one with its cents."""
+    return f"{number:.9g}" if abs(number) < 1e7 else f"{number:.2f}"
 
 
 def _write_npz(dataset: Dataset, path: Path) -> None:

@@ -24,9 +24,9 @@ from .preprocessing import (
     fit_dates,
     fit_target,
     table_notes,
-    with_targets,
 )
 from .table_columns import check_same_units
+from .target_gaps import with_markers_read, with_targets
 from .targets import check_classes, input_names
 
 
@@ -36,6 +36,7 @@ class FittedTable:
 
     preprocessing: Preprocessing
     parts: list[Columns]
+    row_notes: list[str]  # about the rows that may lack a target
     notes: list[str]
     leak_notes: list[str]
 
@@ -46,27 +47,36 @@ def is_scalar_table(columns: Columns) -> bool:
 
 
 def fit_table(
-    parts: Sequence[Columns], target: str, inputs: Sequence[str] | None, categorical: Collection[str], skips: bool
+    parts: Sequence[Columns],
+    target: str,
+    inputs: Sequence[str] | None,
+    categorical: Collection[str],
+    skips: bool,
+    markers: str | None = None,
 ) -> FittedTable:
-    """Fit the preprocessing to the first part. `skips` leaves out rows without a target. Raises LocalError."""
+    """Fit the preprocessing to the first part. Raises LocalError.
+
+    `skips` and `markers` are the settings `skip_invalid` and `target_markers`.
+    """
     names = input_names(parts[0], target, inputs)
     for part in parts[1:]:
         input_names(part, target, names)
         check_same_units(parts[0], part)
     dates = [name for name in names if holds_dates(parts[0], name, categorical)]
     check_classes(parts[0], target, [name for name in names if name not in dates], categorical)
-    kept_parts, notes = with_targets(parts, target, skips)
+    kept_parts, marker_notes = with_markers_read(parts, target, markers, skips)
+    kept_parts, row_notes = with_targets(kept_parts, target, skips)
     kept_parts, spelling_notes = _with_merged_classes(kept_parts, target)
     encodings = tuple((fit_dates if name in dates else fit_column)(kept_parts[0], name) for name in names)
     target_encoding = fit_target(kept_parts, target)
     leaks = _leaks(kept_parts[0], encodings, target_encoding)
     leaking_names = tuple(name for group in leaks for name in group)
     preprocessing = Preprocessing(target=target_encoding, columns=encodings, leaks=leaking_names or UNSET)
-    notes += spelling_notes + table_notes(encodings, kept_parts)
-    return FittedTable(preprocessing, kept_parts, notes, leak_notes(leaks, target))
+    notes = spelling_notes + table_notes(encodings, kept_parts)
+    return FittedTable(preprocessing, kept_parts, marker_notes + row_notes, notes, leak_notes(leaks, target))
 
 
-def holds_dates(columns: Columns, name: str, categorical: Collection[str]) -> bool:
+def holds_dates(columns: Columns, name: str, categorical: Collection[str] = ()) -> bool:
     """Return whether a column has dates or times that its user has not declared to be categories."""
     return name not in categorical and are_dates(columns.classes.get(name, ()))
 

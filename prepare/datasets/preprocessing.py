@@ -20,7 +20,7 @@ from ...executor.data.columns import Columns, check_finite
 from ...executor.data.scratch import compute_in_chunks
 from ...executor.data.tensors import Array, as_numeric
 from ...protocol.errors import LocalError
-from .cell_values import category_index, category_of
+from .cell_values import category_index, category_of, is_missing
 from .date_columns import DateEncoding, date_format, days_in, fit_periods
 from .date_values import date_features
 from .notes import summarize_names
@@ -107,7 +107,7 @@ def recorded_preprocessing(weights: Mapping[str, Array]) -> Preprocessing | None
 def fit_column(train: Columns, name: str) -> ColumnEncoding:
     """Return a column's most frequent categories, or its mean and standard deviation."""
     if name in train.classes:
-        counts = Counter(categories_in(train, name))
+        counts = category_counts(train, name)
         return ColumnEncoding(name, tuple(sorted(category for category, _ in counts.most_common(CATEGORIES_MAX))))
     encoding = _fit_numbers(train, name, _numbers(train, name))
     return msgspec.structs.replace(encoding, number=number_formats_of(train).get(name, UNSET))
@@ -133,27 +133,10 @@ def fit_target(parts: Sequence[Columns], name: str) -> ColumnEncoding:
     """Return the target's encoding. Its statistics come from the first part, and its class names from all."""
     if name not in parts[0].classes:
         return fit_column(parts[0], name)
-    classes = sorted({category for part in parts for category in categories_in(part, name)})
+    classes = sorted({category for part in parts for category in category_counts(part, name)})
     if len(classes) < 2:
         raise parts[0].refusal(f"column {name!r} has only the class {classes[0]!r}", "choose another target")
     return ColumnEncoding(name, tuple(classes))
-
-
-def with_targets(parts: Sequence[Columns], target: str, skips: bool) -> tuple[list[Columns], list[str]]:
-    """Return the rows that have a target, and a note that lists the others. Unless `skips`, those raise LocalError."""
-    masks = [gaps_in(part, target) for part in parts]
-    places = [part.place(int(row)) for part, mask in zip(parts, masks, strict=True) for row in np.flatnonzero(mask)]
-    if not places:
-        return list(parts), []
-    if any(mask.all() for mask in masks):
-        raise parts[0].refusal(f"column {target!r} is empty in all rows of a split", "choose another target")
-    listing = summarize_names(sorted(places, key=lambda place: (len(place), place)), 20)
-    rows = f"{len(places):,} of {sum(part.rows for part in parts):,} rows"
-    if not skips:
-        fix = "fill it in, or leave such rows out (--skip-invalid)"
-        raise parts[0].refusal(f"column {target!r} is empty in {rows}: {listing}", fix)
-    kept_parts = [part.take(np.flatnonzero(~mask)) for part, mask in zip(parts, masks, strict=True)]
-    return kept_parts, [f"left out {rows}, in which {target!r} is empty: {listing}"]
 
 
 def table_notes(encodings: Sequence[ColumnEncoding], parts: Sequence[Columns]) -> list[str]:
@@ -181,6 +164,16 @@ def categories_in(columns: Columns, name: str) -> list[str]:
     return [categories[position] for position in positions.tolist()]
 
 
+def category_counts(columns: Columns, name: str) -> Counter[str]:
+    """Return the number of rows of each category, in the order of their first rows."""
+    values, first_rows, row_counts = np.unique(columns[name], return_index=True, return_counts=True)
+    labels = columns.named(name, values)
+    counts = Counter[str]()
+    for index in first_rows.argsort().tolist():
+        counts[category_of(labels[index])] += int(row_counts[index])
+    return counts
+
+
 def gaps_in(columns: Columns, name: str) -> Array:
     """Return a mask of the rows in which a column has no value."""
     if name in columns.classes:
@@ -189,7 +182,7 @@ def gaps_in(columns: Columns, name: str) -> Array:
 
 
 def _numbers(columns: Columns, name: str) -> Array:
-    if name in columns.classes and not any(map(category_of, columns.classes[name])):
+    if name in columns.classes and all(map(is_missing, columns.classes[name])):
         return np.full(columns.rows, np.nan)
     if name in columns.classes or columns[name].ndim != 1:
         raise columns.refusal(f"column {name!r} does not hold one number in each row", "write it like 1234.5")

@@ -16,8 +16,10 @@ from ...executor.data.columns import IGNORED, Columns, check_finite
 from ...executor.data.scratch import compute_in_chunks, convert_dtype, in_pieces
 from ...executor.data.tensors import Array, as_numeric
 from ...protocol.causes import shortened
+from .cell_values import is_missing
 from .class_checks import NOT_AVAILABLE, date_fix, first_date, is_perhaps_missing
 from .notes import warn
+from .target_gaps import markers_in
 
 TargetKind = Literal["classes", "numbers"]
 """The targets that a loss expects: class indices (cross entropy), or values shaped like the output (MSE)."""
@@ -70,13 +72,10 @@ def input_names(columns: Columns, target: str, inputs: Sequence[str] | None) -> 
 
 
 def _check_target(columns: Columns, target: str, is_categorical: bool) -> None:
-    """Reject missing targets.
-
-    Values that could also be class names, such as "None", or "NA" in a column declared categorical, only cause a
-    warning.
-    """
+    """Reject missing targets. A marker that is frequent, or in a column declared categorical, is a class."""
     labels = columns.classes.get(target, ())
-    suspects = [label for label in labels if label.strip() in NOT_AVAILABLE or is_perhaps_missing(label)]
+    suspects = [label for label in labels if is_missing(label) or is_perhaps_missing(label)]
+    readings = markers_in([columns], target) if suspects and columns[target].ndim == 1 else {}
     for label in suspects:
         if not len(rows := np.flatnonzero(columns[target] == labels.index(label))):
             continue
@@ -85,14 +84,12 @@ def _check_target(columns: Columns, target: str, is_categorical: bool) -> None:
         if not label.strip():
             raise columns.refusal(f"column {target!r} is empty in {place}", fix)
         problem = f"column {target!r} has {label!r} in {place}"
-        if is_categorical and all(
-            other_label in suspects or other_label.lstrip("-").replace(".", "", 1).isdecimal() for other_label in labels
-        ):
-            if label.strip() in NOT_AVAILABLE:
-                raise columns.refusal(f"{problem}, which is a missing value", fix)
-        elif not is_categorical and label.strip() in NOT_AVAILABLE:
-            fix += f"; if it is a class name, give categorical=[{target!r}] (--categorical)"
+        reading = readings.get(label.strip(), "class") if label.strip() in NOT_AVAILABLE else "class"
+        if reading == "gap":
             raise columns.refusal(f"{problem}, which is a missing value", fix)
+        if not reading and not is_categorical:
+            fix += f"; if it is a class name, give categorical=[{target!r}] (--categorical)"
+            raise columns.refusal(f"{problem}, which is a missing value or a class", fix)
         warn(columns.source, [f"{problem}, which becomes a class; if it is a missing value, remove those examples"])
 
 

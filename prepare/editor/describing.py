@@ -1,8 +1,12 @@
-"""Reads a graph's data as its training would, and reports the shapes that the graph needs. This imports no torch."""
+"""Reads a graph's data as its training would, and reports the shapes that the graph needs. This imports no torch.
+
+A table is read twice: its first rows as they are written, and then all columns as the reader types them. Choosing roles
+and finding shapes needs no further reading.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
@@ -10,10 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from ...executor.data.columns import Columns
-from ...executor.limits import CLASSES_MAX
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
-from ..datasets.date_columns import are_dates, date_format
+from ..datasets.date_columns import date_format
 from ..datasets.distinct_split import split_distinct
 from ..datasets.encoding import are_pixels
 from ..datasets.joining import join
@@ -21,23 +24,25 @@ from ..datasets.notes import summarize_names
 from ..datasets.preprocessed import array_preprocessing, fit_table, holds_dates, is_scalar_table
 from ..datasets.preprocessing import gaps_in
 from ..datasets.problem_groups import valid_unicode
+from ..datasets.target_gaps import markers_in, with_markers_read
 from ..datasets.targets import select_columns
+from ..jobs.table_cells import table_rows
+from ..jobs.table_roles import as_classes, only_columns, unused_notes, unused_reason
 from ..readers.data_file import EXCEL_SUFFIXES, SHEET_QUERY, parse_file
-from ..readers.labels import UnreadableNumbers
-from ..readers.load import ReadOptions, pieces
+from ..readers.load import ReadOptions, load, pieces
 from ..readers.opening import opened
-from ..readers.raw_tables import load_raw_table
+from ..readers.raw_tables import without_handled_notes
 from ..readers.rows.workbook import list_sheets
+from ..readers.sources import source_label
+from ..readers.table_kinds import SAMPLED_ROWS, table_kind
 from ..readers.text_formats import format_of
 from ..spec import GraphSpec
-from .column_guesses import guess_roles, look_like_numbers, mixed_column_notes, unused_reason
+from .default_roles import default_inputs, default_target
 from .reports import ColumnRole, GraphData
-from .table_cells import table_cells
 
-_SAMPLED_ROWS = 5_000
 _ROWS_SHOWN = 5
 _CLASSES_SHOWN = 20
-_UNUSED_SHOWN = 30  # for each reason
+_UNREADABLE_SHOWN = 30
 _CELL_MAX_CHARS = 80
 _IMAGE_SIDE = 64  # Larger images, and images of different sizes, are resized to this.
 _BYTE_TOKENS = 257
@@ -50,183 +55,156 @@ def describe_data(spec: GraphSpec) -> GraphData:
     report = GraphData()
     try:
         with opened(spec.dataset_uri) as content:
-            if isinstance(content, str | Path) and (file := parse_file(content)).suffix in EXCEL_SUFFIXES:
-                sheets = list_sheets(file)
-                report.sheet = sheets.chosen
-                report.sheets = list(sheets.names)
-            cells = {
-                name: [shortened(cell, _CELL_MAX_CHARS) if len(cell) > _CELL_MAX_CHARS else cell for cell in column]
-                for name, column in table_cells(content, _SAMPLED_ROWS).items()
-                if name
-            }
-            date_problems = {
-                name: problem
-                for name in cells
-                if name not in (spec.inputs or ())
-                and are_dates(cells[name])
-                and (problem := _date_problem(content, name))
-            }
-            report.columns = list(cells)
-            report.rows = [list(row) for row in islice(zip(*cells.values(), strict=True), _ROWS_SHOWN)]
-            usable_cells = {name: column for name, column in cells.items() if name not in date_problems}
-            if cells and not (spec.target or spec.inputs):
-                columns, number_problems = _read_with_guessed_roles(content, spec, report, usable_cells)
-                spec = spec.updated(report.guessed_settings)
+            rows = _add_first_rows(report, content, spec)
+            if report.columns:
+                columns, errors = _read_table(content, spec, report)
+                columns, spec = _with_roles(_with_truth_values(columns, rows, spec), errors, spec, report)
             else:
-                columns = _read(content, spec, report)
-                unused_names = [name for name in usable_cells if not _role_of(name, spec)]
-                number_problems = _number_problems(
-                    content, [name for name in unused_names if look_like_numbers(cells[name])]
-                )
+                columns = _read(content, spec, report, ReadOptions())
+            columns = load(without_handled_notes(columns, spec.value("target")))
             # The page offers the other sheets itself.
-            report.notes = [valid_unicode(note) for note in columns.notes if SHEET_QUERY not in note]
-            report.notes += _unreadable_note(number_problems, spec)
-            readable_cells = {name: column for name, column in cells.items() if name not in number_problems}
-            unused_cells = {name: column for name, column in readable_cells.items() if not _role_of(name, spec)}
-            report.notes += _unused_notes(unused_cells, date_problems)
-            if "inputs" in report.guessed_settings:
-                report.notes += mixed_column_notes(readable_cells)
+            report.notes[:0] = [valid_unicode(note) for note in columns.notes if SHEET_QUERY not in note]
             _add_shapes(report, columns, spec)
     except LocalError as error:
         is_inner_file = Path(str(spec.dataset_uri)) in Path(error.field).parents
         place = f"{Path(error.field).name}: " if is_inner_file else ""
-        report.problem = valid_unicode(f"{place}{error.message} (fix: {error.fix})")
+        report.problem = place + _text_of(error)
     return report
 
 
-def _read_with_guessed_roles(
-    content: Any, spec: GraphSpec, report: GraphData, cells: Mapping[str, list[str]]
-) -> tuple[Columns, dict[str, str]]:
-    """Return a table, and the problems of the columns that got another role because they cannot be read as numbers.
-
-    Only the reader sees every row, so the roles are guessed again after its refusal. Each round settles a column.
-    """
-    problems: dict[str, str] = {}
-    report.guessed_settings = _settings_of(guess_roles(cells))
-    while True:
-        try:
-            return _read(content, spec.updated(report.guessed_settings), report), problems
-        except UnreadableNumbers as error:
-            new_problems = {name: error.problems[name] for name in cells if name in error.problems.keys() - problems}
-            problems |= new_problems
-            settings = _settings_of(guess_roles(cells, problems))
-            if not new_problems or "inputs" not in settings:
-                raise
-            report.guessed_settings = settings
-
-
-def _number_problems(content: Any, names: list[str]) -> dict[str, str]:
-    """Return the problems of those unused columns that the reader would refuse as numbers."""
-    with suppress(LocalError):  # Any other fault is reported when the column is chosen.
-        try:
-            if names:
-                next(pieces(content, ReadOptions(keep=names)), None)
-        except UnreadableNumbers as error:
-            return error.problems
-    return {}
-
-
-def _unreadable_note(problems: Mapping[str, str], spec: GraphSpec) -> list[str]:
-    """Return one note on all columns that cannot be read as numbers, which quotes a cell of the first."""
-    if not problems:
-        return []
-    unused_names = [name for name in problems if not _role_of(name, spec)]
-    category_names = [name for name in problems if _role_of(name, spec)]
-    groups = [
-        f"{outcome} (not readable as numbers): {summarize_names(list(map(repr, names)), _UNUSED_SHOWN)}"
-        for outcome, names in (("not used", unused_names), ("used as categories", category_names))
-        if names
-    ]
-    return [valid_unicode("; ".join([*groups, problems[(unused_names or category_names)[0]]]))]
-
-
-def _date_problem(content: Any, name: str) -> str:
-    """Return why a column of dates cannot be an input, or "". Any of its rows may settle the order of day and month."""
-    try:
-        columns = join(pieces(content, ReadOptions(keep=[name], categorical=[name])))
-    except LocalError:
-        fix = "write them like 2024-01-31, without the time of day"
-        return f"column {name!r} has over {CLASSES_MAX:,} different dates, or dates that are not text (fix: {fix})"
-    try:
-        date_format(columns, name)
-    except LocalError as error:
-        return f"{error.message} (fix: {error.fix})"
-    return ""
-
-
-def _unused_notes(unused_cells: Mapping[str, list[str]], date_problems: Mapping[str, str]) -> list[str]:
-    """Name each unused column once, with the reason."""
-    names_by_reason: dict[str, list[str]] = {}
-    for name, cells in unused_cells.items():
-        if name not in date_problems:
-            reason = unused_reason(name, cells) or "not chosen"
-            if reason in ("constant", "empty") and len(cells) == _SAMPLED_ROWS:
-                reason += f" in the first {_SAMPLED_ROWS:,} rows"
-            names_by_reason.setdefault(reason, []).append(repr(name))
-    notes = [
-        f"not used ({reason}): {summarize_names(names, _UNUSED_SHOWN)}" for reason, names in names_by_reason.items()
-    ]
-    return notes + [f"not used: {date_problems[name]}" for name in unused_cells if name in date_problems]
-
-
-def _settings_of(roles: Mapping[str, ColumnRole]) -> dict[str, Any]:
-    settings = {
-        "target": next((name for name, role in roles.items() if role in ("class", "number")), None),
-        "inputs": [name for name, role in roles.items() if role in ("input", "category")],
-        "categorical": [name for name, role in roles.items() if role in ("category", "class")],
-    }
-    return {name: value for name, value in settings.items() if value}
-
-
-def _role_of(name: str, spec: GraphSpec, has_text: bool = False) -> ColumnRole:
-    is_categorical = has_text or name in (spec.categorical or ())
-    if name == spec.target:
-        return "class" if is_categorical else "number"
-    if spec.inputs and name not in spec.inputs:
-        return ""
-    return "category" if is_categorical else "input"
-
-
-def _read(content: Any, spec: GraphSpec, report: GraphData) -> Columns:
+def _add_first_rows(report: GraphData, content: Any, spec: GraphSpec) -> list[dict[str, str]]:
+    """Report a table's names and first cells, and return the rows that were looked at."""
+    if isinstance(content, str | Path) and (file := parse_file(content)).suffix in EXCEL_SUFFIXES:
+        sheets = list_sheets(file)
+        report.sheet = sheets.chosen
+        report.sheets = list(sheets.names)
+    rows = list(islice(table_rows(content, _chosen_names(spec)), SAMPLED_ROWS))
+    report.columns = list(dict.fromkeys(name for row in rows for name in row if name))
+    report.rows = [[_shown_cell(row.get(name, "")) for name in report.columns] for row in rows[:_ROWS_SHOWN]]
     report.roles = [_role_of(name, spec) for name in report.columns]
-    if report.columns and not spec.target:
-        raise LocalError("no column is the target", fix="choose the column that the model should predict")
-    options: dict[str, Any] = {
-        "keep": [*spec.inputs, spec.target] if spec.inputs else None,
-        "categorical": spec.categorical or (),
-        "target_column": spec.value("target"),
-    }
-    columns = load_raw_table(content, size=spec.size or _IMAGE_SIDE, **options)
+    report.holds_texts = table_kind(rows) == "texts"
+    return rows
+
+
+def _shown_cell(cell: str) -> str:
+    return shortened(cell, _CELL_MAX_CHARS) if len(cell) > _CELL_MAX_CHARS else cell
+
+
+def _chosen_names(spec: GraphSpec) -> list[str]:
+    return [*(spec.inputs or ()), *filter(None, [spec.value("target")])]
+
+
+def _read_table(content: Any, spec: GraphSpec, report: GraphData) -> tuple[Columns, dict[str, LocalError]]:
+    """Return the columns that can be read, and the error of each other one."""
+    errors = dict[str, LocalError]()
+    try:
+        return _read(content, spec, report, ReadOptions(on_bad_column=errors.__setitem__)), errors
+    except LocalError:
+        # The files of a folder need to agree only in the columns that the model uses.
+        names = _chosen_names(spec) if spec.inputs else [name for name in report.columns if name not in errors]
+        return _read(content, spec, report, ReadOptions(keep=names or report.columns)), errors
+
+
+def _with_truth_values(columns: Columns, rows: Sequence[Mapping[str, str]], spec: GraphSpec) -> Columns:
+    """Make categories of the booleans of JSON and Parquet, as they are in a CSV file, unless the user has chosen."""
+    names = [name for name in columns if name not in columns.classes and not spec.inputs]
+    cells = {name: {row.get(name, "") for row in rows} - {""} for name in names}
+    return as_classes(columns, [name for name in names if cells[name] and cells[name] <= {"True", "False"}])
+
+
+def _read(content: Any, spec: GraphSpec, report: GraphData, options: ReadOptions) -> Columns:
+    """Read a source. Images that are large or differ in size are resized, unless the user has given a size."""
+    options = replace(options, categorical=spec.categorical or (), target_column=spec.value("target"))
+    columns = join(pieces(content, replace(options, size=spec.size or _IMAGE_SIDE)), source_label(content))
     if spec.size or columns.size is None:
         return columns
     with suppress(LocalError):  # The images have different sizes.
-        first_piece = next(pieces(content, ReadOptions(**options)))
+        first_piece = next(pieces(content, options))
         if max(side for column in first_piece.values() for side in column.shape[1:]) <= _IMAGE_SIDE:
-            return load_raw_table(content, **options)
+            return join(pieces(content, options), source_label(content))
     report.guessed_settings["size"] = _IMAGE_SIDE
     return columns
 
 
+def _with_roles(
+    columns: Columns, errors: Mapping[str, LocalError], spec: GraphSpec, report: GraphData
+) -> tuple[Columns, GraphSpec]:
+    """Return the columns that the model uses, and the settings with a guess for the roles that are not given."""
+    errors = {**errors, **_date_errors(columns, spec)}
+    if not spec.inputs:
+        target = spec.value("target") or default_target(columns, report.columns)
+        if target is not None:
+            settings = _settings_for(target, columns, errors, spec)
+            report.guessed_settings |= settings if spec.target else {"target": target, **settings}
+            spec = spec.updated(report.guessed_settings)
+    report.roles = [_role_of(name, spec, columns) for name in report.columns]
+    names = _chosen_names(spec)
+    report.notes = _unused_notes(columns, errors, [name for name in report.columns if name not in names])
+    if not spec.target:
+        raise LocalError("no column is the target", fix="choose the column that the model should predict")
+    for name in names:
+        if name in errors:
+            raise errors[name]
+        if name not in columns:
+            raise columns.refusal(f"has no column {name!r}", f"it has {shortened(', '.join(report.columns), 200)}")
+    if not spec.inputs:
+        raise LocalError("no column is an input", fix="choose the columns that the model should learn from")
+    numbered_names = [name for name in spec.categorical or () if name in names and name not in columns.classes]
+    return as_classes(only_columns(columns, [name for name in columns if name in names]), numbered_names), spec
+
+
+def _settings_for(target: str, columns: Columns, errors: Mapping[str, LocalError], spec: GraphSpec) -> dict[str, Any]:
+    """Return the default roles. Numbers with two readings are an input, so that the user has to choose a reading."""
+    inputs, categorical = default_inputs(columns, target, errors, spec.categorical or ())
+    inputs += [name for name, error in errors.items() if name not in (*columns, target) and "?locale=" in error.fix]
+    return {name: value for name, value in (("inputs", inputs), ("categorical", categorical)) if value}
+
+
+def _date_errors(columns: Columns, spec: GraphSpec) -> dict[str, LocalError]:
+    errors = {}
+    for name in columns:
+        try:
+            if holds_dates(columns, name, spec.categorical or ()):
+                date_format(columns, name)
+        except LocalError as error:
+            errors[name] = error
+    return errors
+
+
+def _unused_notes(columns: Columns, errors: Mapping[str, LocalError], names: list[str]) -> list[str]:
+    """Name each unused column once, with the reason. Of those that cannot be read, the first has its error quoted."""
+    reasons = {
+        name: (unused_reason(columns, name) if columns[name].ndim == 1 else "") or "not chosen"
+        for name in names
+        if name in columns and name not in errors
+    }
+    notes = unused_notes(reasons)
+    if unreadable_names := [name for name in names if name in errors]:
+        listing = summarize_names(list(map(repr, unreadable_names)), _UNREADABLE_SHOWN)
+        notes.insert(0, f"not used (cannot be read): {listing}; {_text_of(errors[unreadable_names[0]])}")
+    return notes
+
+
+def _text_of(error: LocalError) -> str:
+    return valid_unicode(f"{error.message} (fix: {error.fix})")
+
+
+def _role_of(name: str, spec: GraphSpec, columns: Columns | None = None) -> ColumnRole:
+    has_text = columns is not None and name in columns.classes and not holds_dates(columns, name)
+    is_categorical = has_text or name in (spec.categorical or ())
+    if name == spec.target:
+        return "class" if is_categorical else "number"
+    if name not in (spec.inputs or ()):
+        return ""
+    return "category" if is_categorical else "input"
+
+
 def _add_shapes(report: GraphData, columns: Columns, spec: GraphSpec) -> None:
-    text_names = [name for name in columns.classes if not holds_dates(columns, name, ())]
-    report.roles = [_role_of(name, spec, name in text_names) for name in report.columns]
     target = spec.value("target")
-    selection = (target, spec.value("inputs"), spec.categorical or ())
     if target in columns and is_scalar_table(columns):
-        report.rows_without_target = int(gaps_in(columns, target).sum())
-        are_few = 0 < report.rows_without_target <= _SKIPPED_SHARE_MAX * columns.rows
-        if are_few and "target" in report.guessed_settings and "skip_invalid" not in spec.given():
-            report.guessed_settings["skip_invalid"] = True
-            spec = spec.updated({"skip_invalid": True})
-        train, validation, notes = split_distinct(columns, spec.value("validation"), target, spec.value("inputs"))
-        parts = [train] if validation is None else [train, validation]
-        table = fit_table(parts, *selection, spec.value("skip_invalid"))
-        report.notes += [*table.notes, *notes]
-        report.preparation_notes = [note for note in table.notes if not note.startswith("left out ")]
-        report.warnings = table.leak_notes
-        examples = table.preprocessing.examples(table.parts[0].take(slice(1)))
+        examples = _first_preprocessed_example(report, columns, spec)
     else:
-        examples = select_columns(columns, *selection)
+        examples = select_columns(columns, target, spec.value("inputs"), spec.categorical or ())
         examples = replace(examples, pixels="x" in examples and are_pixels(examples["x"]))
         report.is_images = array_preprocessing(examples).image_shape is not None
     x = examples["x"]
@@ -235,7 +213,7 @@ def _add_shapes(report: GraphData, columns: Columns, spec: GraphSpec) -> None:
     report.examples = columns.rows - report.rows_without_target
     report.input_shape = list(x.shape[1:])
     report.classes = [valid_unicode(name) for name in classes[:_CLASSES_SHOWN]]
-    if format_of(parse_file(columns.source)) == ".txt":
+    if not report.columns and format_of(parse_file(columns.source)) == ".txt":
         report.input_dtype = "int64"
         report.outputs = _BYTE_TOKENS
         report.guessed_settings["auto_preprocess"] = False  # A text has no names or statistics to carry.
@@ -247,3 +225,25 @@ def _add_shapes(report: GraphData, columns: Columns, spec: GraphSpec) -> None:
         report.outputs = y.shape[1]
     epochs = round(_SUGGESTED_STEPS * spec.value("batch_size") / report.examples)
     report.training_settings = {"epochs": min(max(epochs, 5), 100), "learning_rate": 0.003}
+
+
+def _first_preprocessed_example(report: GraphData, columns: Columns, spec: GraphSpec) -> Columns:
+    """Fit the preprocessing as the training will, and report on the rows without a target."""
+    target = spec.value("target")
+    inputs = spec.value("inputs")
+    choice = spec.value("target_markers")
+    readings = markers_in([columns], target)
+    report.target_markers = [marker for marker, reading in readings.items() if reading != "gap"]
+    (emptied,), _ = with_markers_read([columns], target, choice, skips=True)
+    report.rows_without_target = int(gaps_in(emptied, target).sum())
+    are_few = 0 < report.rows_without_target <= _SKIPPED_SHARE_MAX * columns.rows and all(readings.values())
+    if are_few and "target" in report.guessed_settings and "skip_invalid" not in spec.given():
+        report.guessed_settings["skip_invalid"] = True
+        spec = spec.updated({"skip_invalid": True})
+    train, validation, split_notes = split_distinct(columns, spec.value("validation"), target, inputs)
+    parts = [train] if validation is None else [train, validation]
+    table = fit_table(parts, target, inputs, spec.categorical or (), spec.value("skip_invalid"), choice)
+    report.notes += [*table.row_notes, *table.notes, *split_notes]
+    report.preparation_notes = table.notes
+    report.warnings = table.leak_notes
+    return table.preprocessing.examples(table.parts[0].take(slice(1)))

@@ -25,6 +25,7 @@ class GraphData(Struct, kw_only=True):
     classes: list[str] = []  # the first ones
     is_images: bool = False
     rows_without_target: int = 0
+    target_markers: list[str] = []  # those among the target's classes that may also be gaps, such as NA
     sheet: str = ""  # the one that is read, if the file is a workbook
     sheets: list[str] = []
     holds_texts: bool = False  # Whether it rather suits a fine-tuning.

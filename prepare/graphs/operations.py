@@ -121,7 +121,7 @@ def _same_shape(args: Args, shapes: tuple[Shape, ...]) -> Shape:
 
 def _all_equal(args: Args, shapes: tuple[Shape, ...]) -> Shape:
     if any(shape != shapes[0] for shape in shapes):
-        raise OperationError(f"needs inputs of one shape, and they have {[list(shape) for shape in shapes]}")
+        raise OperationError("needs inputs of one shape")
     return shapes[0]
 
 
@@ -230,7 +230,7 @@ def _concat(args: Args, shapes: tuple[Shape, ...]) -> Shape:
         raise OperationError(f"{dim + 1} is not a dimension of {list(first)} (1 is the first)", arg="dim")
     for other in shapes[1:]:
         if len(other) != len(first) or other[:dim] + other[dim + 1 :] != first[:dim] + first[dim + 1 :]:
-            raise OperationError(f"cannot concatenate shapes {[list(shape) for shape in shapes]}", arg="dim")
+            raise OperationError(f"needs inputs that differ only in dimension {dim + 1}")
     return (*first[:dim], sum(shape[dim] for shape in shapes), *first[dim + 1 :])
 
 

@@ -230,7 +230,13 @@ def output_shape(node: JsonGraphNode, input_shapes: tuple[Shape, ...]) -> Shape:
     except OperationError as error:
         error_path = f"{path}.args.{error.arg}" if error.arg else path
         place = f"{node.id} ({node.op})"
-        raise LocatedError(place, f": {error}", field=f"{FIELD}.{error_path}", fix="make it fit its input") from None
+        problem = f": {error}"
+        fix = "make it fit its input"
+        if len(input_shapes) > 1 and not error.arg:
+            branches = (f"{name} has {list(shape)}" for name, shape in zip(node.inputs, input_shapes, strict=True))
+            problem += f", but {' and '.join(branches)}"
+            fix = "change the layers of one of these branches"
+        raise LocatedError(place, problem, field=f"{FIELD}.{error_path}", fix=fix) from None
     if len(shape) > GRAPH_RANK_MAX:
         _refuse(path, f"has {len(shape)} dimensions", f"at most {GRAPH_RANK_MAX}")
     return shape

@@ -26,7 +26,7 @@ def for_model(table: FittedTable, job: Job) -> tuple[Preprocessing, list[str]]:
     """Return a table's preprocessing and notes. A numeric target is scaled only for regression: it may be a label."""
     preprocessing = table.preprocessing
     target = preprocessing.target
-    notes = [*table.leak_notes, *table.notes]
+    notes = [*table.leak_notes, *table.row_notes, *table.notes]
     if target.categories:
         return preprocessing, notes
     if job.loss in _REGRESSION_LOSSES or isinstance(job.loss, nn.MSELoss | nn.L1Loss):

@@ -56,6 +56,7 @@ from .definition import Job
 from .gpus import check_gpus, sharing_note
 from .preview import Preview
 from .recipe import flag, whole
+from .table_roles import with_default_inputs
 
 _VALIDATION_FIX = "give validation=0 or a separate validation set"
 
@@ -157,6 +158,10 @@ def training_data(job: Job) -> TrainingData:
     preprocesses = flag("auto_preprocess", job.auto_preprocess)
     if flag("skip_invalid", job.skip_invalid) and not preprocesses:
         raise LocalError("needs auto_preprocess", field="skip_invalid", fix="set both, or neither")
+    if job.target_markers is not None and not preprocesses:
+        raise LocalError("needs auto_preprocess", field="target_markers", fix="set both, or neither")
+    if job.target_markers not in (None, "class", "gap"):
+        raise LocalError(f"{job.target_markers!r:.60} is not allowed", field="target_markers", fix="class or gap")
     if preprocesses and isinstance(job.data, TrainerData | DataLoader):
         fix = "give a table or a folder of images as data"
         raise LocalError("does not apply to a Trainer or a DataLoader", field="auto_preprocess", fix=fix)
@@ -239,7 +244,8 @@ def _preprocessed_table(
         check_one_split(validation_set.source, validation_set.held_out)
     parts = [columns] if validation_set is None else [columns, validation_set]
     categorical = _column_names("categorical", job.categorical) or ()
-    table = fit_table(parts, job.target, _column_names("inputs", job.inputs), categorical, job.skip_invalid)
+    inputs = _column_names("inputs", job.inputs)
+    table = fit_table(parts, job.target, inputs, categorical, job.skip_invalid, job.target_markers)
     preprocessing, notes = for_model(table, job)
     examples = map(preprocessing.examples, table.parts)
     return next(examples), next(examples, None), preprocessing, notes
@@ -319,6 +325,9 @@ def _read_examples(job: Job, share: float | None) -> tuple[EpochRecording, Colum
     before = random_state()
     columns = load_job_data(job, paired=False)
     used_rng = random_state() != before
+    if job.auto_preprocess and job.inputs is None and job.target in columns and is_scalar_table(columns):
+        categorical = _column_names("categorical", job.categorical) or ()
+        columns, notes = with_default_inputs(columns, job.target, categorical)
     if share and not columns.held_out and are_text_windows(columns):
         train, validation_set = split_text(columns, share)
     else:

@@ -50,6 +50,7 @@ class Job:
     categorical: Sequence[str] = ()  # These columns hold class names, even if they look like numbers.
     auto_preprocess: bool = False  # Scale numbers, one-hot encode categories and fill gaps.
     skip_invalid: bool = False  # With `auto_preprocess`, leave out rows without a target.
+    target_markers: str | None = None  # With `auto_preprocess`, whether a target such as NA is a "class" or a "gap".
     size: int | tuple[int, int] | None = None  # The height and width to which image files are resized.
     max_length: int | None = None
     trim_padding: bool = False  # Only for causal language models.

@@ -26,10 +26,13 @@ from ...scheduler.buyer.request import JobRequest, OrderSize
 from ...scheduler.buyer.terms import TERMS, JobTerms
 from ..capture.substitution import traceable
 from ..capture.use import capture_use
+from ..datasets.cell_values import null_category
 from ..datasets.encoding import are_pixels, column_like, inputs_like, match_channels
 from ..datasets.preprocessing import ColumnEncoding, Preprocessing, recorded_preprocessing
 from ..datasets.table_columns import reading_as_trained
 from ..datasets.targets import select_columns, stack_columns
+from ..readers.data_file import CSV_SUFFIXES, EXCEL_SUFFIXES, parse_file
+from ..readers.sources import is_instance
 from ..spec.graph_request import SUFFIXES
 from .data import load_job_data, load_like, load_named, text_options, training_data, training_encoding
 from .fitting import tensors_of
@@ -40,10 +43,12 @@ from .module import accepts_columns, input_conversion, main_output, output_of, r
 from .order import memory_of, named_blobs
 from .quantization import with_quantization
 from .rebuilding import Rebuilder
+from .row_ids import RowIds, read_ids
 from .untrained import check_file_is_trained
 from .verifiability import check_outputs
 
 BATCH = 32
+_TABLE_SUFFIXES = (*CSV_SUFFIXES, *EXCEL_SUFFIXES)  # Other formats can hold images.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,11 +70,13 @@ def read_predictions(
     overrides: Mapping[str, Any],
     precision: Precision | None = None,
     last_result: str | None = None,
+    on_ids: Callable[[RowIds], None] | None = None,
 ) -> JobRequest:
     """Build a prediction request for a job file's model, on `data` or else on the file's own data.
 
     `weights` is the result of training that file. Without it, an untrained model is refused, with a hint at the file's
-    `last_result`. The terms in `overrides` override the file's. Raises LocalError.
+    `last_result`. The terms in `overrides` override the file's. `on_ids` gets a table's ids, if it has any. Raises
+    LocalError.
     """
     rebuilder = None if path.suffix.lower() in SUFFIXES else Rebuilder(path)
     overrides = {name: value for name, value in overrides.items() if name in TERMS} | {"precision": precision}
@@ -83,8 +90,11 @@ def read_predictions(
         preprocessing = training_data(job).preprocessing
     if preprocessing is not None:
         examples = preprocessed_inputs(job.model, load_raw(data or job.data, preprocessing), preprocessing)
+        input_names = [column.name for column in preprocessing.columns]
     elif data is None:
-        examples = model_inputs(job.model, load_job_data(job))
+        columns = load_job_data(job)
+        examples = model_inputs(job.model, columns)
+        input_names = list(columns.inputs)
     else:
         train = training_encoding(job)
         options = {"size": size or job.size, **text_options(job)}
@@ -93,6 +103,10 @@ def read_predictions(
                 load_named(data, **options) if train is None else load_like(data, train, with_target=False, **options)
             )
         examples = model_inputs(job.model, columns, train)
+        input_names = list(train.inputs) if train else []
+    if on_ids is not None and (ids := read_ids(data or job.data, input_names, job.target)):
+        assert len(ids.cells) == examples.columns.rows, "both readings find the same examples"
+        on_ids(ids)
     batch_size = job.batch_size if job.gives_batch_size else BATCH
     request = prediction_request(job.model, examples, batch_size, terms, job.recipe.precision)
     if weights is None:
@@ -132,10 +146,22 @@ def load_raw(source: Any, preprocessing: Preprocessing) -> Columns:
     names = [column.name for column in preprocessing.columns] or [preprocessing.array_column]
     categorical = [column.name for column in preprocessing.columns if column.categories or column.date]
     image_shape = preprocessing.image_shape
+    if image_shape and isinstance(source, str | Path) and parse_file(source).suffix in _TABLE_SUFFIXES:
+        fix = "give images, or a ZIP of them"
+        raise LocalError("is a table, and the model was trained on images", field=str(source), fix=fix)
+    if is_instance(source, "pandas", "DataFrame"):
+        source = _with_markers(source, preprocessing)
     formats = {column.name: column.number or None for column in preprocessing.columns if column.name not in categorical}
     with reading_as_trained(formats, [column.name for column in preprocessing.columns if column.date]):
         columns = load_named(source, keep=names, categorical=categorical, size=image_shape and image_shape[1:])
     return columns if "x" in columns and not preprocessing.columns else select_columns(columns, None, names)
+
+
+def _with_markers(frame: Any, preprocessing: Preprocessing) -> Any:
+    """Undo that pandas has read a category such as NA as a missing value."""
+    markers = {column.name: null_category(column.categories) for column in preprocessing.columns}
+    names = [name for name, marker in markers.items() if marker and name in frame and frame[name].isna().any()]
+    return frame.assign(**{name: frame[name].astype("string").fillna(markers[name]) for name in names})
 
 
 def preprocessed_inputs(module: nn.Module, columns: Columns, preprocessing: Preprocessing) -> ModelInputs:

@@ -72,7 +72,7 @@ def is_learnt_as_text(source: Any, roles: Collection[str]) -> bool:
     if file.suffix != ".txt" or file.options.describes_content or set(roles) - {"text"}:
         return False
     with suppress(LocalError), open_table(file, RECORD_COLUMNS, is_text=True) as table:
-        return not layout_roles(dict.fromkeys(table.layout.names, ""))
+        return not layout_roles(dict.fromkeys(table.layout.names, ()))
     return True
 
 

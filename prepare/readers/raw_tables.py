@@ -18,14 +18,17 @@ from .sources import source_label
 def load_raw_table(source: Any, **options: Any) -> Columns:
     """Read a source as `load` does. `options` are fields of `ReadOptions`. Raises LocalError."""
     reading = ReadOptions(**options)
-    columns = join(pieces(source, reading), source_label(source))
-    target = reading.target_column
+    return load(without_handled_notes(join(pieces(source, reading), source_label(source)), reading.target_column))
+
+
+def without_handled_notes(columns: Columns, target: str | None) -> Columns:
+    """Remove the reader's notes on dates and on the spellings of the target's classes."""
     if target is None or not is_scalar_table(columns):
-        return load(columns)
+        return columns
     dates = tuple(
         note.partition(", such as")[0] for name in columns.classes for note in date_note(name, columns.classes[name])
     )
     notes = [note for note in columns.notes if not note.startswith(dates)]
     if target in columns.classes and merged_spellings(categories_in(columns, target)):
         notes = [note for note in notes if not (note.startswith(f"column {target!r}") and "two classes" in note)]
-    return load(replace(columns, notes=tuple(notes)))
+    return replace(columns, notes=tuple(notes))

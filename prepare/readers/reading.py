@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from ...protocol.causes import shortened
+from ...protocol.errors import LocalError
 from .byte_windows import WINDOW
 from .pictures import Size
 
@@ -29,4 +31,29 @@ class ReadOptions:
     categorical: Sequence[str] = ()  # columns of a table that hold class names, even if those look like numbers
     target_column: str | None = None  # The name of the target column, if it is known.
     number_formats: TrainedFormats = field(default_factory=dict)  # The training data's, for a file that follows it.
+    earlier_classes: Sequence[str] = ()  # The columns whose texts were class names in an earlier file of a folder.
+    # If this is set, a column that cannot be read is reported to it and left out, instead of being refused.
+    on_bad_column: Callable[[str, LocalError], None] | None = None
     follows_image_paths: bool = True  # False for a Hugging Face dataset that the user's own code has not opened.
+
+    def chosen_names(self, names: Sequence[str], source: str) -> dict[str, str]:
+        """Map the names of a table's columns to read to those that they get. Raises LocalError if one is missing.
+
+        A name in `keep` also finds the only column that differs from it just in case or outer spaces.
+        """
+        if self.keep is None:
+            return {name: name for name in names}
+        chosen = {name: name for name in set(names).intersection(self.keep)}
+        for wanted in dict.fromkeys(name for name in self.keep if name not in chosen):
+            matches = [name for name in names if name not in chosen and name.strip().lower() == wanted.strip().lower()]
+            if len(matches) != 1:
+                fix = f"it has {shortened(', '.join(filter(None, names)), 200)}"
+                raise LocalError(f"has no column {wanted!r}", field=source, fix=fix)
+            chosen[matches[0]] = wanted
+        return {name: chosen[name] for name in names if name in chosen}
+
+    def refuse_column(self, name: str, error: LocalError) -> None:
+        """Report a column that cannot be read to `on_bad_column`, or else raise its error."""
+        if self.on_bad_column is None:
+            raise error from None
+        self.on_bad_column(name, error)

@@ -1,10 +1,17 @@
-"""Finds the roles of a table's columns: by the names of a known layout, or else by a guess from names and cells."""
+"""Finds what a table's columns are to a language model: by the names of a documented format, or else by their cells.
+
+The prompt is the first column of texts. The answer is the longest column of texts after it, or else a column of
+categories, or else one of numbers. Ids and dates are neither. Names such as `question` and `label` only choose among
+the columns of one kind.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Any, Literal
+
+import numpy as np
 
 from .cells import decode_cell
 from .chat_forms import (
@@ -17,55 +24,23 @@ from .chat_forms import (
     SYSTEM_COLUMNS,
     as_messages,
 )
+from .identifiers import counts_rows, has_id_name, name_words
 from .record import is_blank
 
+CellKind = Literal["texts", "categories", "numbers", "ids"]
 # Each list begins with its strongest sign.
-_PROMPT_WORDS = [
-    "prompt",
-    "question",
-    "instruction",
-    "query",
-    "problem",
-    "request",
-    "user",
-    "human",
-    "input",
-    "ticket",
-    "text",
-    "sentence",
-    "premise",
-    "dialogue",
-    "article",
-    "review",
-    "message",
-    "body",
-    "content",
-    "description",
-    "q",
-    "frage",
-    "pregunta",
-]
-_CLASS_WORDS = ["label", "labels", "intent", "sentiment", "emotion", "category", "class"]
-_ANSWER_WORDS = [
-    *[
-        "chosen",
-        "completion",
-        "answer",
-        "response",
-        "reply",
-        "output",
-        "solution",
-        "assistant",
-        "target",
-        "translation",
-        "summary",
-    ],
-    *["highlights", "sql", "antwort", "respuesta", "réponse"],
-    *_CLASS_WORDS,
-]
-_CONTEXT_WORDS = ("context", "input", "passage", "hypothesis", "choices", "options", "sentence")
-_STRUCTURED_OUTPUT_WORDS = {"completion", "answer", "response", "output", "target", "label", "labels", "json"}
-_METADATA_WORDS = {"id", "idx", "index", "unnamed", "url", "date", "time", "timestamp", "incorrect", "wrong"}
+_PROMPT_WORDS = ("prompt", "question", "instruction", "query", "input", "text", "message", "body")
+_CONTEXT_WORDS = ("context", "input", "passage", "hypothesis", "choices", "sentence")
+_OUTPUT_WORDS = ("completion", "answer", "response", "output", "json")  # These may hold JSON on purpose.
+_CLASS_WORDS = ("label", "labels", "category", "class", "sentiment", "intent")
+_ANSWER_WORDS = (*_OUTPUT_WORDS, "reply", "summary", "target", *_CLASS_WORDS)
+_WORD = re.compile(r"[\u0e00-\u0eff]{1,4}|[\u3040-\u9fff]{1,2}|[^\s\u0e00-\u0eff\u3040-\u9fff]+")  # also without spaces
+_VALUE = re.compile(r"[^\d\s]{0,4}\s?[-+]?\d[\d\s.,:/'T-]*[^\d\s]{0,4}")  # such as $9.50, 4 %, 12 kg or a date
+_KEY = re.compile(r"[!-~]*[\d@/][!-~]*|\d+[-/.]\d+[-/.]\d+ [\d:.]+.{0,6}")  # such as T-1042, an address or a date
+_LIST_START = re.compile(r"""\s*(\{|\[\s*([\[\]{"']|$))""")
+_CATEGORY_WORDS_MAX = 3  # on average
+_NUMBERS_MIN_SHARE = 0.8  # The other cells may be markers for gaps.
+_LONG_TEXT_CHARS = 20
 
 
 def layout_roles(row: Mapping[str, Any]) -> dict[str, str]:
@@ -75,7 +50,7 @@ def layout_roles(row: Mapping[str, Any]) -> dict[str, str]:
     prompts = [name for name in PROMPT_COLUMNS if name in names][:1]
     if pair := next((pair for pair in PREFERENCE_COLUMNS if names.keys() & pair), None):
         roles = dict.fromkeys(prompts, "prompt") | {pair[0]: "answer", pair[1]: "rejected"}
-    elif names.keys() & MESSAGE_COLUMNS:
+    elif any(_may_be_conversation(row[names[name]]) for name in names.keys() & MESSAGE_COLUMNS):
         roles = dict.fromkeys(MESSAGE_COLUMNS, "messages")
     elif pair := next((pair for pair in PAIR_COLUMNS if names.keys() >= {*pair}), None):
         roles = dict.fromkeys((pair[0], *CONTEXT_COLUMNS), "prompt") | {pair[1]: "answer"}
@@ -87,69 +62,112 @@ def layout_roles(row: Mapping[str, Any]) -> dict[str, str]:
     return {names[name]: role for name, role in roles.items() if name in names}
 
 
+def _may_be_conversation(cell: Any) -> bool:
+    """Return whether a cell is nested data, even if it is damaged, and not a plain text or a count of messages."""
+    return bool(_LIST_START.match(cell)) if isinstance(cell, str) else hasattr(cell, "__len__")
+
+
 def class_column(row: Mapping[str, Any]) -> str | None:
     """Return the only column beside a plain text if it looks like its class, which may be meant as an answer."""
     if len(row) != 2 or "text" not in layout_roles(row).values():
         return None
-    names = (str(name) for name, cell in row.items() if not is_blank(cell))
-    return next((name for name in names if name.strip().lower() in _CLASS_WORDS), None)
+    return _named([str(name) for name, cell in row.items() if not is_blank(cell)], _CLASS_WORDS)
+
+
+def filled_cells(rows: Sequence[Mapping[str, Any]]) -> dict[str, list[Any]]:
+    """Return the cells of each column that has any, without the blank ones."""
+    columns: dict[str, list[Any]] = {str(name): [] for row in rows for name in row}
+    for row in rows:
+        for name, cell in row.items():
+            if not is_blank(cell):
+                columns[str(name)].append(cell)
+    return {name: cells for name, cells in columns.items() if cells}
+
+
+def word_count(cells: Sequence[Any]) -> int:
+    return sum(len(_WORD.findall(str(cell))) for cell in cells)
+
+
+def are_values(cells: Sequence[Any]) -> bool:
+    """Return whether nearly all cells are numbers, amounts or dates."""
+    return sum(bool(_VALUE.fullmatch(str(cell).strip())) for cell in cells) >= _NUMBERS_MIN_SHARE * len(cells)
+
+
+def are_categories(cells: Sequence[Any]) -> bool:
+    """Return whether cells are short and recur."""
+    return 2 * len(set(map(str, cells))) <= len(cells) and word_count(cells) <= _CATEGORY_WORDS_MAX * len(cells)
+
+
+def _kind_of(name: str, cells: Sequence[Any]) -> CellKind:
+    texts = [str(cell).strip() for cell in cells]
+    if all(re.fullmatch(r"[-+]?[\d,]*\.?\d+", text) for text in texts):
+        are_whole = all(text.isdecimal() and len(text) < 19 for text in texts)
+        is_counter = are_whole and counts_rows(np.array(list(map(int, texts))))
+        return "ids" if is_counter or has_id_name(name) else "numbers"
+    if all(map(_KEY.fullmatch, texts)) and (are_values(texts) or not are_categories(texts)):
+        return "ids"
+    return "categories" if are_categories(texts) else "texts"
 
 
 def guess_roles(rows: Sequence[Mapping[str, Any]]) -> dict[str, str]:
     """Guess roles from a table's first rows, or none if that would learn a nested structure as raw JSON."""
-    return {} if nested_column(rows) else _likely_roles(rows)
+    return {} if nested_column(rows) else _likely_roles(filled_cells(rows))
 
 
 def nested_column(rows: Sequence[Mapping[str, Any]]) -> str | None:
     """Return the likely prompt or answer if it holds lists or objects, unless its name says that these are meant."""
-    roles = _likely_roles(rows)
-    nested = [name for name in roles if _is_nested([row.get(name) for row in rows])]
+    columns = filled_cells(rows)
+    roles = _likely_roles(columns)
+    nested = [name for name in roles if _is_nested(columns[name])]
     has_plain_prompt = any(role == "prompt" and name not in nested for name, role in roles.items())
     for name in nested:
         is_context = roles[name] == "prompt" and has_plain_prompt  # such as the choices of a question
-        is_structured_output = roles[name] == "answer" and not _STRUCTURED_OUTPUT_WORDS.isdisjoint(_words(name))
-        if roles[name] != "messages" and not (is_context or is_structured_output):
+        is_output = roles[name] == "answer" and _named([name], (*_OUTPUT_WORDS, "target", "label", "labels"))
+        if roles[name] != "messages" and not (is_context or is_output):
             return name
     return None
 
 
 def _is_nested(cells: Sequence[Any]) -> bool:
-    values = [decode_cell(cell) for cell in cells if not is_blank(cell)]
-    return 2 * sum(isinstance(value, list | dict) for value in values) > len(values)
+    return 2 * sum(isinstance(decode_cell(cell), list | dict) for cell in cells) > len(cells)
 
 
-def _likely_roles(rows: Sequence[Mapping[str, Any]]) -> dict[str, str]:
-    """Where names do not help, the first long text is the prompt."""
-    cells = dict[str, list[Any]]()
-    for row in rows:
-        for name, cell in row.items():
-            if not is_blank(cell) and _METADATA_WORDS.isdisjoint(_words(str(name))):
-                cells.setdefault(str(name), []).append(cell)
-    for name, column in cells.items():
-        if as_messages(decode_cell(column[0])):
+def _likely_roles(columns: Mapping[str, Sequence[Any]]) -> dict[str, str]:
+    for name, cells in columns.items():
+        if as_messages(decode_cell(cells[0])):
             return {name: "messages"}
-    lengths = {name: sum(len(str(cell)) for cell in column) / len(rows) for name, column in cells.items()}
-    texts = sorted(cells, key=lambda name: all(re.fullmatch(r"[-+\d.,: ]*", str(cell)) for cell in cells[name]))
-    if len(texts) < 2:
-        return dict.fromkeys(texts, "text")
-    system = _column_with_word(texts, ["system"]) if len(texts) > 2 else None
-    answer = _column_with_word([name for name in texts if name != system], _ANSWER_WORDS)
-    candidates = [name for name in texts if name not in (system, answer)]
-    longest = max(lengths[name] for name in candidates)
-    prompt = _column_with_word(candidates, _PROMPT_WORDS) or next(
-        name for name in candidates if lengths[name] > min(20, longest / 3)
+    kinds = {name: _kind_of(name, cells) for name, cells in columns.items()}
+    lengths = {name: sum(len(str(cell)) for cell in cells) / len(cells) for name, cells in columns.items()}
+    names = [name for name in columns if kinds[name] != "ids"] or list(columns)
+    if len(names) < 2:
+        return dict.fromkeys(names, "text")
+    roles = dict[str, str]()
+
+    def free_names(kind: CellKind | None = None) -> list[str]:
+        return [name for name in names if name not in roles and kind in (None, kinds[name])]
+
+    if len(names) > 2 and (system := _named(names, ["system"])):
+        roles[system] = "system"
+    texts = free_names("texts") or free_names("categories") or free_names()
+    texts = [name for name in texts if not _named([name], _ANSWER_WORDS)] or texts
+    length_min = min(_LONG_TEXT_CHARS, max(lengths[name] for name in texts) / 3)  # A shorter text is a name or a title.
+    prompt = _named(texts, _PROMPT_WORDS) or next(name for name in texts if lengths[name] > length_min)
+    roles[prompt] = "prompt"
+    for name in free_names("texts"):
+        if _named([name], _CONTEXT_WORDS) and len(free_names()) > 1:
+            roles[name] = "prompt"
+    later_texts = [name for name in free_names("texts") if names.index(name) > names.index(prompt)]
+    sentences = [name for name in later_texts if word_count(columns[name]) > _CATEGORY_WORDS_MAX * len(columns[name])]
+    answer = (
+        _named(free_names("texts"), _ANSWER_WORDS)
+        or max(sentences, key=lengths.__getitem__, default=None)
+        or _named(free_names("categories") + free_names("numbers"), _ANSWER_WORDS)
+        or (free_names("categories") or later_texts or free_names("texts") or free_names())[-1]
     )
-    candidates.remove(prompt)
-    answer = answer or max(candidates, key=lengths.__getitem__)
-    contexts = [name for name in candidates if _column_with_word([name], _CONTEXT_WORDS)]
-    roles = {**dict.fromkeys([prompt, *contexts], "prompt"), answer: "answer", **({system: "system"} if system else {})}
-    return {name: roles[name] for name in cells if name in roles}
+    roles[answer] = "answer"
+    return {name: roles[name] for name in columns if name in roles}
 
 
-def _column_with_word(names: Sequence[str], words: Iterable[str]) -> str | None:
+def _named(names: Sequence[str], words: Sequence[str]) -> str | None:
     """Return the first column whose name has the earliest of `words`."""
-    return next((name for word in words for name in names if {word, f"{word}s"} & _words(name)), None)
-
-
-def _words(name: str) -> set[str]:
-    return set(re.findall(r"[^\W\d_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).lower()))
+    return next((name for word in words for name in names if word in name_words(name)), None)

@@ -9,8 +9,10 @@ from __future__ import annotations
 import json
 import re
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
+from ...common.installer import shell_line
 from .files import to_toml
 from .finetune import FinetuneSpec
 from .job import JobSpec
@@ -28,6 +30,11 @@ class Command:
 
     line: str
     files: dict[str, str]
+
+
+def in_home(line: str, home: Path | None) -> str:
+    """Return a command that runs in `home`, if one is given. It is a folder of this machine, so its shell is known."""
+    return line if home is None else f"{line} {shell_line('--home', str(home))}"
 
 
 def command_of(spec: JobSpec) -> Command:

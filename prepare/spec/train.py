@@ -68,6 +68,15 @@ class ModuleSpec(JobSpec, frozen=True, kw_only=True):
             default=False,
         ),
     ] = UNSET
+    target_markers: Annotated[
+        str | UnsetType,
+        Setting(
+            Choice("class", "gap"),
+            "With auto_preprocess: what a marker such as NA or ? is among the target's classes.",
+            group=Heading.DATA,
+            default_text="a class if it is frequent",
+        ),
+    ] = UNSET
     size: Annotated[
         int | tuple[int, int] | UnsetType,
         Setting(

@@ -8,7 +8,7 @@ from typing import Any
 
 from ....prepare.readers.data_file import data_suffix, split_options
 from ....prepare.spec import JobSpec
-from ....prepare.spec.command import command_of
+from ....prepare.spec.command import command_of, in_home
 from ....protocol.errors import LocalError
 from ...runs.serving import spec_of_run
 from ...runs.sources import MODEL_SETTINGS, check_sources, check_spec, upload_suffix
@@ -60,4 +60,6 @@ def run_command(spec: JobSpec, runs: KeyRuns) -> RunCommand:
         settings[name] = f"./{path}" if is_adapter else path + split_options(settings[name])[1]
         downloads[path] = CommandDownload(id=file.id, path=path, is_archive=is_adapter)
     command = command_of(type(spec)(**settings))
-    return RunCommand(line=command.line, files=command.files, downloads=list(downloads.values()))
+    return RunCommand(
+        line=in_home(command.line, runs.command_home), files=command.files, downloads=list(downloads.values())
+    )

@@ -27,7 +27,7 @@ export async function screenFor(fileId: string): Promise<DataScreen | undefined>
     console.warn(error); // The screen that gets the file reports what is wrong with it.
     return { kind: "unclear" } as const;
   });
-  return ({ texts: "finetune", values: "editor", unclear: undefined } as const)[kind];
+  return ({ texts: "finetune", values: "editor", images: "editor", unclear: undefined } as const)[kind];
 }
 
 /** Opens a screen with an upload as its data. `isGuess` says that the studio has chosen the screen, not the user. */

@@ -7,7 +7,9 @@ import { type OptionName, optionsOf, useFilename, withOptions } from "./sources"
 
 const WORKBOOK = /\.xls[xm]$/i;
 const VAGUE_FILE = /\.(txt|data?)(\.\w+)?$/i;
-const SEPARATED_FILE = /\.[ct]sv(\.\w+)?$/i;
+const SEPARATED_FILE = /(\.[ct]sv(\.\w+)?|\.zip|^[^.]+)$/i;
+const JSON_FILE = /\.(jsonl?|ndjson)(\.\w+)?$/i;
+const TITLE = "How the file is read";
 
 const SEPARATORS = {
   comma: "Comma",
@@ -18,6 +20,7 @@ const SEPARATORS = {
   aligned: "Two or more spaces",
 };
 const LOCALES = {
+  en: "1,234.5",
   en_US: "1,234.5 and month first",
   en_GB: "1,234.5 and day first",
   de: "1.234,5 and day first",
@@ -25,7 +28,7 @@ const LOCALES = {
   de_CH: "1’234.5 and day first",
 };
 const ENCODINGS = {
-  "utf-8": "Unicode (UTF-8)",
+  "utf-8": "Unicode",
   cp1252: "Western European",
   cp1250: "Central European",
   cp1251: "Cyrillic",
@@ -38,24 +41,32 @@ const ENCODINGS = {
   cp949: "Korean",
 };
 const FORMATS = { table: "A table", text: "Plain text" };
+const HIDDEN = { include: "Include", exclude: "Exclude" };
+
+/** Adds each choice's value to its label, since a reader's advice names the value. */
+const withValues = (choices: Record<string, string>) =>
+  Object.fromEntries(Object.entries(choices).map(([value, text]) => [value, `${text} (${value})`]));
 
 interface Props {
   source: string;
   onChange: (source: string) => void;
   /** Whether the screen has its own list of a workbook's sheets. */
   listsSheets?: boolean;
+  /** What the reader has objected to. The form unfolds if that points to it. */
+  advice?: string;
 }
 
 export function TableOptions(props: Props) {
   const filename = useFilename(props.source);
-  if (![WORKBOOK, VAGUE_FILE, SEPARATED_FILE].some((pattern) => pattern.test(filename))) return null;
+  if (![WORKBOOK, VAGUE_FILE, SEPARATED_FILE, JSON_FILE].some((pattern) => pattern.test(filename))) return null;
   return <OptionsForm key={props.source} filename={filename} {...props} />;
 }
 
-function OptionsForm({ source, onChange, listsSheets, filename }: Props & { filename: string }) {
+function OptionsForm({ source, onChange, listsSheets, advice, filename }: Props & { filename: string }) {
   const givenOptions = optionsOf(source);
   const [options, setOptions] = useState(givenOptions);
   const isWorkbook = WORKBOOK.test(filename);
+  const isJson = JSON_FILE.test(filename);
   const control = (name: OptionName) => ({
     value: options[name] ?? "",
     onChange: (event: { target: { value: string } }) => setOptions({ ...options, [name]: event.target.value }),
@@ -87,8 +98,8 @@ function OptionsForm({ source, onChange, listsSheets, filename }: Props & { file
   const newSource = withOptions(source, { ...options, header, rows, columns });
   return (
     <Disclosure
-      summary="How the file is read"
-      open={Object.keys(givenOptions).some((name) => name !== "sheet" || !listsSheets)}
+      summary={TITLE}
+      open={advice?.includes(TITLE) || Object.keys(givenOptions).some((name) => name !== "sheet" || !listsSheets)}
     >
       <form
         onSubmit={(event) => {
@@ -100,12 +111,13 @@ function OptionsForm({ source, onChange, listsSheets, filename }: Props & { file
           <Grid gap={3} min={150}>
             {isWorkbook && !listsSheets && textField("sheet", "Sheet")}
             {VAGUE_FILE.test(filename) && choiceField("format", "Content", FORMATS)}
-            {textField("header", "Header row", "Such as 3, 3-4 or none")}
-            {textField("rows", "Data rows", "Such as 4-120")}
-            {textField("columns", "Data columns", "Such as B-F")}
-            {choiceField("locale", "Numbers and dates", LOCALES)}
-            {!isWorkbook && choiceField("separator", "Separator", SEPARATORS)}
-            {!isWorkbook && choiceField("encoding", "Character set", ENCODINGS)}
+            {!isJson && textField("header", "Header row", "Such as 3, 3-4 or none")}
+            {!isJson && textField("rows", "Data rows", "Such as 4-120")}
+            {!isJson && textField("columns", "Data columns", "Such as B-F")}
+            {isWorkbook && choiceField("hidden", "Hidden rows", HIDDEN)}
+            {choiceField("locale", "Numbers and dates", withValues(LOCALES))}
+            {!isWorkbook && !isJson && choiceField("separator", "Separator", SEPARATORS)}
+            {!isWorkbook && choiceField("encoding", "Character set", withValues(ENCODINGS))}
           </Grid>
           <Row>
             <Button type="submit" size="small" disabled={newSource === source}>

@@ -13,7 +13,6 @@ from cyxnode.prepare.datasets.date_values import days_of
 from cyxnode.prepare.datasets.notes import DataWarning
 from cyxnode.prepare.datasets.preprocessing import RECORD, recorded_preprocessing
 from cyxnode.prepare.editor import trying
-from cyxnode.prepare.editor.column_guesses import guess_roles
 from cyxnode.prepare.editor.describing import describe_data
 from cyxnode.prepare.spec import GraphSpec
 from cyxnode.protocol.errors import LocalError
@@ -271,9 +270,7 @@ def test_codes_can_be_the_target_and_abbreviated_numbers_are_not_dropped(tmp_pat
         assert described(tmp_path, {"noise": NOISE, "views": views}).roles == ["input", "number"]
 
 
-@pytest.mark.parametrize(
-    ("last_name", "target"), [("SalePrice", "SalePrice"), ("sale_price", "sale_price"), ("LotArea", "Street")]
-)
-def test_a_last_column_whose_name_ends_like_a_target_is_preferred_to_a_first_category(last_name, target):
-    cells = {"Street": list(LABEL), "Rooms": list(map(str, ADULTS)), last_name: list(map(str, TOTAL))}
-    assert [name for name, role in guess_roles(cells).items() if role in ("class", "number")] == [target]
+@pytest.mark.parametrize(("name", "target"), [("Survived", "Survived"), ("Street", "LotArea")])
+def test_the_target_is_the_last_column_unless_another_has_a_usual_name(tmp_path, name, target):
+    report = described(tmp_path, {name: LABEL, "Rooms": ADULTS, "LotArea": TOTAL, "Row": range(300), "Day": TIMES})
+    assert report.guessed_settings["target"] == target

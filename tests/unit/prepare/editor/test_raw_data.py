@@ -1,6 +1,7 @@
 """Raw tables and images are described, trained on, tried and exported with one and the same encoding."""
 
 import shutil
+from pathlib import Path
 from zipfile import ZipFile
 
 import numpy as np
@@ -13,6 +14,8 @@ from cyxnode.prepare.datasets.preprocessing import RECORD, recorded_preprocessin
 from cyxnode.prepare.editor.describing import describe_data
 from cyxnode.prepare.jobs.data import training_data
 from cyxnode.prepare.jobs.graph_job import graph_job
+from cyxnode.prepare.readers.archives import unpack
+from cyxnode.prepare.readers.table_kinds import source_kind
 from cyxnode.prepare.spec import GraphSpec
 from cyxnode.protocol.errors import LocalError
 from support.training.raw_tables import fitted, linear_graph
@@ -135,6 +138,11 @@ def test_a_zip_of_images_gives_its_classes_and_size(tmp_path, growth, shape):
     assert [entry.place for entry in trial.predictions] == ["=loose.PNG", *names]
     assert [line.split(",")[0] for line in trial.csv.splitlines()] == ["example", "'=loose.PNG", *names]
     assert trial.notes == ["left out as not a supported image: photo.heic"]
+    assert source_kind(unpack(Path(archive))) == "images"
+    (tmp_path / "photo.heic").write_bytes(b"")
+    for path, message in ((table(tmp_path), "is a table, and the model"), (tmp_path / "photo.heic", "format HEIC")):
+        with pytest.raises(LocalError, match=message):
+            try_on(str(path))
 
 
 def test_a_damaged_record_is_refused():

@@ -1,17 +1,23 @@
 """Predictions are shown with the ids that their file gives its rows."""
 
+import csv
+import json
+from io import StringIO
+
 import pandas as pd
 import pytest
 
 from cyxnode.prepare.editor import trying
-from support.training.raw_tables import fitted
+from cyxnode.prepare.jobs.predictions import read_predictions
+from cyxnode.protocol.errors import LocalError
+from support.training.raw_tables import fitted, linear_graph
 
 INPUTS = {"size": [3, 4, 5], "town": ["Ulm", "Bonn", "Ulm"]}
 
 
 @pytest.fixture
 def predict(tmp_path):
-    rows = {"size": range(40), "town": ["Ulm", "Bonn"] * 20, "price": [row * 7 % 31 + 0.5 for row in range(40)]}
+    rows = {"size": range(0, 80, 2), "town": ["Ulm", "Bonn"] * 20, "price": [row * 7 % 31 + 0.5 for row in range(40)]}
     pd.DataFrame(rows).to_csv(tmp_path / "train.csv", index=False)
     try_on = fitted(tmp_path, dataset_uri=str(tmp_path / "train.csv"))[2]
 
@@ -28,11 +34,12 @@ def predict(tmp_path):
         ({"Id": ["1461", "1462", "1463"]}, "Id"),
         ({"remark": ["a", "b", "c"], "Order no.": ["007", "008", "009"]}, "Order no."),
         ({"ShopID": ["1", "1", "2"], "Kunde": ["Meier", "Huber", "Wolf"]}, "Kunde"),
-        ({"id": ["1", "", "3"]}, ""),
+        ({"id": ["1", "", "3"]}, "id"),
+        ({"Phone": ["+49170120005", "000035", "=1+1"]}, "Phone"),
         ({"price": ["1", "2", "3"]}, ""),
     ],
 )
-def test_the_id_is_a_column_whose_cells_all_differ(predict, columns, name):
+def test_the_id_is_a_column_whose_cells_differ(predict, columns, name):
     trial = predict(INPUTS | columns)
     assert (trial.id_column, [row.id for row in trial.predictions]) == (name, columns.get(name, [""] * 3))
     assert trial.predictions[0].place == "line 2"
@@ -52,3 +59,38 @@ def test_notes_on_unknown_categories_are_told_from_the_others(predict, monkeypat
 def test_a_row_that_looks_like_a_total_keeps_its_id(predict):
     trial = predict({"key": list("abcd"), "size": [121, 135, 104, 360], "town": ["Ulm", "Bonn", "Ulm", "Total"]})
     assert [row.id for row in trial.predictions] == list("abcd")
+
+
+def test_blank_and_repeated_ids_keep_the_others_and_only_formulas_are_escaped(predict):
+    ids = ["000035", "+49170120005", "", "000035", "-7", "=1+1", "+SUM(A1)", "-1+cmd", "@x", "1E5"]
+    trial = predict({"Ref": ids, "SIZE": range(10), " town": "Ulm"})
+    assert [row.id for row in trial.predictions] == ids
+    saved_ids = [row["Ref"] for row in csv.DictReader(StringIO(trial.csv))]
+    assert saved_ids == [*ids[:5], "'=1+1", "'+SUM(A1)", "'-1+cmd", "'@x", "1E5"]
+
+
+@pytest.mark.parametrize("mean", [1_628_125.1, 98_765_432_100.25])
+def test_a_large_prediction_has_all_its_digits(tmp_path, mean):
+    rows = {"size": range(0, 80, 2), "price": [mean * (1 + row % 13 / 100) for row in range(40)]}
+    pd.DataFrame(rows).to_csv(tmp_path / "train.csv", index=False)
+    _, exported, try_on = fitted(tmp_path, dataset_uri=str(tmp_path / "train.csv"))
+    trial = try_on({"size": "5"})
+    assert float(trial.predictions[0].value) == pytest.approx(exported([{"size": 5}])[0], abs=0.01, rel=0)
+    assert "e" not in trial.predictions[0].value and trial.predictions[0].value in trial.csv
+
+
+def test_the_command_line_gets_the_ids_of_a_table(tmp_path, predict):
+    predict(INPUTS | {"Ref": ["007", "", "+49170"]})
+    job = {"model_definition": json.loads(linear_graph([3], 1)), "dataset_uri": "train.csv", "target": "price"}
+    (tmp_path / "job.json").write_text(json.dumps(job | {"auto_preprocess": True}))
+    ids = []
+    read_predictions(
+        tmp_path / "job.json", tmp_path / "weights", str(tmp_path / "new.csv"), None, {}, on_ids=ids.append
+    )
+    assert [(column.name, column.cells) for column in ids] == [("Ref", ["007", "", "+49170"])]
+
+
+def test_a_photo_is_not_called_a_dataset(tmp_path, predict):
+    (tmp_path / "photo.heic").write_bytes(b"")
+    with pytest.raises(LocalError, match="is an image, and the model was not trained on images"):
+        fitted(tmp_path, dataset_uri=str(tmp_path / "train.csv"))[2](str(tmp_path / "photo.heic"))

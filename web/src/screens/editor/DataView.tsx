@@ -1,4 +1,4 @@
-import { useState } from "react";
+import { useEffect, useEffectEvent, useRef, useState } from "react";
 import type { Resource } from "../../api";
 import { NoteList } from "../../forms/NoteList";
 import { OtherScreen } from "../../forms/OtherScreen";
@@ -18,9 +18,8 @@ import {
   Select,
   Stack,
 } from "../../ui";
-import { setData } from "./edits";
 import { templateFor, withShapes, withTemplate } from "./fitting";
-import type { Catalogue, Edit, GraphData, Model, Values } from "./types";
+import { type Catalogue, CONSEQUENCE, type Edit, type GraphData, type Model, type Values } from "./types";
 import { formatShape, formatValue, sentence, without } from "./values";
 
 type Role = GraphData["roles"][number];
@@ -33,6 +32,7 @@ const ROLES: Record<Role, string> = {
   number: "Target: number",
 };
 const TARGETS: Role[] = ["class", "number"];
+const ROLE_SETTINGS = ["target", "inputs", "categorical"];
 
 interface Props {
   catalogue: Catalogue;
@@ -51,6 +51,18 @@ function settingsOf({ columns, roles }: GraphData): Values {
     inputs: namesOf("input", "category"),
     categorical: namesOf("category", "class"),
   };
+}
+
+const rolesText = (settings: Values) => JSON.stringify(ROLE_SETTINGS.map((name) => settings[name]));
+
+/** Drops the roles of columns that the table no longer has. Without its target, all roles are guessed again. */
+function withExistingColumns(settings: Values, columns: string[]): Values {
+  if (!columns.includes(formatValue(settings.target))) return without(settings, ...ROLE_SETTINGS, "loss");
+  const existing = (names: unknown) => {
+    const kept = Array.isArray(names) ? columns.filter((name) => names.includes(name)) : [];
+    return kept.length ? kept : undefined;
+  };
+  return { ...settings, inputs: existing(settings.inputs), categorical: existing(settings.categorical) };
 }
 
 function summaryOf(data: GraphData): string {
@@ -73,10 +85,22 @@ export function DataView({ catalogue, model, resource, edit }: Props) {
   // The table stays while the server reads the file with new roles.
   const [table, setTable] = useState(data);
   const [lastData, setLastData] = useState(data);
+  const [guessedRoles, setGuessedRoles] = useState<string>();
+  const isReadAgain = useRef(false);
   if (data !== lastData) {
     setLastData(data);
     if (data) setTable(data);
+    if (data?.guessed_settings.target) setGuessedRoles(rolesText(data.guessed_settings));
   }
+  const keepRoles = useEffectEvent(({ columns, problem, guessed_settings: guess }: GraphData) => {
+    if (!isReadAgain.current || !columns.length) return;
+    isReadAgain.current = false;
+    if (problem && !guess.target)
+      edit((current) => ({ ...current, settings: withExistingColumns(current.settings, columns) }), CONSEQUENCE);
+  });
+  useEffect(() => {
+    if (data) keepRoles(data);
+  }, [data]);
   const change = (changes: Values) =>
     edit((current) => ({ ...current, settings: { ...current.settings, ...changes } }));
 
@@ -86,18 +110,23 @@ export function DataView({ catalogue, model, resource, edit }: Props) {
     const formerTarget: Partial<Record<Role, Role>> = isTarget ? { class: "category", number: "input" } : {};
     const roles = table.roles.map((role, place) => (place === index ? chosenRole : (formerTarget[role] ?? role)));
     setTable({ ...table, roles });
-    change({ ...settingsOf({ ...table, roles }), ...(isTarget && { loss: undefined }) });
+    change({ ...settingsOf({ ...table, roles }), ...(isTarget && { loss: undefined, target_markers: undefined }) });
   }
 
   function chooseTarget(index: number) {
     choose(index, table?.roles[index] === "input" ? "number" : "class");
   }
 
+  /** Roles that the user has changed stay. An untouched guess is made again, since it may come from a wrong reading. */
   function readAgain(newSource: string) {
-    const settings = { dataset_uri: newSource, auto_preprocess: true };
+    const staleNames = rolesText(model.settings) === guessedRoles ? [...ROLE_SETTINGS, "loss"] : [];
     // The suggested epochs suit only the former rows.
-    const names = model.settings.epochs === table?.training_settings.epochs ? ["loss", "epochs"] : ["loss"];
-    edit((current) => setData({ ...current, settings: without(current.settings, ...names) }, settings));
+    if (model.settings.epochs === table?.training_settings.epochs) staleNames.push("epochs");
+    isReadAgain.current = true;
+    edit((current) => ({
+      ...current,
+      settings: { ...without(current.settings, ...staleNames), dataset_uri: newSource },
+    }));
   }
 
   const differs = (other: Model) => JSON.stringify(other.graph) !== JSON.stringify(model.graph);
@@ -146,7 +175,21 @@ export function DataView({ catalogue, model, resource, edit }: Props) {
           Check the role of each column. The model learns the target from the inputs and categories.
         </RoleTable>
       )}
-      <TableOptions listsSheets source={source} onChange={readAgain} />
+      {!table?.is_images && <TableOptions listsSheets source={source} advice={data?.problem} onChange={readAgain} />}
+      {table && table.target_markers.length > 0 && (
+        <Field label={`In the column to predict, ${table.target_markers.slice(0, 3).join(" or ")} is`}>
+          <Select
+            value={formatValue(model.settings.target_markers)}
+            onChange={({ target: { value } }) =>
+              change({ target_markers: value || undefined, ...(value === "gap" && { skip_invalid: true }) })
+            }
+          >
+            <option value="">A class if it is frequent</option>
+            <option value="class">A class</option>
+            <option value="gap">A missing value</option>
+          </Select>
+        </Field>
+      )}
       {table && table.rows_without_target > 0 && (
         <Checkbox
           label={`Leave out ${formatCount(table.rows_without_target, "row")} without a target`}

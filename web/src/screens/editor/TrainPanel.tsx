@@ -96,7 +96,7 @@ export function TrainPanel({ catalogue, model, validGraph, edit }: Props) {
           error={quote.errors.dataset_uri}
         />
       )}
-      {followsData && <DataView key={source} catalogue={catalogue} model={model} resource={data} edit={edit} />}
+      {followsData && <DataView key={fileOf(source)} catalogue={catalogue} model={model} resource={data} edit={edit} />}
       <SchemaForm
         kind="graph"
         values={model.settings}

@@ -1,10 +1,10 @@
 /** Loads a model from files, a template or a run, and saves it as a job file. The server reads and writes the format. */
 
-import { api, saveText } from "../../api";
+import { api, saveText, type Schemas } from "../../api";
 import { formatBytes } from "../../ui";
 import type { Model, Template, Values } from "./types";
 
-export const JOB_FILE = "model.json";
+const JOB_FILE = "model.json";
 
 export async function openFiles(files: File[], maxBytes: number): Promise<Model> {
   const contents = new Map<string, string>();
@@ -34,9 +34,9 @@ export async function openTemplate({ graph, settings, example }: Template): Prom
   return { graph, settings: { ...settings, ...(await exampleSettings(example)) }, positions: {} };
 }
 
-/** Downloads the job file, and returns the name of the data file that it expects beside it, if any. */
-export async function saveModel(model: Model): Promise<string | null> {
+/** Downloads the job file, and returns its command and the name of any data file that it expects beside it. */
+export async function saveModel(model: Model): Promise<Schemas["GraphJobFile"]> {
   const file = await api.post("/v1/studio/graphs/save", { body: model });
   saveText(JOB_FILE, file.text);
-  return file.data_file;
+  return file;
 }

@@ -37,11 +37,20 @@ export function withTemplate(model: Model, catalogue: Catalogue, data: GraphData
   return withShapes(template ? arrange({ ...model, graph: template.graph }) : model, data);
 }
 
-/** Confirms the guessed settings and sets the shapes. An empty canvas gets a template. */
+/** Returns whether the drawing is an unchanged template for another kind of data, such as a table's for images. */
+function isOtherTemplate(model: Model, catalogue: Catalogue, data: GraphData): boolean {
+  const layersOf = (graph: Graph) => JSON.stringify(withShapes({ ...model, graph }, data).graph.nodes);
+  const template = catalogue.templates.find(({ graph }) => layersOf(graph) === layersOf(model.graph));
+  const shape = template?.graph.input.shape;
+  return Array.isArray(shape) && shape.length !== data.input_shape.length;
+}
+
+/** Confirms the guessed settings and sets the shapes. A canvas without work of the user's gets a template. */
 export function followData(model: Model, catalogue: Catalogue, data: GraphData): Model {
   const hasLength = "epochs" in model.settings || "max_steps" in model.settings;
   const settings = { ...(!hasLength && data.training_settings), ...model.settings, ...data.guessed_settings };
   const result = { ...model, settings };
   if (data.problem) return result;
-  return model.graph.nodes.length ? withShapes(result, data) : withTemplate(result, catalogue, data);
+  const keepsGraph = model.graph.nodes.length > 0 && !isOtherTemplate(model, catalogue, data);
+  return keepsGraph ? withShapes(result, data) : withTemplate(result, catalogue, data);
 }

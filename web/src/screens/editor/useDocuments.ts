@@ -4,7 +4,7 @@ import { navigate, useRoute } from "../../app/router";
 import { useHandedData } from "../../forms/OtherScreen";
 import { fileOf } from "../../forms/sources";
 import { toast } from "../../ui";
-import { JOB_FILE, openFiles, openRun, openTemplate, saveModel } from "./documents";
+import { openFiles, openRun, openTemplate, saveModel } from "./documents";
 import { EMPTY_MODEL, setFile } from "./edits";
 import { withPositions } from "./layout";
 import type { Catalogue, Model, Template } from "./types";
@@ -36,9 +36,9 @@ export function useDocuments(
   }
 
   async function save() {
-    const dataFile = await saveModel(model);
+    const { data_file: dataFile, command: line } = await saveModel(model);
     const source = fileOf(model.settings.dataset_uri);
-    const command = `\`cyxnode submit train ${JOB_FILE}\``;
+    const command = `\`${line}\``;
     if (isUnfinished) setNote({ text: "Saved. The editor can open this file, but its graph cannot be trained yet." });
     else if (!source) setNote({ text: `Saved without data. For ${command}, choose data under Train and save again.` });
     else if (!dataFile) setNote({ text: `Saved. To train it from a terminal, run ${command}.` });
@@ -66,7 +66,7 @@ export function useDocuments(
 
   useHandedData((source, isGuess) => {
     if (source !== model.settings.dataset_uri) replace(setFile(EMPTY_MODEL, source));
-    const text = "This table holds numbers and categories, so it has opened in the model editor.";
+    const text = "This file holds numbers, categories or images, so it has opened in the model editor.";
     setNote(isGuess ? { text, guessedSource: source } : undefined);
     onData();
   });

@@ -21,7 +21,7 @@ type TableHead = Schemas["TableHead"];
 interface Props {
   /** Missing while the server reads the file with new roles. */
   table: TableHead | null | undefined;
-  onChange: (columns: string[] | undefined) => void;
+  onChange: (columns: string[] | undefined, isGuess?: boolean) => void;
 }
 
 function settingOf({ columns, roles }: TableHead): string[] | undefined {
@@ -36,7 +36,7 @@ export function ColumnRoles({ table, onChange }: Props) {
     setLastTable(table);
     if (table) setShownTable(table);
   }
-  const confirm = useEffectEvent((guess: TableHead) => onChange(settingOf(guess)));
+  const confirm = useEffectEvent((guess: TableHead) => onChange(settingOf(guess), true));
   useEffect(() => {
     if (table?.is_guess && table.roles.some(Boolean)) confirm(table);
   }, [table]);

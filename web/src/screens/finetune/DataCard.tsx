@@ -1,6 +1,7 @@
 /** Chooses the training data and an optional validation file, and previews both. */
 
 import { Sparkles } from "lucide-react";
+import { useEffect, useEffectEvent, useRef } from "react";
 
 import { api, useAccess, useAction } from "../../api";
 import { FileDrop } from "../../forms/FileDrop";
@@ -30,6 +31,8 @@ interface Props {
   onChange: (changes: Settings) => void;
 }
 
+const adviceOf = ({ problem, report }: Preview) => (problem ?? report?.problems[0])?.fix;
+
 export function DataCard({ settings, validationFile, preview, errors, onChange }: Props) {
   const { seesAll } = useAccess();
   const smallestModel = useFormDescription().data?.models[0]?.id;
@@ -39,6 +42,26 @@ export function DataCard({ settings, validationFile, preview, errors, onChange }
   const validationPreview = usePreview(validationFile ? { ...settings, data: validationFile } : null);
   const setData = (source: string | undefined) =>
     onChange({ data: source, columns: undefined, skip_invalid: undefined });
+  const table = preview.report?.table;
+  const guessedRoles = useRef<string>(undefined);
+  const isReadAgain = useRef(false);
+  function setRoles(columns: string[] | undefined, isGuess = false) {
+    guessedRoles.current = isGuess ? JSON.stringify(columns) : undefined;
+    onChange({ columns });
+  }
+  /** Roles that the user has changed stay. An untouched guess is made again, since it may come from a wrong reading. */
+  function readAgain(source: string) {
+    isReadAgain.current = true;
+    onChange({ data: source, ...(JSON.stringify(settings.columns) === guessedRoles.current && { columns: undefined }) });
+  }
+  const dropLostRoles = useEffectEvent((roles: string[]) => {
+    const hasLostColumn = Array.isArray(settings.columns) && roles.filter(Boolean).length < settings.columns.length;
+    if (isReadAgain.current && hasLostColumn) setRoles(undefined);
+    isReadAgain.current = false;
+  });
+  useEffect(() => {
+    if (table) dropLostRoles(table.roles);
+  }, [table]);
   async function chooseFile(id: string | undefined) {
     if (id && (await screenFor(id)) === "editor") openData("editor", id, { isGuess: true });
     else setData(id);
@@ -73,8 +96,8 @@ export function DataCard({ settings, validationFile, preview, errors, onChange }
         {data && filename && (holdsValues || !TEXT_FILE.test(filename)) && (
           <OtherScreen screen="editor" source={data} isSuggested={holdsValues} />
         )}
-        <ColumnRoles key={data} table={preview.report?.table} onChange={(columns) => onChange({ columns })} />
-        {data && <TableOptions source={data} onChange={setData} />}
+        <ColumnRoles key={data} table={table} onChange={setRoles} />
+        {data && <TableOptions source={data} advice={adviceOf(preview)} onChange={readAgain} />}
         {data ? (
           previewOf(preview)
         ) : (
@@ -102,10 +125,17 @@ export function DataCard({ settings, validationFile, preview, errors, onChange }
                 label="Validation file"
                 hint="It is evaluated during the run, and never trained on."
                 purpose="fine-tune"
-                value={validationFile}
+                value={validationFile && fileOf(validationFile)}
                 error={validationFile && errors.validation}
                 onChange={(id) => onChange({ validation: id })}
               />
+              {validationFile && (
+                <TableOptions
+                  source={validationFile}
+                  advice={adviceOf(validationPreview)}
+                  onChange={(validation) => onChange({ validation })}
+                />
+              )}
               {validationFile && previewOf(validationPreview)}
             </Stack>
           </Disclosure>

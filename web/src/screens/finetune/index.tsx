@@ -12,6 +12,7 @@ import { useHandedData } from "../../forms/OtherScreen";
 import { QuotePanel } from "../../forms/QuotePanel";
 import { capitalized, type Settings, textOf, updated, valueOf } from "../../forms/schema";
 import { SchemaForm } from "../../forms/SchemaForm";
+import { isUpload } from "../../forms/sources";
 import { errorsByField, useQuote } from "../../forms/useQuote";
 import { Button, Card, DraftStatus, ErrorNotice, LinkButton, Loading, Notice, Page, Split, Stack } from "../../ui";
 import { DataCard } from "./DataCard";
@@ -168,7 +169,7 @@ function Form({ settings, onEdit }: { settings: Settings; onEdit: (edit: (settin
   const missing = missingText(settings, preview);
   const quote = useQuote("finetune", { ...settings, hold_out: true }, !missing);
   const errors = { ...errorsByField([preview.problem]), ...quote.errors };
-  const validationFile = /^file-[0-9a-f]{24}$/.exec(textOf(settings.validation))?.[0];
+  const validationFile = isUpload(settings.validation) ? textOf(settings.validation) : undefined;
   const change = (changes: Settings) => onEdit((current) => updated(current, changes));
   return (
     <Split aside={<QuotePanel quote={quote} missing={missing} onStarted={() => onEdit(withoutContinuation)} />}>

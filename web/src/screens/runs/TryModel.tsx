@@ -35,6 +35,13 @@ const OPEN_FIELDS_MAX = 24;
 
 const dateExample = (order: string) => (order === "time" ? "14:30" : "2024-01-31 14:30");
 
+/** Writes a column's mean so that the model would read it: a percentage with its sign, and with its decimal mark. */
+function numberExample(mean: number, format?: Schemas["TrainedNumber"]): string {
+  const isPercentage = format?.units.includes("%");
+  const digits = formatNumber(isPercentage ? 100 * mean : mean).replaceAll(",", "");
+  return digits.replace(".", format?.decimal_mark || ".") + (isPercentage ? "%" : "");
+}
+
 function RowForm({ columns, onSubmit }: { columns: Schemas["TrainedColumn"][]; onSubmit: (row: Cells) => void }) {
   const [cells, setCells] = useState<Record<number, string>>({});
   const control = (index: number) => ({
@@ -50,7 +57,7 @@ function RowForm({ columns, onSubmit }: { columns: Schemas["TrainedColumn"][]; o
     >
       <Stack gap={3}>
         <Grid min={150}>
-          {columns.map(({ name, categories, mean, date }, index) => (
+          {columns.map(({ name, categories, mean, date, number }, index) => (
             <Field key={name} label={name}>
               {categories.length ? (
                 <Select {...control(index)}>
@@ -64,7 +71,7 @@ function RowForm({ columns, onSubmit }: { columns: Schemas["TrainedColumn"][]; o
               ) : (
                 <Input
                   {...control(index)}
-                  placeholder={date ? dateExample(date.order) : formatNumber(mean).replaceAll(",", "")}
+                  placeholder={date ? dateExample(date.order) : numberExample(mean, number)}
                 />
               )}
             </Field>
@@ -148,7 +155,7 @@ export function TryModel({ id }: { id: string }) {
               value={body.file && fileOf(body.file)}
               onChange={(file) => setBody({ file })}
             />
-            {body.file && <TableOptions source={body.file} onChange={(file) => setBody({ file })} />}
+            {body.file && !imageShape && <TableOptions source={body.file} advice={trial.error?.fix} onChange={(file) => setBody({ file })} />}
           </Stack>
         )}
       </Loaded>

@@ -2,42 +2,42 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from itertools import islice
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
 from ..datasets.problem_groups import valid_unicode
 from ..readers.chat_records import read_records
-from ..readers.csv_records import open_csv
 from ..readers.data_file import CSV_SUFFIXES, DOCUMENT_SUFFIXES, EXCEL_SUFFIXES, RECORD_SUFFIXES, parse_file
 from ..readers.record import plain_value
+from ..readers.rows.cell_table import read_cells
 from ..readers.split_files import split_files
 from ..readers.text_formats import format_of
 
 ARRAY_CELL = "[…]"  # stands for an image or a list
+_CONVERTED_ROWS = 256  # The editor needs only the first rows of a batch.
 
 
-def table_cells(content: Any, rows_max: int) -> dict[str, list[str]]:
-    """Return the first cells of each column, or nothing if an opened source is not a table. Raises LocalError.
+def table_rows(content: Any, expected_names: Collection[str] = ()) -> Iterator[dict[str, str]]:
+    """Yield the cells of each example, or nothing if an opened source is not a table. Raises LocalError.
 
     An index without a name, as pandas saves it, is the column "".
     """
     files = split_files(content) if isinstance(content, str | Path) else None
-    sources = (*files.train, *files.validation) if files else (content,)
-    rows = list(islice((row for source in sources for row in _rows(source)), rows_max))
-    return {name: [row.get(name, "") for row in rows] for name in dict.fromkeys(name for row in rows for name in row)}
+    for source in (*files.train, *files.validation) if files else (content,):
+        yield from _rows(source, expected_names)
 
 
-def _rows(source: Any) -> Iterator[dict[str, str]]:
+def _rows(source: Any, expected_names: Collection[str]) -> Iterator[dict[str, str]]:
     if isinstance(source, str | Path):
-        data_file = parse_file(source)
-        suffix = format_of(data_file)
+        file = parse_file(source)
+        suffix = format_of(file)
         if suffix in (*CSV_SUFFIXES, *EXCEL_SUFFIXES):
-            file = open_csv(data_file)
-            places = {name: place for place, name in enumerate(file.names) if name or not place}
-            for _, columns in file.pieces(list(places.values())):
-                yield from (dict(zip(places, row, strict=True)) for row in zip(*columns, strict=True))
+            with read_cells(file, expected_names) as table:
+                for batch in table.batches(table.names):
+                    for start in range(0, len(batch.lines), _CONVERTED_ROWS):
+                        columns = (cells.slice(start, _CONVERTED_ROWS).to_pylist() for cells in batch.cells.values())
+                        yield from (dict(zip(batch.cells, row, strict=True)) for row in zip(*columns, strict=True))
             return
         if suffix in DOCUMENT_SUFFIXES or suffix not in RECORD_SUFFIXES:
             return
