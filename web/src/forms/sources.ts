@@ -3,7 +3,17 @@
 import { useResource } from "../api";
 import { textOf } from "./schema";
 
-const OPTION_NAMES = ["sheet", "header", "rows", "columns", "separator", "encoding", "locale", "format", "hidden"] as const;
+const OPTION_NAMES = [
+  "sheet",
+  "header",
+  "rows",
+  "columns",
+  "separator",
+  "encoding",
+  "locale",
+  "format",
+  "hidden",
+] as const;
 const OPTION_START = `(?=(?:${OPTION_NAMES.join("|")})=)`;
 
 export type OptionName = (typeof OPTION_NAMES)[number];

@@ -10,7 +10,15 @@ export const EMPTY_MODEL: Model = {
   positions: { [INPUT]: [0, 0], [OUTPUT]: [0, ROW_HEIGHT] },
 };
 
-export const DATA_SETTINGS = ["dataset_uri", "target", "inputs", "categorical", "size", "skip_invalid", "target_markers"];
+export const DATA_SETTINGS = [
+  "dataset_uri",
+  "target",
+  "inputs",
+  "categorical",
+  "size",
+  "skip_invalid",
+  "target_markers",
+];
 
 export function findLayer(graph: Graph, id: string | undefined): Layer | undefined {
   return graph.nodes.find((layer) => layer.id === id);

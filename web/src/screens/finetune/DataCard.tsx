@@ -52,7 +52,10 @@ export function DataCard({ settings, validationFile, preview, errors, onChange }
   /** Roles that the user has changed stay. An untouched guess is made again, since it may come from a wrong reading. */
   function readAgain(source: string) {
     isReadAgain.current = true;
-    onChange({ data: source, ...(JSON.stringify(settings.columns) === guessedRoles.current && { columns: undefined }) });
+    onChange({
+      data: source,
+      ...(JSON.stringify(settings.columns) === guessedRoles.current && { columns: undefined }),
+    });
   }
   const dropLostRoles = useEffectEvent((roles: string[]) => {
     const hasLostColumn = Array.isArray(settings.columns) && roles.filter(Boolean).length < settings.columns.length;

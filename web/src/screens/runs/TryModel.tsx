@@ -69,10 +69,7 @@ function RowForm({ columns, onSubmit }: { columns: Schemas["TrainedColumn"][]; o
                   ))}
                 </Select>
               ) : (
-                <Input
-                  {...control(index)}
-                  placeholder={date ? dateExample(date.order) : numberExample(mean, number)}
-                />
+                <Input {...control(index)} placeholder={date ? dateExample(date.order) : numberExample(mean, number)} />
               )}
             </Field>
           ))}
@@ -155,7 +152,9 @@ export function TryModel({ id }: { id: string }) {
               value={body.file && fileOf(body.file)}
               onChange={(file) => setBody({ file })}
             />
-            {body.file && !imageShape && <TableOptions source={body.file} advice={trial.error?.fix} onChange={(file) => setBody({ file })} />}
+            {body.file && !imageShape && (
+              <TableOptions source={body.file} advice={trial.error?.fix} onChange={(file) => setBody({ file })} />
+            )}
           </Stack>
         )}
       </Loaded>
