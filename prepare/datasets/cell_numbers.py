@@ -1,4 +1,4 @@
-"""Says which numbers a single cell could mean. `number_formats` chooses among them for a whole column."""
+"""Says which numbers a single cell could mean. `readers/column_types` chooses among them for a whole column."""
 
 from __future__ import annotations
 
@@ -6,12 +6,13 @@ import re
 from functools import lru_cache
 from typing import NamedTuple
 
-from .cell_values import is_missing_number, plain_digits, split_number, split_scale
+from .cell_values import has_english_amount, is_missing_number, plain_digits, split_number, split_scale
 from .locales import is_currency
 
-WHOLE_MAX_CHARS = 18  # Longer integers may not fit in 64 bits.
+INT64_DIGITS = 19  # Only some integers of this length fit in 64 bits.
 _DIGIT_PATTERN = str.maketrans("12345678", "99999999")  # Of a digit, only being zero matters for the format.
 _LONG_DECIMALS = re.compile(r"(?<=[.,])\d{7,}")
+_PLAIN_NUMBER = re.compile(r"-?(\d+\.?\d*|\.\d+)(e[-+]?\d+)?", re.IGNORECASE | re.ASCII)
 _MEASURE = re.compile(r"(?!(st|nd|rd|th|[A-Z])$)[°µμ]?[^\W\d_]{0,12}\^?(/[^\W\d_]{1,6}\^?)?\.?|‰")
 _FLAG = re.compile(r"[bcdefnprsuz]{1,3}|\*{1,3}|[†‡]|\([a-z]\)|\[[a-z]\]")
 
@@ -24,10 +25,21 @@ class NumberKind(NamedTuple):
     unclear_mark: str = ""  # a separator that may precede decimals or thousands
     is_grouped: bool = False
     is_whole: bool = False
-    digit_count: int = 0  # of an integer without separators, up to 5, and 0 for zero
+    digit_count: int = 0  # of an integer without separators
     ends_with_zero: bool = False
     is_zero: bool = False
     is_abbreviated: bool = False  # like 1.2M
+    is_plain: bool = False  # as Python writes numbers
+    is_digits: bool = False  # without even a sign
+    is_padded: bool = False  # like 00417
+    is_well: bool = False  # like 1E5, a well of a laboratory's plate
+    is_one_word: bool = False  # like 2b
+    may_be_name: bool = False  # like TOP 10 and R10.12, whose letters are also currencies
+
+    @property
+    def is_amount(self) -> bool:
+        """Whether the number is money or a percentage."""
+        return self.unit == "%" or (bool(self.unit) and not is_flag(self.unit) and is_currency(self.unit))
 
 
 def is_flag(unit: str) -> bool:
@@ -66,7 +78,7 @@ def _kind_of(cell: str) -> NumberKind | None:
         kind = _kind_of(text) if split_number(text) else None
         if kind is None or kind.is_abbreviated or (kind.unit and not is_currency(kind.unit)):
             return None
-        return kind._replace(is_abbreviated=True, is_whole=False, digit_count=0)
+        return NumberKind(kind.unit, kind.decimal_mark, kind.unclear_mark, kind.is_grouped, is_abbreviated=True)
     parts = split_number(cell)
     if parts is None:
         return NumberKind(decimal_mark="." if "." in cell else "") if _is_python_number(cell) else None
@@ -74,19 +86,31 @@ def _kind_of(cell: str) -> NumberKind | None:
     readings = {mark: plain for mark in ".," if (plain := plain_digits(digits, mark))}
     if not readings or (unit and not _is_unit(unit, cell, digits)):
         return None
-    plain = next(iter(readings.values()))
+    if "." in readings and "," in digits and has_english_amount(cell):
+        readings = {".": readings["."]}
+    is_plain = _PLAIN_NUMBER.fullmatch(cell) is not None
     if len(set(readings.values())) == 2:
-        return NumberKind(unit, unclear_mark="." if "." in digits else ",", ends_with_zero=digits.endswith("0"))
-    bare_digits = digits.lstrip("-")
-    is_zero = float(plain) == 0
-    is_whole = plain.lstrip("-").isdecimal() and len(plain) <= WHOLE_MAX_CHARS
+        mark = "." if "." in digits else ","
+        return NumberKind(unit, unclear_mark=mark, ends_with_zero=digits.endswith("0"), is_plain=is_plain)
+    plain = next(iter(readings.values()))
+    digit_count = len(digits.lstrip("-")) if digits.lstrip("-").isdecimal() else 0
+    is_grouped = len(plain) < len(digits)
+    is_digits = is_plain and cell.isdecimal()
+    is_whole = plain.lstrip("-").isdecimal() and not re.search("[−－]|[.,]$", cell)  # These have always given floats.
+    has_prefix = unit.rstrip(".").isalpha() and cell.lstrip().startswith(unit)
     return NumberKind(
         unit,
         decimal_mark=next(iter(readings)) if len(readings) == 1 else "",
-        is_grouped=len(plain) < len(digits),
-        is_whole=is_whole and not re.search("[−－]|[.,]$", cell),  # These have always given floats.
-        digit_count=min(len(bare_digits), 5) if bare_digits.isdecimal() and not is_zero else 0,
-        is_zero=is_zero,
+        is_grouped=is_grouped,
+        is_whole=is_whole and (is_plain or len(plain) < INT64_DIGITS),
+        digit_count=digit_count,
+        is_zero=float(plain) == 0,
+        is_plain=is_plain,
+        is_digits=is_digits,
+        is_padded=is_digits and digit_count > 1 and cell.startswith("0"),
+        is_well=re.fullmatch(r"\d+E\d+", cell) is not None,
+        is_one_word=bool(unit) and cell.isalnum(),
+        may_be_name=has_prefix and not is_grouped and (len(unit) == 1 or 0 < digit_count <= 2),
     )
 
 
@@ -102,6 +126,8 @@ def _is_unit(unit: str, cell: str, digits: str) -> bool:
     """Return whether the text beside a number is its unit or flag. In codes such as R2 and L1.5 it is not."""
     if unit == "%":
         return True
+    if unit in ("nd", "rd") and cell.isalnum():  # These are ordinals, and no flags.
+        return False
     is_prefix = re.match(r"\W*[^\W\d]", cell) is not None and unit.rstrip(".").isalpha()
     if is_prefix:
         has_cents_or_groups = re.search(r"[.,' ]\d{2,3}$", digits) is not None

@@ -117,6 +117,11 @@ def split_scale(text: str) -> tuple[str, int]:
     return match[1] + match[3], 1_000 ** (1 + "kmb".index(match[2].strip()[0].lower()))
 
 
+def has_english_amount(text: str) -> bool:
+    """Return whether a currency's sign precedes the digits as only English writes it, as in $1,200 and not R$ 1,200."""
+    return re.search(r"(?<!R)[$£¥￥₹₩][ (-]*\d|€\d", text) is not None
+
+
 def plain_digits(digits: str, decimal_mark: str) -> str | None:
     """Return signed digits as Python writes them, or None if their separators do not fit the decimal mark."""
     group = "[.' ]" if decimal_mark == "," else "[,' ]"
@@ -132,15 +137,17 @@ def number_of(cell: object, decimal_mark: str = "", units: Sequence[str] = (), i
     """Return a cell's number, or NaN if it is missing. Raises ValueError for other text.
 
     `decimal_mark` decides what has two readings. Without it, 1.200 is read as in Python, and 1,200 is refused. `units`
-    are those that the cell may have. A percentage becomes a fraction, as in a spreadsheet. `is_abbreviated` allows
-    numbers such as 1.2M.
+    are those that the cell may have; without any, it may have a currency's sign, which a workbook only displays. A
+    percentage becomes a fraction, as in a spreadsheet. `is_abbreviated` allows numbers such as 1.2M.
     """
     if not isinstance(cell, str):
         text = category_of(cell).lower()
         return math.nan if is_missing_number(text) else float({"true": "1", "false": "0"}.get(text, text))
     text, factor = split_scale(cell) if is_abbreviated else (cell, 1)
     digits, unit = split_number(text) or ("", "")
-    if not decimal_mark and re.fullmatch(r"-?[1-9]\d{0,2},\d{3}", digits):
+    if not units and any(unicodedata.category(char) == "Sc" for char in unit):
+        units = [unit]
+    if not decimal_mark and re.fullmatch(r"-?[1-9]\d{0,2},\d{3}", digits) and not has_english_amount(text):
         raise ValueError(f"the comma in {cell!r} may begin the decimals or separate thousands")
     marks = ",." if decimal_mark == "," else ".,"
     for mark in marks if digits and (not unit or unit in units) else "":

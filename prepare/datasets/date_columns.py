@@ -6,7 +6,6 @@ import re
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from datetime import date, timedelta
-from itertools import islice
 
 import msgspec
 import numpy as np
@@ -18,7 +17,7 @@ from .cell_values import is_gap_marker
 from .class_checks import first_date
 from .date_values import days_of, english_date
 from .locales import date_words
-from .table_columns import date_order_of, takes_options
+from .table_columns import date_order_of, shown_date_orders, takes_options
 
 _CYCLES = {1.0: "time of day", 7.0: "weekday", 365.2425: "time of year"}  # by their period in days
 _COVERED_SHARE = 0.9  # A model cannot learn a cycle of which it has seen only a part.
@@ -27,6 +26,7 @@ _LAST_YEAR = 2068  # for years of two digits, as in POSIX
 _PLANNED_YEARS = 10  # A column whose dates all lie further ahead is from the last century.
 _SAMPLED_CELLS = 200
 _NUMERIC_DATE = re.compile(r"(\d\d?)([-/.]) ?(\d\d?)\2 ?(\d\d(?:\d\d)?)\b")
+_MAY_BEGIN_WITH_YEAR = re.compile(r"\s*\d\d?(-\d\d?-\d\d\b|\. \d\d?\. \d\d?\.)")  # as 24-01-15 and 24. 1. 15. do
 _DOTTED_TIME = re.compile(r"([01]?\d|2[0-3])\.[0-5]\d\.[0-5]\d")
 _PERIOD = re.compile(r"(19|20)\d\d[- ]?([qt][1-4]|m(0?[1-9]|1[0-2]))|[qt][1-4][-/ ](19|20)\d\d", re.IGNORECASE)
 _MAY_BE_DATE = re.compile(r"\d\D+\d\d|\d\d\D+\d|\b(19|20)\d\d\b|\d ?[ap]\.?m\b", re.IGNORECASE)
@@ -82,23 +82,6 @@ def may_be_date(cell: str) -> bool:
     return bool(first_date([english_date(cell, date_words([cell])).replace(". ", "/")]))
 
 
-def has_unclear_dates(cells: Iterable[str], separators: str = "-/.") -> bool:
-    """Return whether one of a column's first cells is a date such as 03/04/2024, whose order may be unclear."""
-    return any(match and match[2] in separators for match in map(_NUMERIC_DATE.match, islice(cells, _SAMPLED_CELLS)))
-
-
-def may_begin_with_year(cell: str) -> bool:
-    """Return whether a date has a form in which some countries put a short year first: 24-01-15, or 24. 1. 15."""
-    return re.match(r"\s*\d\d?(-\d\d?-\d\d\b|\. \d\d?\. \d\d?\.)", cell) is not None
-
-
-def shown_order(cells: Iterable[str]) -> str:
-    """Return "dmy" or "mdy" if a day above 12 shows that some dates have this order, and otherwise ""."""
-    matches = [match for cell in cells if (match := _NUMERIC_DATE.match(cell)) and (match[2] != "-" or match[4][2:])]
-    orders = {order for order, field in (("dmy", 1), ("mdy", 3)) if any(int(match[field]) > 12 for match in matches)}
-    return orders.pop() if len(orders) == 1 else ""
-
-
 def date_format(columns: Columns, name: str, this_year: int | None = None) -> DateEncoding:
     """Return how a column's dates are read, still without periods. Raises LocalError if that is not clear."""
     cells = columns.classes[name]
@@ -113,12 +96,15 @@ def date_format(columns: Columns, name: str, this_year: int | None = None) -> Da
             days_in(columns, name, encoding)  # This names the first cell that is unlike the others.
             return encoding
     encoding = encodings[_chosen_order(columns, name, encodings)]
+    if encoding.order == "ymd" and name in shown_date_orders(columns):  # A prediction may use that order.
+        encoding = msgspec.structs.replace(encoding, order=shown_date_orders(columns)[name])
     return _with_century(encoding, name, cells, this_year or date.today().year)
 
 
 def _readable_encodings(cells: Collection[str], words: dict[str, str] | UnsetType) -> dict[str, DateEncoding]:
     """Return the encodings that read all cells, by their order. There are several only if the order matters."""
-    for orders in (("ymd",), tuple(_ORDER_NAMES), ("time",)):
+    has_year_last = any(re.match(r"\D*\d\d?[-/.] ?\d\d?[-/.] ?\d{4}", cell) for cell in cells)
+    for orders in (() if has_year_last else ("ymd",), tuple(_ORDER_NAMES), ("time",)):
         encodings = [DateEncoding(order, words=words) for order in orders]
         if readable := {encoding.order: encoding for encoding in encodings if _days(cells, encoding) is not None}:
             return readable
@@ -139,27 +125,24 @@ def _chosen_order(columns: Columns, name: str, encodings: Mapping[str, DateEncod
     file_order = date_order_of(columns)
     if len(orders) == 1 or not matches:
         return orders[0]
-    if file_order == "yymd" and file_order in orders:
+    if file_order in orders:
         return file_order
     first, second, third = ({int(match[field]) for match in matches} for field in (1, 3, 4))
     days_come_first = len(first) > 12 > len(third) and 1 < max(third) < 28  # Days vary more than years.
-    has_year_last = not may_begin_with_year(matches[0].string) or days_come_first or file_order
-    if "yymd" in orders and has_year_last:
+    if "yymd" in orders and (days_come_first or file_order or not _MAY_BEGIN_WITH_YEAR.match(matches[0].string)):
         orders.remove("yymd")
+    if orders == ["dmy", "mdy"] and matches[0][2] == ".":  # Dates with points, like 01.02.2024, begin with the day.
+        return "dmy"
+    if orders == ["dmy", "mdy"] and len(third) > 1 and {len(first), len(second)} == {1, 12}:  # one date in each month
+        return "dmy" if len(first) == 1 else "mdy"
     if len(orders) == 1:
         return orders[0]
-    if file_order in orders:
-        return file_order
-    if orders == ["dmy", "mdy"]:
-        if matches[0][2] == ".":  # Dates with points, like 01.02.2024, begin with the day.
-            return "dmy"
-        if len(third) > 1 and {len(first), len(second)} == {1, 12}:  # one date in each month
-            return "dmy" if len(first) == 1 else "mdy"
     cell = next((match.string for match in matches if int(match[1]) != int(match[3])), matches[0].string)
     rows = np.flatnonzero(columns[name] == cells.index(cell))
     place = f" ({columns.place(int(rows[0]))})" if len(rows) else ""
     choices = " or ".join(f"the {_ORDER_NAMES[order]}" for order in orders)
-    message = f"column {name!r} is ambiguous, since {cell!r} may have {choices} first{place}"
+    dates = " or ".join(str(date(1970, 1, 1) + timedelta(encodings[order].days(cell))) for order in orders)
+    message = f"column {name!r} is ambiguous, since {cell!r} may have {choices} first{place}: {dates}"
     choice = "; or add ?locale=en_GB (day first) or ?locale=en_US to the file's name" if takes_options(columns) else ""
     raise columns.refusal(message, f"write its dates like 2024-01-31{choice}")
 

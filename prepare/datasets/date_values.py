@@ -49,8 +49,9 @@ def days_of(cell: object, order: str, words: Mapping[str, str] | None = None, la
     """Return the days since 1970 by the clock as written, or NaN for a missing cell. Raises ValueError.
 
     `order` is "time" for times without a date. Otherwise it says how to read 01/02/2024: as "dmy", as "mdy", or, with
-    "ymd", not at all. "yymd" reads 24/02/01 with its year first. A date that begins with a year of four digits or names
-    its month is read in any order. A year of two digits is at most `last_year`. `words` are those of `english_date`.
+    "ymd", only if a day above 12 tells. "yymd" reads 24/02/01 with its year first. A date that begins with a year of
+    four digits or names its month is read in any order. A year of two digits is at most `last_year`. `words` are those
+    of `english_date`.
     """
     text = str(cell).strip().lower()
     if not text[:1].isdecimal() and is_gap_marker(str(cell)):
@@ -87,6 +88,8 @@ def date_of(text: str, order: str, last_year: int) -> date:
         layout = "dym"
     elif len(numbers) == 2 and len(numbers[1]) == 4:
         layout = "my"
+    elif order == "ymd" and re.fullmatch(r"\d\d?[-/.] ?\d\d?[-/.] ?\d{4}", text) and max(map(int, numbers[:2])) > 12:
+        layout = "dmy" if int(numbers[0]) > 12 else "mdy"
     elif order == "ymd" or (order == "yymd" and numbers and len(numbers[-1]) > 2):
         raise ValueError("the order of day, month and year is not known")
     else:

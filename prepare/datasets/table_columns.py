@@ -19,7 +19,8 @@ class TableColumns(Columns):
     """Columns that were read from cells of text, with the way in which those were written."""
 
     number_formats: Mapping[str, NumberFormat] = field(default_factory=dict)  # Plain numbers need none.
-    date_order: str = ""  # The order of day, month and year for dates that do not show theirs, if the file tells it.
+    date_order: str = ""  # The order of day, month and year for dates that do not show theirs, by the locale.
+    shown_date_orders: Mapping[str, str] = field(default_factory=dict)  # How a workbook displays its columns of dates.
     takes_options: bool = False  # Whether the user can give a locale after the source's name.
 
 
@@ -45,8 +46,13 @@ def formats_for_later_files(train: Columns, names: Iterable[str]) -> TrainedForm
 
 
 def date_order_of(columns: Columns) -> str:
-    """Return the order of day, month and year that a table's file suggests, or ""."""
+    """Return the order of day, month and year of a table's locale, or ""."""
     return columns.date_order if isinstance(columns, TableColumns) else ""
+
+
+def shown_date_orders(columns: Columns) -> Mapping[str, str]:
+    """Return "dmy" or "mdy" for each column of dates that a workbook displays in that order."""
+    return columns.shown_date_orders if isinstance(columns, TableColumns) else {}
 
 
 def takes_options(columns: Columns) -> bool:

@@ -1,64 +1,57 @@
 """Reads Arrow columns of numbers, text, images or equal-length lists of numbers.
 
-Text becomes class indices, and images are converted to a common format. Each needs an extra pass over the data first.
+Text becomes numbers or class indices, and images get a common format. Each needs a first pass over the data.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from functools import partial
 from pathlib import Path
+from tempfile import SpooledTemporaryFile
 from typing import Any
 
 import numpy as np
+import pyarrow
+from pyarrow import compute, types
 
+from ...executor.data import scratch
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array
-from ...executor.limits import CLASS_NAME_MAX_CHARS, CLASSES_MAX, COLUMNS_MAX, TABLE_CLASSES_MAX
+from ...executor.limits import CLASS_NAME_MAX_CHARS, COLUMNS_MAX, PIECE_MAX_BYTES
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
-from ..datasets.class_checks import HEADER_FIX, date_note
-from ..datasets.locales import date_order_in
-from ..datasets.number_formats import (
-    Cell,
-    FileEvidence,
-    NumberEvidence,
-    NumberFormat,
-    NumberReading,
-    common_decimal_mark,
-    dash_note,
-)
-from ..datasets.table_columns import TableColumns, trained_formats
 from .arrow_records import features_of
+from .column_types.table_types import TableTypes, type_columns
+from .column_types.text_table import TextBatch, TextTable
 from .file_options import FileOptions
-from .labels import are_quantities, read_as_numbers, spelling_note
 from .pictures import ImageReader
 from .reading import ReadOptions
 from .values import LEAVE_OUT, Classes, class_names, numbers
 
 Read = Callable[[Sequence[str]], Iterator[Any]]
 """A function that yields record batches or tables with the given columns. It may be called repeatedly."""
+PAD_LISTS = "pad them to one length, or give a DataLoader whose collate_fn pads each batch"
+ROWS_MAX = 65_536  # The maximum number of rows per piece.
+_NESTING_MAX = 32
 
 
-def chosen_columns(schema: Any, keep: Sequence[str] | None, source: str) -> list[str]:
-    """Return the names of the columns to read. Raises LocalError for problems that are visible in the schema."""
+def chosen_columns(schema: Any, reading: ReadOptions, source: str) -> dict[str, str]:
+    """Return `chosen_names` of a schema. Raises LocalError for problems that are visible in it."""
     if duplicate := next((name for name, count in Counter(schema.names).items() if count > 1), None):
         raise LocalError(f"has two columns named {duplicate!r}", field=source, fix="rename one of them")
-    if missing := [name for name in keep or () if name not in schema.names]:
-        raise LocalError(
-            f"has no column {missing[0]!r}", field=source, fix=shortened(f"it has {', '.join(schema.names)}", 200)
-        )
-    # pandas stores the index of a filtered or shuffled frame as a column, and does not read it back as one
-    names = [name for name in schema.names if (name in keep if keep is not None else not name.startswith("__index_l"))]
+    names = reading.chosen_names(schema.names, source)
+    if reading.keep is None:  # pandas stores the index of a filtered frame as a column, and does not read it back.
+        names = {name: name for name in names if not name.startswith("__index_l")}
     if len(names) > COLUMNS_MAX:
         raise LocalError(f"has {len(names)} columns", field=source, fix=f"at most {COLUMNS_MAX}; store arrays as lists")
-    for name in names:
-        arrow_type = schema.field(name).type
-        if not (_is_read_as_text(arrow_type) or is_image(arrow_type) or _is_numeric(arrow_type)):
-            message = shortened(f"column {name!r} holds {arrow_type}", 200)
-            raise LocalError(message, field=source, fix=f"convert it to numbers or text, or {LEAVE_OUT}")
+    for name in list(names):
+        if content := _unreadable_content(schema.field(name).type):
+            fix = f"convert it to numbers or text, or {LEAVE_OUT}"
+            error = LocalError(shortened(f"column {name!r} holds {content}", 200), field=source, fix=fix)
+            reading.refuse_column(names.pop(name), error)
     return names
 
 
@@ -69,6 +62,27 @@ def class_labels(schema: Any) -> dict[str, Classes]:
         for name, feature in features_of(schema).items()
         if isinstance(feature, dict) and isinstance(feature.get("names"), list)
     }
+
+
+@contextmanager
+def spooled(batches: Iterable[Any]) -> Iterator[Read]:
+    """Keep record batches in a temporary file, so that their source is read only once."""
+    with SpooledTemporaryFile(PIECE_MAX_BYTES, dir=str(scratch.folder())) as file:
+        extents = list[tuple[int, int]]()
+        schema = None
+        for batch in batches:
+            schema = batch.schema
+            try:
+                extents.append((file.tell(), file.write(batch.serialize())))
+            except OSError as error:
+                raise scratch.no_space_error(error, 2 * sum(size for _, size in extents)) from None
+
+        def read(names: Sequence[str]) -> Iterator[Any]:
+            for offset, size in extents:
+                file.seek(offset)
+                yield pyarrow.ipc.read_record_batch(pyarrow.py_buffer(file.read(size)), schema).select(names)
+
+        yield read
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,129 +103,70 @@ class ArrowSource:
 
     def pieces(self, reading: ReadOptions) -> Iterator[Columns]:
         """Yield the selected columns, batch by batch."""
-        names = chosen_columns(self.schema, reading.keep, self.source)
+        names = chosen_columns(self.schema, reading, self.source)
         kinds = {name: self.schema.field(name).type for name in names}
-        classes = {name: self.labels[name] for name in names if name in self.labels}
-        values = dict[str, dict[str, float]]()
-        notes = list[str]()
-        categorical_names = {name for name in reading.categorical if name in kinds and not kinds[name].num_fields} - {
-            *classes
+        text_names = {
+            name: new_name
+            for name, new_name in names.items()
+            if _is_read_as_text(kinds[name])
+            or (new_name in reading.categorical and not kinds[name].num_fields and name not in self.labels)
         }
-        text_names = [name for name in names if _is_read_as_text(kinds[name]) or name in categorical_names]
-        texts_by_column = self._distinct_texts(text_names)
-        if len(names) > 1 and all(name in texts_by_column.get(name, ()) for name in names):
-            places = {self._row_of(name, name) for name in names}
-            if len(places) == 1:
-                raise LocalError(f"{places.pop()} repeats the header", field=self.source, fix=HEADER_FIX)
-        number_readings = self._number_readings(texts_by_column, reading)
-        formats = {name: read.format for name, read in number_readings.items() if read.format != NumberFormat()}
-        for name, column_texts in texts_by_column.items():
-            locate = partial(self._row_of, name)
-            if getattr(kinds[name], "ordered", False):
-                classes[name] = tuple(column_texts)
-            elif name not in number_readings:
-                classes[name] = class_names(set(column_texts), name, self.source)
-                notes += spelling_note(name, column_texts, locate)
-                notes += [] if name in reading.categorical else date_note(name, column_texts)
-            else:
-                values[name] = dict(zip(column_texts, number_readings[name].values(column_texts), strict=True))
-                notes.append(f"column {name!r} holds numbers as text, and is read as numbers")
-                notes += number_readings[name].notes
-            values.setdefault(name, {label: number for number, label in enumerate(classes.get(name, ()))})
-        notes += dash_note(number_readings)
+        text_types = self._text_types(text_names, reading, is_whole_table=len(text_names) == len(names))
+        names = {name: new_name for name, new_name in names.items() if name not in text_names or new_name in text_types}
+        text_types.classes |= {names[name]: self.labels[name] for name in names if name in self.labels}
         readers = {name: self._image_reader(name, reading) for name in names if is_image(kinds[name])}
         size = next((reader.resized for reader in readers.values()), None)
-        locale = self.options.locale if self.options else ""
-        date_order = date_order_in(locale) if locale else ""
+        rows = min([ROWS_MAX, *(reader.rows_per_piece for reader in readers.values())])
         row = 0
-        for batch in filter(len, self.read(names)):
-            rows = min([len(batch), *(reader.rows_per_piece for reader in readers.values())])
-            for part in (batch.slice(first, rows) for first in range(0, len(batch), rows)):
-                arrays = {}
-                for name in names:
-                    if name in values:
-                        arrays[name] = _map_values(part.column(name), values[name])
-                    elif name in readers:
-                        arrays[name] = readers[name].read(self._files(part.column(name)))
-                    else:
-                        arrays[name] = self._numbers(part.column(name), name, row)
-                piece_notes = (*notes, *(note for reader in readers.values() for note in reader.notes))
-                yield TableColumns(
-                    arrays,
-                    self.source,
-                    classes,
-                    notes=piece_notes,
-                    size=size,
-                    number_formats=formats,
-                    date_order=date_order,
-                )
-                row += len(part)
+        for part in self._parts(list(names), rows):
+            arrays = {}
+            for name, new_name in names.items():
+                if name in text_names:
+                    arrays[new_name] = text_types.values(new_name, _strings(part.column(name)))
+                elif name in readers:
+                    arrays[new_name] = readers[name].read(self._files(part.column(name)))
+                else:
+                    arrays[new_name] = self._numbers(part.column(name), name, row)
+            yield text_types.piece(arrays, [note for reader in readers.values() for note in reader.notes], size=size)
+            row += len(part)
 
-    def _distinct_texts(self, names: list[str]) -> dict[str, dict[str, None]]:
-        """Return each column's distinct texts in order of appearance, or in category order if it is ordered."""
-        texts_by_column: dict[str, dict[str, None]] = {name: {} for name in names}
-        for batch in self.read(names) if names else ():
-            for name in names:
-                column = batch.column(name)
-                texts, codes = _dictionary_encode(column)
-                category_codes = (
-                    range(len(texts) - 1) if getattr(self.schema.field(name).type, "ordered", False) else ()
-                )
-                texts_by_column[name] |= dict.fromkeys(
-                    texts[code] for code in [*category_codes, *np.unique(codes).tolist()]
-                )
-                if len(texts_by_column[name]) > CLASSES_MAX or any(len(text) > CLASS_NAME_MAX_CHARS for text in texts):
-                    class_names(set(texts_by_column[name]), name, self.source)
-            if sum(map(len, texts_by_column.values())) > TABLE_CLASSES_MAX:
-                message = f"has more than {TABLE_CLASSES_MAX} distinct text values"
-                raise LocalError(message, field=self.source, fix="choose columns with inputs=[…] (--columns)")
-        return texts_by_column
+    def _parts(self, names: Sequence[str], rows: int) -> Iterator[Any]:
+        return (batch.slice(first, rows) for batch in self.read(names) for first in range(0, len(batch), rows))
 
-    def _number_readings(
-        self, texts_by_column: Mapping[str, Collection[str]], reading: ReadOptions
-    ) -> dict[str, NumberReading]:
-        """Return how each text column that holds numbers is read. Raises LocalError if only most of its values are."""
-        trained = {**reading.number_formats, **trained_formats()}
-        evidence_by_column = {}
-        for name, texts in texts_by_column.items():
-            has_numbered_classes = name == reading.target_column and all(map(str.isdecimal, texts))
-            if (
-                name in reading.categorical
-                or has_numbered_classes
-                or getattr(self.schema.field(name).type, "ordered", False)
-            ):
-                continue
-            evidence = NumberEvidence.of(texts)
-            if are_quantities(texts) or evidence.are_amounts or (name in trained and evidence.first_text is None):
-                evidence_by_column[name] = evidence
-        file = FileEvidence(
-            self.source,
-            locale=self.options.locale if self.options else "",
-            takes_options=self.options is not None,
-            decimal_mark=lambda: common_decimal_mark(evidence_by_column.values()),
-        )
-        columns = {
-            name: (
-                evidence,
-                texts_by_column[name],
-                replace(file.for_column(name, trained, evidence_by_column), locate=partial(self._row_of_cell, name)),
-            )
-            for name, evidence in evidence_by_column.items()
+    def _text_types(self, names: Mapping[str, str], reading: ReadOptions, is_whole_table: bool) -> TableTypes:
+        """Type the columns that are read as text. An ordered category keeps its order and its unused values."""
+        categories: dict[str, dict[str, None]] = {
+            name: {} for name in names if getattr(self.schema.field(name).type, "ordered", False)
         }
-        return read_as_numbers(columns)
 
-    def _row_of_cell(self, name: str, cell: Cell) -> str:
-        return self._row_of(name, cell.text)
+        def string_batches() -> Iterator[Any]:
+            for part in self._parts(list(names), ROWS_MAX) if names else ():
+                for name, labels in categories.items():
+                    labels |= dict.fromkeys(_strings(_one_array(part.column(name)).dictionary).to_pylist())
+                    class_names(set(labels), name, self.source)
+                yield pyarrow.record_batch({new_name: _strings(part.column(name)) for name, new_name in names.items()})
 
-    def _row_of(self, name: str, text: str) -> str:
-        row = 1
-        for batch in self.read([name]):
-            texts, codes = _dictionary_encode(batch.column(name))
-            matches = np.flatnonzero(np.array([value == text for value in texts])[codes])
-            row += int(matches[0]) if len(matches) else len(codes)
-            if len(matches):
-                break
-        return f"row {row}"
+        def batches(chosen_names: Sequence[str]) -> Iterator[TextBatch]:
+            row = 1
+            for batch in read_strings(chosen_names):
+                yield np.arange(row, row + len(batch)), batch
+                row += len(batch)
+
+        table = TextTable(
+            self.source,
+            list(names.values()),
+            batches,
+            locale=self.options.locale if self.options else "",
+            option_names=("locale",) if self.options else (),
+            has_types=True,
+            may_repeat_header=is_whole_table,
+        )
+        categorical = [*reading.categorical, *(names[name] for name in categories)]
+        with spooled(string_batches()) as read_strings:
+            text_types = type_columns(table, table.names, replace(reading, categorical=categorical))
+        for name, labels in categories.items():
+            text_types.classes[names[name]] = tuple(labels | dict.fromkeys(text_types.classes.get(names[name], ())))
+        return text_types
 
     def _image_reader(self, name: str, reading: ReadOptions) -> ImageReader:
         files = (file for batch in self.read([name]) for file in self._files(batch.column(name)))
@@ -229,8 +184,6 @@ class ArrowSource:
             yield data if isinstance(data, bytes) else Path(str(path))
 
     def _numbers(self, column: Any, name: str, row: int) -> Array:
-        from pyarrow import compute, types
-
         rows = len(column)
         shape = list[int]()
         if hasattr(column.type, "storage_type"):
@@ -251,65 +204,54 @@ class ArrowSource:
         return numbers(column.to_numpy(zero_copy_only=False).reshape(rows, *shape), name, self.source)
 
 
-PAD_LISTS = "pad them to one length, or give a DataLoader whose collate_fn pads each batch"
+def _one_array(column: Any) -> Any:
+    return column.combine_chunks() if hasattr(column, "chunks") else column
 
 
-def _dictionary_encode(column: Any) -> tuple[list[str], Array]:
-    """Dictionary-encode a column: return its distinct texts, with "" for null last, and each row's index into them.
+def _strings(column: Any) -> Any:
+    """Return a column as plain strings, with "" for null.
 
     Overlong texts are truncated to just above the class name limit, so they use little memory but are still rejected.
     """
-    from pyarrow import compute, types
-
-    column = column.combine_chunks() if hasattr(column, "chunks") else column
-    column = column if types.is_dictionary(column.type) else column.dictionary_encode()
-    texts = compute.utf8_slice_codeunits(column.dictionary.cast("large_string"), 0, CLASS_NAME_MAX_CHARS + 1)
-    codes = column.indices.cast("int64").fill_null(len(texts)).to_numpy(zero_copy_only=False)
-    return [*(text or "" for text in texts.to_pylist()), ""], codes
-
-
-def _map_values(column: Any, values: Mapping[str, float]) -> Array:
-    texts, codes = _dictionary_encode(column)
-    dtype = np.int64 if all(isinstance(value, int) for value in values.values()) else np.float32
-    with np.errstate(over="ignore"):  # infinity is refused later, by its row
-        array: Array = np.array([values.get(text, 0) for text in texts], dtype)[codes]
-    return array
+    column = _one_array(column)
+    if types.is_dictionary(column.type):
+        texts = _strings(column.dictionary).take(column.indices)
+    else:
+        texts = compute.utf8_slice_codeunits(column.cast("large_string"), 0, CLASS_NAME_MAX_CHARS + 1).cast("string")
+    return texts.fill_null("") if texts.null_count else texts
 
 
 def is_text(arrow_type: Any) -> bool:
     """Return whether an Arrow type holds text."""
-    from pyarrow import types
-
     inner = arrow_type.value_type if types.is_dictionary(arrow_type) else arrow_type
     return bool(types.is_string(inner) or types.is_large_string(inner) or types.is_string_view(inner))
 
 
 def _is_read_as_text(arrow_type: Any) -> bool:
     """Return whether an Arrow type holds text, or dates and times, which then follow the rules for those in CSV."""
-    from pyarrow import types
-
     is_date = types.is_timestamp(arrow_type) or types.is_date(arrow_type) or types.is_time(arrow_type)
     return is_text(arrow_type) or bool(is_date)
 
 
 def is_image(arrow_type: Any) -> bool:
     """Return whether an Arrow type is Hugging Face's image struct, which holds a file's bytes or its path."""
-    from pyarrow import types
-
     return bool(types.is_struct(arrow_type) and arrow_type.get_field_index("bytes") >= 0)
 
 
 def _is_list(arrow_type: Any) -> bool:
-    from pyarrow import types
-
     return bool(types.is_list(arrow_type) or types.is_large_list(arrow_type) or types.is_fixed_size_list(arrow_type))
 
 
-def _is_numeric(arrow_type: Any) -> bool:
-    """Return whether an Arrow type holds numbers, or nested lists of numbers."""
-    from pyarrow import types
-
-    arrow_type = getattr(arrow_type, "storage_type", arrow_type)
-    while _is_list(arrow_type) or types.is_dictionary(arrow_type):
-        arrow_type = arrow_type.value_type
-    return any(test(arrow_type) for test in (types.is_floating, types.is_integer, types.is_boolean, types.is_decimal))
+def _unreadable_content(arrow_type: Any) -> str:
+    """Describe what an Arrow type holds, unless that is text, images, numbers or nested lists of numbers."""
+    if _is_read_as_text(arrow_type) or is_image(arrow_type):
+        return ""
+    inner = getattr(arrow_type, "storage_type", arrow_type)
+    depth = 0
+    while _is_list(inner) or types.is_dictionary(inner):
+        inner = inner.value_type
+        depth += 1
+    if depth > _NESTING_MAX:
+        return f"lists that are nested {depth} deep, and at most {_NESTING_MAX} can be read"
+    is_numeric = any(test(inner) for test in (types.is_floating, types.is_integer, types.is_boolean, types.is_decimal))
+    return "" if is_numeric else str(arrow_type)

@@ -82,3 +82,8 @@ def _stack(values: list[Any], name: Any, row: int) -> Any:
     import torch
 
     return torch.stack(values)
+
+
+def has_transform(dataset: Any) -> bool:
+    """Return whether a Hugging Face dataset has a transform from `with_transform`."""
+    return bool(dataset.format["type"] == "custom")

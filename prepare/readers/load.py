@@ -1,6 +1,7 @@
 """The entry point for reading data: detects a source's type and calls the matching reader.
 
-Detection never imports optional packages. A user who passes a DataFrame has already imported pandas.
+Detection never imports optional packages. A user who passes a DataFrame has already imported pandas. The
+readers of tables are imported when they are needed, because they import pyarrow.
 """
 
 from __future__ import annotations
@@ -24,37 +25,26 @@ from .arrays import bunch_columns, columns_of, digits
 from .byte_windows import text_pieces
 from .chat_examples import RecordFormat
 from .chats import chat_pieces, chat_tokens
-from .csv import csv_pieces
 from .data_file import ARROW_SUFFIXES, CSV_SUFFIXES, DATA_SUFFIXES, EXCEL_SUFFIXES, JSON_SUFFIXES, DataFile, parse_file
 from .decoding import encoding_notes
 from .detection import is_chats, with_lookahead
-from .examples import example_pieces
+from .examples import example_pieces, has_transform
 from .folders import folder_pieces
 from .loaders import loader_columns
 from .npz import npy_pieces, npz_pieces
 from .opening import is_indirect, opened
-from .parquet import parquet_pieces
 from .parts import splits_of
 from .reading import ReadOptions as ReadOptions
 from .record import ChatRecord
 from .row_rules import NO_RULES, RowRules
 from .sources import is_instance, source_label
 from .split_files import SplitFiles, split_files
-from .table_files import ipc_pieces, json_pieces
-from .tables import arrow_pieces, has_transform, hugging_face_pieces, pandas_pieces
 from .text_formats import format_of
 
 _PATH_MAX_CHARS = 1_024  # The gateway hides its own paths in an error only if they are whole.
+_TABLE_SUFFIXES = (*CSV_SUFFIXES, *EXCEL_SUFFIXES, ".parquet", *ARROW_SUFFIXES, *JSON_SUFFIXES)
+_TABLE_CLASSES = (("pandas", "DataFrame"), ("pyarrow", "Table"), ("datasets", "Dataset"), ("datasets", "DatasetDict"))
 _FILE_READERS: dict[str, Callable[[DataFile, ReadOptions], Iterator[Columns]]] = {
-    **dict.fromkeys(
-        (*CSV_SUFFIXES, *EXCEL_SUFFIXES),
-        lambda file, reading: csv_pieces(
-            file, reading.keep, reading.categorical, reading.target_column, reading.number_formats
-        ),
-    ),
-    ".parquet": lambda file, reading: parquet_pieces(file.path, reading),
-    **dict.fromkeys(ARROW_SUFFIXES, lambda file, reading: ipc_pieces(file.path, reading)),
-    **dict.fromkeys(JSON_SUFFIXES, json_pieces),
     ".npz": lambda file, _: npz_pieces(file.path),
     ".npy": lambda file, _: npy_pieces(file.path),
     ".txt": lambda file, reading: text_pieces(file, reading.window),
@@ -153,12 +143,10 @@ def pieces(source: Any, reading: ReadOptions | None = None) -> Iterator[Columns]
         return _path_pieces(source, reading)
     if is_instance(source, "sklearn.utils", "Bunch"):
         return iter([bunch_columns(source)])
-    if is_instance(source, "pandas", "DataFrame"):
-        return pandas_pieces(source, reading)
-    if is_instance(source, "pyarrow", "Table"):
-        return arrow_pieces(source, reading)
-    if is_instance(source, "datasets", "Dataset") or is_instance(source, "datasets", "DatasetDict"):
-        return hugging_face_pieces(source, reading)
+    if any(is_instance(source, *name) for name in _TABLE_CLASSES):
+        from .tables import table_pieces
+
+        return table_pieces(source, reading)
     if isinstance(source, np.ndarray | tuple | Mapping) or is_instance(source, "torch", "Tensor"):
         return iter([columns_of(source, categorical=reading.categorical)])
     if is_instance(source, "torch.utils.data", "DataLoader"):
@@ -198,9 +186,14 @@ def _path_pieces(source: str | Path, reading: ReadOptions) -> Iterator[Columns]:
 
 
 def _file_pieces(file: DataFile, reading: ReadOptions) -> Iterator[Columns]:
-    read = _FILE_READERS.get(format_of(file))
+    suffix = format_of(file)
+    read = _FILE_READERS.get(suffix)
+    if suffix in _TABLE_SUFFIXES:
+        from .table_files import table_reader
+
+        read = table_reader(suffix)
     if read is None:
-        suffixes = ", ".join((*_FILE_READERS, *DATA_SUFFIXES))
+        suffixes = ", ".join((*_TABLE_SUFFIXES, *_FILE_READERS, *DATA_SUFFIXES))
         fix = (
             "digits, a name from `cyxnode data ls`, ipfs://CID, OWNER/NAME on Hugging Face, a folder or its ZIP, "
             f"or a file that ends with {suffixes}"
@@ -218,8 +211,6 @@ def _split_pieces(files: SplitFiles, reading: ReadOptions) -> Iterator[Columns]:
         for piece in _file_pieces(file, reading):
             held_out = piece.rows if number >= len(files.train) else 0
             yield replace(piece, held_out=held_out, notes=(files.note, *piece.notes))
-            if format_of(file) in (*CSV_SUFFIXES, *EXCEL_SUFFIXES):
-                reading = replace(reading, categorical=tuple(piece.classes))
             formats = formats_for_later_files(piece, piece.keys() - piece.classes.keys())
             earlier_formats = {name: earlier for name, earlier in reading.number_formats.items() if earlier}
-            reading = replace(reading, number_formats={**formats, **earlier_formats})
+            reading = replace(reading, number_formats={**formats, **earlier_formats}, earlier_classes=[*piece.classes])

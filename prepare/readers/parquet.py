@@ -7,6 +7,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import pyarrow
+from pyarrow import parquet
+
 from ...executor.data.columns import Columns
 from ...executor.limits import CLASS_NAME_MAX_CHARS, DATASET_MAX_BYTES, EXAMPLE_MAX_BYTES, EXAMPLES_MAX, PIECE_MAX_BYTES
 from ...protocol.causes import cause_of
@@ -24,14 +27,11 @@ _BUFFER_BYTES = 64 * 1024  # The buffer per column. Without it, pyarrow reads a 
 
 def parquet_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
     """Yield the rows of a Parquet file in pieces of bounded size."""
-    import pyarrow as arrow
-    from pyarrow import parquet
-
     try:
         with parquet.ParquetFile(path) as file:
             schema = file.schema_arrow
             metadata = file.metadata
-        footer = _Footer.of(metadata, schema, chosen_columns(schema, reading.keep, str(path)), str(path))
+        footer = _Footer.of(metadata, schema, list(chosen_columns(schema, reading, str(path))), str(path))
         options = {"read_dictionary": footer.dictionaries, "buffer_size": _BUFFER_BYTES, "pre_buffer": False}
         with parquet.ParquetFile(path, metadata=metadata, **options) as file:
 
@@ -42,7 +42,7 @@ def parquet_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
             yield from ArrowSource(str(path), schema, read, class_labels(schema)).pieces(reading)
     except FileNotFoundError:
         raise LocalError("does not exist", field=str(path), fix="check the path") from None
-    except (arrow.ArrowException, OSError, UnicodeDecodeError, MemoryError) as error:
+    except (pyarrow.ArrowException, OSError, UnicodeDecodeError, MemoryError) as error:
         reason = cause_of(error)
         raise LocalError(f"cannot be read: {reason}", field=str(path), fix="write it again") from None
 

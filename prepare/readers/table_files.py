@@ -1,28 +1,41 @@
-"""Reads tables of numbers, classes and tokens from Arrow and JSON files."""
+"""Reads tables of numbers, classes and tokens from files."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
+import pyarrow
+
 from ...executor.data.columns import Columns
 from ...executor.limits import COLUMNS_MAX
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError, LocatedError
-from .arrow import ArrowSource, class_labels
+from .arrow import ArrowSource, chosen_columns, class_labels, spooled
 from .arrow_records import ipc_batches
-from .data_file import DataFile
+from .csv import csv_pieces
+from .data_file import ARROW_SUFFIXES, JSON_SUFFIXES, DataFile
 from .json_records import json_records
+from .parquet import parquet_pieces
 from .reading import ReadOptions
 from .record import ChatRecord
 
 _JSON_BATCH_ROWS = 256
 
 
-def ipc_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
+def table_reader(suffix: str) -> Callable[[DataFile, ReadOptions], Iterator[Columns]]:
+    """Return the function that reads a table of the format with this suffix."""
+    if suffix == ".parquet":
+        return lambda file, reading: parquet_pieces(file.path, reading)
+    if suffix in ARROW_SUFFIXES:
+        return lambda file, reading: _ipc_pieces(file.path, reading)
+    return _json_pieces if suffix in JSON_SUFFIXES else csv_pieces
+
+
+def _ipc_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
     """Yield the rows of an Arrow or Feather file, batch by batch."""
 
     def read(names: Sequence[str]) -> Iterator[Any]:
@@ -32,39 +45,37 @@ def ipc_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
         yield from ArrowSource(str(path), first.schema, read, class_labels(first.schema)).pieces(reading)
 
 
-def json_pieces(source: DataFile, reading: ReadOptions) -> Iterator[Columns]:
+def _json_pieces(source: DataFile, reading: ReadOptions) -> Iterator[Columns]:
     """Yield the rows of a JSON file. A first pass finds a type for each column that fits all of its values."""
-    import pyarrow as arrow
-
     schemas = dict[str, Any]()
+    errors = dict[str, LocalError]()
     first_places = dict[str, str]()
     for records in _json_batches(source):
         for record in records:
             for note in (*record.notes, *record.source_notes):
                 first_places.setdefault(note, record.place)
-        for name in dict.fromkeys(name for record in records for name in record.value):
-            is_kept = reading.keep is None or name in reading.keep
+        for name in dict.fromkeys(name for record in records for name in record.value if name not in errors):
             try:
-                schema = arrow.table({name: [record.value.get(name) for record in records if is_kept]}).schema
-                schemas[name] = arrow.unify_schemas([schemas.get(name, schema), schema], promote_options="permissive")
-            except (arrow.ArrowException, OverflowError, UnicodeError) as error:
+                schema = pyarrow.table({name: [record.value.get(name) for record in records]}).schema
+                schemas[name] = pyarrow.unify_schemas([schemas.get(name, schema), schema], promote_options="permissive")
+            except (pyarrow.ArrowException, OverflowError, UnicodeError) as error:
                 first_type = type(records[0].value.get(name))
                 others = (record for record in records if type(record.value.get(name)) not in (first_type, type(None)))
                 message = f"column {name!r} changes its type near {next(others, records[0]).place}: {cause_of(error)}"
-                raise LocalError(message, field=source.name, fix="give a column values of one type") from None
-            if len(schemas) > COLUMNS_MAX:
+                errors[name] = LocalError(message, field=source.name, fix="give a column values of one type")
+            if len(schemas) + len(errors) > COLUMNS_MAX:
                 raise LocalError(f"has over {COLUMNS_MAX} columns", field=source.name, fix="store arrays as lists")
-
-    def schema_of(names: Sequence[str]) -> Any:
-        return arrow.schema([schemas[name].field(0) for name in names])
-
-    def read(names: Sequence[str]) -> Iterator[Any]:
-        for records in _json_batches(source):
-            yield arrow.Table.from_pylist([record.value for record in records], schema_of(names))
-
+    chosen_names = reading.chosen_names(list(schemas | errors), source.name)
+    for name in (name for name in errors if name in chosen_names):
+        reading.refuse_column(chosen_names.pop(name), errors[name])
+    schema = pyarrow.schema([schemas[name].field(0) for name in chosen_names])
+    reading = replace(reading, keep=reading.keep and list(chosen_names.values()))
+    readable_schema = pyarrow.schema(map(schema.field, chosen_columns(schema, reading, source.name)))
+    rows = ([record.value for record in records] for records in _json_batches(source))
     notes = [f"first in {place}: {note}" for note, place in first_places.items()]
-    for piece in ArrowSource(source.name, schema_of(list(schemas)), read, options=source.options).pieces(reading):
-        yield replace(piece, notes=(*piece.notes, *notes))
+    with spooled(pyarrow.RecordBatch.from_pylist(values, readable_schema) for values in rows) as read:
+        for piece in ArrowSource(source.name, schema, read, options=source.options).pieces(reading):
+            yield replace(piece, notes=(*piece.notes, *notes))
 
 
 def _json_batches(source: DataFile) -> Iterator[list[ChatRecord]]:

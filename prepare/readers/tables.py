@@ -7,43 +7,44 @@ from dataclasses import replace
 from typing import Any
 
 import numpy as np
+import pyarrow
 
 from ...executor.data.columns import Columns
 from ...executor.limits import PIECE_MAX_BYTES
-from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
-from .arrow import ArrowSource, class_labels
-from .examples import example_pieces
+from ..datasets.table_columns import formats_for_later_files
+from .arrow import ROWS_MAX, ArrowSource, class_labels
+from .examples import example_pieces, has_transform
 from .parts import splits_of
 from .reading import ReadOptions
+from .sources import is_instance
 
-_ROWS_MAX = 65_536  # The maximum number of rows per piece.
+
+def table_pieces(table: Any, reading: ReadOptions) -> Iterator[Columns]:
+    """Yield a table of any of these libraries in pieces."""
+    if is_instance(table, "pandas", "DataFrame"):
+        return _pandas_pieces(table, reading)
+    return _arrow_pieces(table, reading) if isinstance(table, pyarrow.Table) else _hugging_face_pieces(table, reading)
 
 
-def pandas_pieces(frame: Any, reading: ReadOptions) -> Iterator[Columns]:
+def _pandas_pieces(frame: Any, reading: ReadOptions) -> Iterator[Columns]:
     """Yield a DataFrame in pieces, without its index. Categorical text columns keep their codes."""
-    import pyarrow as arrow
-
     if not frame.columns.is_unique:
         duplicate = frame.columns[frame.columns.duplicated()][0]
         raise LocalError(f"has two columns named {str(duplicate)!r}", field="data", fix="rename one of them")
-    if missing := [name for name in reading.keep or () if name not in map(str, frame.columns)]:
-        fix = shortened(f"it has {', '.join(map(str, frame.columns))}", 200)
-        raise LocalError(f"has no column {missing[0]!r}", field="data", fix=fix)
+    chosen_names = reading.chosen_names(list(map(str, frame.columns)), "data")
     columns = {}
-    for name in frame.columns:
-        if reading.keep is not None and str(name) not in reading.keep:
-            continue
+    for name in (name for name in frame.columns if str(name) in chosen_names):
         series = frame[name].cat.as_ordered() if frame[name].dtype.name == "category" else frame[name]
         try:  # NumPy's numbers are converted piece by piece, since that copies them
             is_numpy = isinstance(series.dtype, np.dtype) and series.dtype.kind in "biuf"
-            columns[str(name)] = series.to_numpy() if is_numpy else arrow.array(series, from_pandas=True)
-        except (arrow.ArrowException, TypeError, ValueError, OverflowError):
+            columns[str(name)] = series.to_numpy() if is_numpy else pyarrow.array(series, from_pandas=True)
+        except (pyarrow.ArrowException, TypeError, ValueError, OverflowError):
             raise _mixed_types_error(series.tolist(), str(name)) from None
     rows = _rows_per_piece(len(frame), sum(column.nbytes for column in columns.values()))
 
     def piece(names: Sequence[str], first: int) -> Any:
-        return arrow.table({name: columns[name][first : first + rows] for name in names})
+        return pyarrow.table({name: columns[name][first : first + rows] for name in names})
 
     def read(names: Sequence[str]) -> Iterator[Any]:
         return (piece(names, first) for first in range(0, len(frame), rows))
@@ -62,10 +63,10 @@ def _mixed_types_error(values: list[Any], name: str) -> LocalError:
 
 
 def _rows_per_piece(rows: int, size_bytes: int) -> int:
-    return max(1, min(_ROWS_MAX, PIECE_MAX_BYTES * rows // max(1, size_bytes)))
+    return max(1, min(ROWS_MAX, PIECE_MAX_BYTES * rows // max(1, size_bytes)))
 
 
-def arrow_pieces(table: Any, reading: ReadOptions) -> Iterator[Columns]:
+def _arrow_pieces(table: Any, reading: ReadOptions) -> Iterator[Columns]:
     """Yield a pyarrow table in pieces."""
     rows = _rows_per_piece(table.num_rows, table.nbytes)
 
@@ -75,7 +76,7 @@ def arrow_pieces(table: Any, reading: ReadOptions) -> Iterator[Columns]:
     return ArrowSource("data", table.schema, read, class_labels(table.schema)).pieces(reading)
 
 
-def hugging_face_pieces(dataset: Any, reading: ReadOptions) -> Iterator[Columns]:
+def _hugging_face_pieces(dataset: Any, reading: ReadOptions) -> Iterator[Columns]:
     """Yield a `Dataset` or `DatasetDict` in pieces. A test split is used for validation if there is no other."""
     if not isinstance(dataset, Mapping):
         yield from _split_pieces(dataset, reading)
@@ -86,13 +87,9 @@ def hugging_face_pieces(dataset: Any, reading: ReadOptions) -> Iterator[Columns]
         yield replace(train_piece, notes=(*train_piece.notes, *notes))
     if validation is not None and train_piece is not None:
         text_names = [name for name in train_piece.classes if not _class_label(train.features.get(name))]
-        for piece in _split_pieces(validation, replace(reading, categorical=text_names)):
+        formats = formats_for_later_files(train_piece, train_piece.keys() - train_piece.classes.keys())
+        for piece in _split_pieces(validation, replace(reading, categorical=text_names, number_formats=formats)):
             yield replace(piece, held_out=piece.rows)
-
-
-def has_transform(dataset: Any) -> bool:
-    """Return whether a Hugging Face dataset has a transform from `with_transform`."""
-    return bool(dataset.format["type"] == "custom")
 
 
 def _class_label(feature: Any) -> tuple[str, ...]:

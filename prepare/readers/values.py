@@ -87,8 +87,11 @@ def class_names(texts: set[str], name: str, source: str) -> Classes:
     """Return the sorted class names. Raises LocalError if there are too many, or one is too long."""
     longest = max(texts, key=len, default="")
     if len(texts) > CLASSES_MAX or len(longest) > CLASS_NAME_MAX_CHARS:
-        message = f"column {name!r} holds texts, not classes: {longest[:40]!r}…"
-        raise LocalError(
-            message, field=source, fix=f"{LEAVE_OUT}, or convert it to numbers first, for example with a tokenizer"
-        )
+        raise texts_error(longest, name, source)
     return tuple(sorted(texts))
+
+
+def texts_error(example: str, name: str, source: str) -> LocalError:
+    """Return the error for a column whose texts are too many or too long to be class names."""
+    fix = f"{LEAVE_OUT}, or convert it to numbers first, for example with a tokenizer"
+    return LocalError(f"column {name!r} holds texts, not classes: {example[:40]!r}…", field=source, fix=fix)

@@ -87,7 +87,7 @@ def test_the_training_file_gets_a_prediction_for_each_example(tmp_path, lines, c
 def test_the_point_of_a_stored_number_never_separates_thousands(tmp_path, cells, quotes):
     path = write_workbook(tmp_path, [["a", "b"], *([cell, "1,5"] for cell in cells)])
     with pytest.raises(LocalError, match=quotes):
-        load(path)
+        load(f"{path}?locale=de")
 
 
 def test_merged_cells_get_a_note_and_count_once_in_a_total(tmp_path):

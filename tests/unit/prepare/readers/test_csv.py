@@ -110,10 +110,10 @@ def test_missing_numbers_are_found_when_they_are_used(path: Path) -> None:
     assert load(path, target="price", inputs=["town"])["x"].shape == (4, 1)
 
 
-def test_points_that_may_group_thousands_get_a_note(path: Path) -> None:
-    with pytest.warns(UserWarning, match="'a' has '1.234' in line 3, which is read as 1.234 and not as 1234"):
-        read(path, "a\tb\n950\t1.200\n1.234\t2.500\n2.500\t3.125\n")
-    assert read(path, "a,b\n9,1\n1.234,0.125\n2.125,2.500\n").notes == ()
+def test_a_point_begins_the_decimals(path: Path) -> None:
+    columns = read(path, "a\tb\n950\t1.200\n1.234\t2.500\n2.501\t3.125\n")
+    assert (columns["a"][1], columns["b"][0]) == (np.float32(1.234), np.float32(1.2))
+    assert read(path, "a,b\n9,1\n1.234,0.125\n2.125,2.500\n0.5,1\n").notes == ()
 
 
 def test_dates_with_points_are_not_malformed_numbers(path: Path) -> None:
@@ -126,8 +126,8 @@ def test_class_names_are_unicode_normalised(path: Path) -> None:
     assert read(path, text).classes == {"town": ("Bonn", "Köln", "Trier")}
 
 
-def test_integers_beyond_64_bits_become_floats(path: Path) -> None:
-    assert read(path, "a,b\n12345678901234567890,-3\n1,+4\n")["a"].dtype == np.float32
+def test_integers_beyond_64_bits_are_codes(path: Path) -> None:
+    assert read(path, "a,b\n12345678901234567890,-3\n1,+4\n").classes == {"a": ("1", "12345678901234567890")}
     assert load(path)["b"].tolist() == [-3, 4]
 
 

@@ -69,11 +69,11 @@ def test_numbers_that_babel_writes_are_read_back(tmp_path_factory, locale, cents
     cells = [gap if math.isnan(number) else NUMBER_FORMS[form](number, locale) for number in numbers]
     delimiter = "\t" if has_tabs else ";" if get_decimal_symbol(locale) == "," else ","
     path = saved(tmp_path_factory.getbasetemp(), delimiter, amount=cells)
-    if has_tabs and form == "decimal" and get_decimal_symbol(locale) == ",":  # 249.000 may also be a plain decimal.
-        columns = load(path)
-        if columns["amount"][0] == 249:
-            assert "read as 249 and not as 249000" in "".join(columns.notes)
-            path += f"?locale={locale}"
+    if form == "decimal" and "." in cells[0] and not any("," in cell or cell.count(".") > 1 for cell in cells):
+        with pytest.raises(LocalError, match="may be 249 or 249000"):
+            load(path)
+    if form in ("decimal", "percent") and get_decimal_symbol(locale) == ",":  # 249.000 may also be a plain decimal.
+        path += f"?locale={locale}"
     assert load(path)["amount"].tolist() == pytest.approx(numbers, rel=1e-6, nan_ok=True), cells
     for cell, number in zip(cells, numbers, strict=True):
         assert math.isnan(number) or pytest.approx(number) in possible_numbers(cell)
@@ -101,8 +101,8 @@ def test_dates_that_babel_writes_are_read_back(tmp_path_factory, locale, times, 
     ("delimiter", "cells", "numbers"),
     [
         (",", "$905.90|$1,200.00|($35.50)|$ -|-$4", [905.9, 1200, -35.5, 0, -4]),
-        (",", "1,200|2,400", [1200, 2400]),
-        (",", "192,84|7,5|1.200", [192.84, 7.5, 1200]),
+        (",", "1,200|2,400|950", [1200, 2400, 950]),
+        (",", "192,84|7,5|1.200,0", [192.84, 7.5, 1200]),
         (",", "4%|12.5 %|0|-3%|NaN", [0.04, 0.125, 0, -0.03, NAN]),
         (",", "Rs. 1,23,456|Rs. 500", [123456, 500]),
         (",", "1'200.50 CHF|12.– CHF", [1200.5, 12]),
@@ -112,12 +112,11 @@ def test_dates_that_babel_writes_are_read_back(tmp_path_factory, locale, times, 
         (",", "1|..|2|.|3|n/d|4|unknown|5|–|6|#WERT!", [1, NAN, 2, NAN, 3, NAN, 4, NAN, 5, NAN, 6, NAN]),
         (",", "1.200|3.125", [1.2, 3.125]),
         (";", "2.982,98|1.200|35,10-", [2982.98, 1200, -35.1]),
-        (";", "249.000|312.500", [249_000, 312_500]),
-        (";", "1.200|950", [1200, 950]),
+        (";", "249.000|312.500", [249, 312.5]),
         (";", "1.234|5.678", [1.234, 5.678]),
-        (";", "1,5|2.5|1,250", [1.5, 2.5, 1.25]),
+        (";", "1,5|2.5|1,25", [1.5, 2.5, 1.25]),
         (";", "1 200,50 zł|−3,00 zł", [1200.5, -3]),
-        (";", "R$ 1.200|R$ 80", [1200, 80]),
+        (";", "R$ 1.200,00|R$ 80", [1200, 80]),
         (";", "9,007,199,254,740,993|1", [9_007_199_254_740_993, 1]),
     ],
 )
@@ -163,21 +162,17 @@ def test_codes_that_begin_like_a_currency_or_a_month_are_categories(tmp_path, ce
     assert cells.startswith("<") or list(load(tmp_path / "table.csv").classes) == ["code"]  # Bounds must be declared.
 
 
-@pytest.mark.parametrize(("other", "number"), [("54,5", 1234), ("54.5", 1.234)])
-def test_another_column_settles_a_number_even_if_it_is_not_read(tmp_path, other, number):
-    path = saved(tmp_path, "\t", price=["1.234", "2.345"], area=[other, "3"])
-    for keep in (None, ["price"]):
-        assert load(path, keep=keep)["price"][0] == pytest.approx(number)
+@pytest.mark.parametrize("keep", [None, ["price"]])
+def test_decimal_commas_between_semicolons_make_a_point_doubtful_and_never_thousands(tmp_path, keep):
+    for delimiter, other in (("\t", "54,5"), (",", "54,5"), (";", "54.5")):
+        path = saved(tmp_path, delimiter, price=["1.234", "2.345"], area=[other, "3"])
+        assert load(path, keep=keep)["price"][0] == pytest.approx(1.234)
+    with pytest.raises(LocalError, match=r"1\.234 or 1234, since column 'area' has '54,5' in line 2"):
+        load(saved(tmp_path, ";", price=["1.234", "2.345"], area=["54,5", "3"]), keep=keep)
 
 
-def test_only_a_doubtful_reading_gets_a_note(tmp_path):
-    assert load(saved(tmp_path, ";", a=["1.200,50 €", ".."], b=["4 %", "5,5 %"], c=["1.200", "1.300"])).notes == ()
-    (note,) = load(saved(tmp_path, ";", a=["249.000", "312.500"])).notes
-    assert (
-        note
-        == "column 'a' has '249.000' in line 2, which is read as 249000 and not as 249; "
-        + "if that is wrong, add ?locale=en to the file's name"
-    )
+def test_amounts_and_percentages_get_no_note(tmp_path):
+    assert load(saved(tmp_path, ";", a=["1.200,50 €", ".."], b=["4 %", "5,5 %"])).notes == ()
 
 
 @pytest.mark.parametrize("suffix", ["parquet", "jsonl", "xlsx"])
@@ -224,12 +219,11 @@ def test_dates_have_their_values(tmp_path, name, cells, first):
     assert moments(load(saved(tmp_path, **{name: cells.split("|")})), name)[0] == first
 
 
-@pytest.mark.parametrize(
-    ("delimiter", "other", "month"), [(",", "25/12/2024", 4), (",", "12/25/2024", 3), (";", "a", 4), ("\t", "1,5", 4)]
-)
-def test_the_file_settles_the_order_of_day_and_month(tmp_path, delimiter, other, month):
+@pytest.mark.parametrize(("delimiter", "other"), [(",", "25/12/2024"), (",", "12/25/2024"), (";", "a"), ("\t", "1,5")])
+def test_the_rest_of_the_file_does_not_settle_the_order_of_day_and_month(tmp_path, delimiter, other):
     path = saved(tmp_path, delimiter, day=["03/04/2024", "05/06/2024"], other=[other] * 2)
-    assert [moments(load(path, keep=keep), "day")[0].month for keep in (None, ["day"])] == [month] * 2
+    with pytest.raises(LocalError, match=r"'03/04/2024' .*: 2024-04-03 or 2024-03-04 .*\?locale="):
+        moments(load(path), "day")
 
 
 @pytest.mark.parametrize(("delimiter", "cell"), [(",", "03/04/2024"), (";", "03-04-05")])
@@ -309,6 +303,6 @@ def test_a_run_without_stored_formats_reads_points_as_it_was_trained(tmp_path):
 
 def test_a_stored_dataset_keeps_its_formats(tmp_path):
     path = saved(tmp_path, ";", price=["1.200,5", "3,5"], day=["03/04/2024", "05/06/2024"])
-    write_dataset(tmp_path / "stored", pieces(path))
+    write_dataset(tmp_path / "stored", pieces(f"{path}?locale=de"))
     price, day = fit_table([Dataset(tmp_path / "stored").columns()], "noise", None, (), False).preprocessing.columns
     assert (price.number.number("1.200"), day.date.order) == (1200, "dmy")

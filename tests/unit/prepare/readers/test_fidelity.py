@@ -58,7 +58,7 @@ ROWS = st.tuples(
 def test_every_row_is_the_sources_own(tmp_path_factory, kind: str, rows, piece: int) -> None:
     frame = pandas.DataFrame(rows, columns=["real", "whole", "name"], index=np.arange(len(rows))[::-1] ** 2)
     with pytest.MonkeyPatch.context() as patch:
-        for module, limit in ((tables, "_ROWS_MAX"), (parquet, "_ROWS_MAX"), (examples, "_PIECE_EXAMPLES")):
+        for module, limit in ((tables, "ROWS_MAX"), (parquet, "_ROWS_MAX"), (examples, "_PIECE_EXAMPLES")):
             patch.setattr(module, limit, piece)
         patch.setattr(csv_records, "_CELLS_MAX", 4 * piece)
         patch.setattr(npz, "PIECE_MAX_BYTES", 50 * piece)
@@ -73,7 +73,7 @@ def test_declared_class_numbers_stay(train: list[int], test: list[int]) -> None:
     features = datasets.Features({"y": datasets.ClassLabel(names=["low", "medium", "high"])})
     splits = {name: datasets.Dataset.from_dict({"y": y}, features) for name, y in (("train", train), ("test", test))}
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(tables, "_ROWS_MAX", 2)
+        patch.setattr(tables, "ROWS_MAX", 2)
         found = load(datasets.DatasetDict(splits))
     assert (found["y"].tolist(), found.classes["y"]) == (train + test, ("low", "medium", "high"))
 

@@ -1,4 +1,4 @@
-"""Cells such as `1.200`: what decides them, when the user is told, and how later files and options change that."""
+"""Cells such as `1.200`: what decides them, when they are refused, and how later files and options change that."""
 
 import json
 from datetime import date
@@ -28,52 +28,66 @@ def saved(path, cells, delimiter=";"):
     return str(path)
 
 
-def doubts(columns):
-    return [note for note in columns.notes if " and not as " in note]
-
-
+@pytest.mark.parametrize("delimiter", ";\t|")
 @pytest.mark.parametrize(
-    ("delimiter", "cells", "numbers", "is_told"),
+    ("cells", "numbers"),
     [
-        (",", "7.948|10.880|-999", [7.948, 10.88, -999], True),
-        (",", "1.125|2.250|100", [1.125, 2.25, 100], True),
-        (",", "1.234|950|2.345", [1.234, 950, 2.345], True),
-        (",", "1.125|2.250|0", [1.125, 2.25, 0], False),
-        (",", "1.125|2.25|100", [1.125, 2.25, 100], False),
-        (",", "1.125|2.375|5", [1.125, 2.375, 5], False),
-        (",", "1.500|2.000", [1.5, 2], False),
-        (",", "1.250|12000", [1.25, 12000], False),
-        ("\t", "123.375|110.620|120", [123.375, 110.62, 120], True),
-        (";", "16.585|13.790|5", [16585, 13790, 5], True),
-        (";", "1.200|950", [1200, 950], True),
-        (";", "16.585|13.790", [16.585, 13.79], True),
-        (",", "$3.459|$3.450|$4", [3459, 3450, 4], True),
-        (";", "1.200|1.200.000|950", [1200, 1_200_000, 950], False),
+        ("1.234|950|2.345", [1.234, 950, 2.345]),
+        ("1.125|2.250|0", [1.125, 2.25, 0]),
+        ("1.125|2.25|100", [1.125, 2.25, 100]),
+        ("1.125|2.375|5", [1.125, 2.375, 5]),
+        ("1.500|2.000", [1.5, 2]),
+        ("16.585|13.790", [16.585, 13.79]),
+        ("1.200|1.200.000|950", [1200, 1_200_000, 950]),
+        ("1,200|1,234,567", [1200, 1_234_567]),
+        ("950|1,200|12,500", [950, 1200, 12_500]),
+        ("$1,200|$2,431", [1200, 2431]),
+        ("1,659|1,7", [1.659, 1.7]),
     ],
 )
-def test_plain_decimals_stay_and_a_guess_is_told(tmp_path, delimiter, cells, numbers, is_told):
+def test_the_cells_of_a_column_decide_its_numbers(tmp_path, delimiter, cells, numbers):
     columns = load(saved(tmp_path / "table.csv", cells, delimiter))
-    assert columns["a"].tolist() == pytest.approx(numbers)
-    assert len(doubts(columns)) == is_told
+    assert (columns["a"].tolist(), columns.notes) == (pytest.approx(numbers), ())
 
 
-def test_the_option_that_a_note_names_gives_the_other_reading(tmp_path):
-    for delimiter, locale, number in ((",", "de", 1200), (";", "en", 1.2)):
-        path = saved(tmp_path / "table.csv", "1.200|950", delimiter)
-        assert f"not as {number}; if that is wrong, add ?locale={locale} " in doubts(load(path))[0]
-        columns = load(f"{path}?locale={locale}")
-        assert (columns["a"][0], doubts(columns)) == (pytest.approx(number), [])
+def test_a_long_integer_shows_that_points_separate_no_thousands(tmp_path):
+    assert load(saved(tmp_path / "table.csv", "1.250|12000", ","))["a"].tolist() == [1.25, 12000]
+
+
+@pytest.mark.parametrize("delimiter", ";\t|")
+@pytest.mark.parametrize(
+    ("cells", "english", "german"),
+    [
+        ("7.948|10.880|-999", 7.948, 7948),
+        ("1.125|2.250|100", 1.125, 1125),
+        ("1.200|950", 1.2, 1200),
+        ("$3.459|$3.450|$4", 3.459, 3459),
+        ("1.200 €|2.500 €", 1.2, 1200),
+        ("1.734|1.802|1,75", 1.734, 1734),
+        ("1,659|1,712", 1659, 1.659),
+        ("1,659 €|1,712 €", 1659, 1.659),
+        ("R$ 5,899|R$ 6,019", 5899, 5.899),
+        ("1,734|1.75", 1734, 1.734),
+    ],
+)
+def test_two_readings_are_refused_with_both_values_and_the_option(tmp_path, delimiter, cells, english, german):
+    path = saved(tmp_path / "table.csv", cells, delimiter)
+    with pytest.raises(LocalError, match=f"in line 2: .* may be {english} or {german}") as caught:
+        load(path)
+    for locale, number in (("en", english), ("de", german)):
+        assert f"?locale={locale} (for {number})" in caught.value.fix
+        assert load(f"{path}?locale={locale}")["a"][0] == pytest.approx(number)
 
 
 LATER_FILES = [
     (",", "0.125|2.250|100", "1.125|2.250|100", [1.125, 2.25, 100]),
     (";", "0.125|2.250|100", "1.125|2.250|100", [1.125, 2.25, 100]),
     (";", "1.234|2.345", "1.200|2.300", [1.2, 2.3]),
-    (";", "950|1.200|2.345", "1.234|2.345", [1234, 2345]),
+    (";", "950|1.200|2.345.000", "1.234|2.345", [1234, 2345]),
     ("\t", "1.200,5|3,5", "1.234|2.345", [1234, 2345]),
     (";", "1,5|2,5", "1,234|2,345", [1.234, 2.345]),
     (";", "1,200.5|2.5", "1,234|2,345", [1234, 2345]),
-    (";", "1.5|2.5", "1,5|1.200", [1.5, 1200]),
+    (";", "1.5|2.5", "1,5|1.200,0", [1.5, 1200]),
     (",", "$5|$7", "5|7", [5, 7]),
 ]
 
@@ -107,11 +121,20 @@ def test_a_later_file_with_another_unit_is_refused(tmp_path, first, later):
             training_data(job_with_validation(train, other, auto_preprocess=preprocesses))
 
 
-def test_a_model_that_learnt_plain_decimals_gets_decimals_with_a_note(tmp_path):
+def test_a_model_that_learnt_plain_decimals_gets_decimals(tmp_path):
     train = load(saved(tmp_path / "train.csv", "0.5|10.5|20.5", ","))
     preprocessing = fit_table([train], "y", None, (), False).preprocessing
     columns = load_raw(saved(tmp_path / "new.csv", "1.125|2.250|5"), preprocessing)
-    assert (columns["a"].tolist(), len(doubts(columns))) == ([1.125, 2.25, 5], 1)
+    assert columns["a"].tolist() == [1.125, 2.25, 5]
+
+
+@pytest.mark.parametrize("cell", ["1.234", "1,234"])
+def test_a_prediction_file_that_shows_another_decimal_mark_is_not_read_as_the_training_file(tmp_path, cell):
+    (tmp_path / "train.csv").write_text("a;b;y\n1,5;2,5;0\n3,5;1,5;1\n")
+    (tmp_path / "new.csv").write_text(f"a;b\n{cell};2.5\n")
+    preprocessing = fit_table([load(tmp_path / "train.csv")], "y", None, (), False).preprocessing
+    with pytest.raises(LocalError, match=r"since column 'b' has '2\.5'"):
+        load_raw(tmp_path / "new.csv", preprocessing)
 
 
 def test_a_validation_file_is_not_read_for_a_prediction(tmp_path, monkeypatch):
@@ -121,26 +144,25 @@ def test_a_validation_file_is_not_read_for_a_prediction(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("cells", "option", "numbers", "is_told"),
+    ("cells", "option", "numbers"),
     [
-        (["1.000", "1.061"], "", [1, 1.061], True),
-        (["1.061", "2.345"], "", [1.061, 2.345], True),
-        ([950, "1.061"], "", [950, 1.061], True),
-        (["1.000", "1.061", 950], "?locale=de", [1000, 1061, 950], False),
-        (["1.061", "12,5"], "", [1061, 12.5], False),
-        (["1.061", 0.5], "", [1.061, 0.5], False),
-        ([1.061, 2.345, 950], "", [1.061, 2.345, 950], False),
-        ([1.061, 2.345], "?locale=de", [1.061, 2.345], False),
+        (["1.000", "1.061"], "", [1, 1.061]),
+        (["1.061", "2.345"], "", [1.061, 2.345]),
+        ([950, "1.061"], "", [950, 1.061]),
+        (["1.000", "1.061", 950], "?locale=de", [1000, 1061, 950]),
+        (["1.061", "12,5"], "?locale=de", [1061, 12.5]),
+        (["1.061", 0.5], "", [1.061, 0.5]),
+        ([1.061, 2.345, 950], "", [1.061, 2.345, 950]),
+        ([1.061, 2.345], "?locale=de", [1.061, 2.345]),
     ],
 )
-def test_only_the_texts_of_a_workbook_have_two_readings(tmp_path, cells, option, numbers, is_told):
+def test_only_the_texts_of_a_workbook_have_two_readings(tmp_path, cells, option, numbers):
     workbook = Workbook()
     for row in ([], [None, "y", "a"], *([None, number % 2, cell] for number, cell in enumerate(cells))):
         workbook.active.append(row)
     workbook.save(tmp_path / "table.xlsx")
     columns = load(f"{tmp_path}/table.xlsx{option}")
     assert columns["a"].tolist() == pytest.approx(numbers)
-    assert len(doubts(columns)) == is_told
 
 
 def first_day(columns):
@@ -161,7 +183,8 @@ def test_dates_with_points_begin_with_the_day_beside_american_dates(tmp_path):
 def test_a_locale_applies_to_the_texts_of_json(tmp_path):
     rows = [{"a": "03/04/2024", "price": "1.200", "stored": 1.234}, {"a": "05/06/2024", "price": "950", "stored": 2.0}]
     (tmp_path / "table.jsonl").write_text("\n".join(map(json.dumps, rows)))
-    assert "add ?locale=de" in doubts(load(tmp_path / "table.jsonl"))[0]
+    with pytest.raises(LocalError, match=r"\?locale=de \(for 1200\)"):
+        load(tmp_path / "table.jsonl")
     columns = load(f"{tmp_path}/table.jsonl?locale=de")
     assert (columns["price"][0], columns["stored"][0], first_day(columns).month) == (1200, pytest.approx(1.234), 4)
 

@@ -1,0 +1,151 @@
+"""Works on whole arrays of cells, so that Python handles only their distinct values or distinct shapes.
+
+Arrays pass between Arrow and NumPy as buffers. Arrow's own conversions import pandas, which takes about as long as
+reading a million rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from functools import lru_cache
+from typing import Any
+
+import numpy as np
+import pyarrow
+from pyarrow import compute
+
+from ....executor.data.tensors import Array
+from ...datasets.cell_values import is_gap_marker, plain_digits, split_number, split_scale
+from ...datasets.number_formats import NumberFormat
+
+_ZERO = ord("0")
+_ONE = ord("1")
+_DROPPED = ord(" ")
+_TO_ONES = str.maketrans("23456789", "11111111")  # A cell is a gap if its shape is one.
+
+
+def shapes_of(cells: Any) -> Any:
+    """Return the cells with each digit replaced by 1, except for a zero that begins or ends a run of digits.
+
+    A million amounts have a few dozen shapes, and a shape tells all that matters for a number's format: `2.050,70 €`
+    becomes `1.010,10 €`.
+    """
+    offsets, data = _bytes_of(cells)
+    is_digit = data - _ZERO < 10  # Smaller bytes wrap around.
+    follows_digit = np.zeros(len(data) + 1, np.bool_)
+    follows_digit[1:] = is_digit
+    follows_digit[offsets] = False
+    is_inner = follows_digit[:-1] & follows_digit[1:]
+    is_inner[:-1] &= is_digit[1:]
+    is_replaced = is_inner | (data - _ONE < 9)
+    return _strings(offsets, data - (data - _ONE) * is_replaced.view(np.uint8))
+
+
+class DistinctCells:
+    """The distinct values of some cells, in the order in which they first appear."""
+
+    def __init__(self, cells: Any) -> None:
+        encoded = cells.dictionary_encode()
+        self.texts: list[str] = encoded.dictionary.to_pylist()
+        self.indices: Array = np.from_dlpack(encoded.indices)
+
+    def counted(self) -> Iterator[tuple[str, int]]:
+        """Yield each value with the number of its cells."""
+        return zip(self.texts, np.bincount(self.indices).tolist(), strict=True)
+
+    def first_rows(self) -> Array:
+        """Return the row in which each value first appears."""
+        return np.searchsorted(np.maximum.accumulate(self.indices), np.arange(len(self.texts), dtype=np.int32))
+
+
+def exceed_int64(cells: Any) -> bool:
+    """Return whether a cell has an integer of at least 9 * 10^18, which is about the limit of int64."""
+    return bool(compute.any(compute.match_substring_regex(cells, r"^[-+]?(9\d{18}|\d{20,})$")).as_py())
+
+
+def class_indices(cells: Any, indices: Mapping[str, int]) -> Array:
+    """Return the index of each cell's class."""
+    distinct = DistinctCells(cells)
+    return np.array([indices[text] for text in distinct.texts], np.int64).take(distinct.indices)
+
+
+def plain_numbers(cells: Any, is_whole: bool) -> Array:
+    """Return the numbers of cells that are all written as Python writes them."""
+    return np.from_dlpack(cells.cast(pyarrow.int64() if is_whole else pyarrow.float64()))
+
+
+def displayed_numbers(cells: Any, number_format: NumberFormat, is_whole: bool) -> Array:
+    """Return the numbers of cells that may have separators and units. A gap becomes NaN.
+
+    Each shape gets a template that says which of its bytes form the plain number.
+    """
+    shapes = DistinctCells(shapes_of(cells))
+    templates, factors = zip(*(_template(shape, number_format) for shape in shapes.texts), strict=True)
+    template_offsets = np.cumsum([0, *map(len, templates)], dtype=np.int32)
+    template_array = _strings(template_offsets, np.frombuffer(b"".join(templates), np.uint8))
+    _, pattern = _bytes_of(template_array.take(_arrow_array(shapes.indices)))
+    _, data = _bytes_of(cells)
+    data = pattern + (data - pattern) * (pattern == _ONE).view(np.uint8)
+    lengths = np.array([len(template.replace(b" ", b"")) for template in templates], np.int32).take(shapes.indices)
+    if any(b" " in template for template in templates):
+        data = data[pattern != _DROPPED]
+    offsets = np.zeros(len(lengths) + 1, np.int32)
+    np.cumsum(lengths, out=offsets[1:])
+    has_digits = lengths > 0
+    numbers = np.empty(len(cells), np.int64 if is_whole else np.float64)
+    numbers[has_digits] = plain_numbers(_strings(offsets[np.append(True, has_digits)], data), is_whole)
+    if len(other_rows := np.flatnonzero(~has_digits)):  # These are gaps, "inf", or digits of other scripts.
+        others = DistinctCells(cells.take(_arrow_array(other_rows)))
+        texts = [_plain_text(text, number_format)[0] for text in others.texts]
+        numbers[other_rows] = np.array(list(map(int if is_whole else float, texts))).take(others.indices)
+    if any(factor != 1 for factor in factors):
+        numbers *= np.array(factors, numbers.dtype).take(shapes.indices)
+    return numbers
+
+
+@lru_cache(maxsize=4_096)
+def _template(shape: str, number_format: NumberFormat) -> tuple[bytes, float]:
+    """Return the plain number of a shape, spread out to the places of its bytes, and the factor of that number.
+
+    `1.010,10 €` gives `1 111.11    `. A 1 stands for the cell's own digit, and a space for a byte that is dropped.
+    """
+    text, factor = _plain_text(shape, number_format)
+    wanted = text.encode()
+    template = bytearray()
+    position = 0
+    for byte in shape.encode().replace(b",", b"."):
+        is_wanted = position < len(wanted) and byte == wanted[position]
+        template.append(byte if is_wanted else _DROPPED)
+        position += is_wanted
+    if position < len(wanted) or not text.isascii() or not any(map(str.isdigit, text)):
+        return b" " * len(template), factor
+    return bytes(template).replace(b"0", b"1"), factor
+
+
+def _plain_text(cell: str, number_format: NumberFormat) -> tuple[str, float]:
+    """Return a cell's digits as Python writes them, and the factor for its sign, percent sign and abbreviation."""
+    if is_gap_marker(cell.translate(_TO_ONES)):
+        return "nan", 1
+    text, factor = split_scale(cell) if number_format.is_abbreviated else (cell, 1)
+    digits, unit = split_number(text) or ("", "")
+    for mark in ",." if number_format.decimal_mark == "," else ".,":
+        if digits and (plain := plain_digits(digits, mark)):
+            return plain.lstrip("-"), (-factor if plain[0] == "-" else factor) / (100 if unit == "%" else 1)
+    return str(float(cell)), 1
+
+
+def _bytes_of(cells: Any) -> tuple[Array, Array]:
+    """Return where each cell begins, followed by the end of the last one, and the cells' bytes."""
+    _, offset_buffer, data_buffer = cells.buffers()
+    offsets = np.frombuffer(offset_buffer, np.int32, len(cells) + 1, 4 * cells.offset)
+    data = np.frombuffer(data_buffer or b"", np.uint8)[offsets[0] : offsets[-1]]
+    return offsets - offsets[0], data
+
+
+def _strings(offsets: Array, data: Array) -> Any:
+    return pyarrow.StringArray.from_buffers(len(offsets) - 1, pyarrow.py_buffer(offsets), pyarrow.py_buffer(data))
+
+
+def _arrow_array(numbers: Array) -> Any:
+    buffers = [None, pyarrow.py_buffer(numbers)]
+    return pyarrow.Array.from_buffers(pyarrow.from_numpy_dtype(numbers.dtype), len(numbers), buffers)
