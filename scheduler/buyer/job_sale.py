@@ -200,7 +200,7 @@ class JobSeller:
         if self._waits_for_chain and self._has_met_outage:  # No node can bid without the chain.
             return _Retry(delay_s=limits.PROVIDER_POLL_S)
         self._unsold_count += 1
-        if unsold.is_overtaken or self._reprice(unsold) or await self._has_lost_juror(unsold, quote):
+        if unsold.is_overtaken or await self._reprice(unsold) or await self._has_lost_juror(unsold, quote):
             return _Retry()
         is_busy = not QUEUEING_REASONS.isdisjoint(unsold.reasons.values())
         cause = BlockerCause.BUSY if is_busy else BlockerCause.NO_PROVIDER
@@ -237,17 +237,19 @@ class JobSeller:
             return bool(await self._missing_provider() or providers.online(request))
         return True
 
-    def _reprice(self, unsold: Unsold) -> bool:
+    async def _reprice(self, unsold: Unsold) -> bool:
         """Raise the default budget and return whether to retry. This happens at most once, and before any payment."""
         job = self.job
         if not job.is_resumable or self._is_repriced or job.has_paid_work:
             return False
+        with job.unless_stopped():
+            await self.pricing.refresh_prices(job.quote, unsold)
         if (quote := self.pricing.repriced(job.quote, unsold)) is None:
             return False
         self._is_repriced = True
         job.recorder.reprice(quote)
         job.save(quote=quote)
-        cause = "the one node that announced a lower price did not do the job"
+        cause = "no node did the job at the price that it had announced"
         job.recorder.warn(f"{cause}, so the default budget rises to {format_cyx(quote.job_budget)} CYX")
         return True
 

@@ -1,8 +1,8 @@
 """Prices a job from the offers of the live nodes, and says why none of them can run it.
 
 For the default budget, a group counts every node that asks up to 100 times the reference rate. If a GPU fits the job,
-the budget leaves out CPUs that would take hours. If the budget followed from one cheap node, and that node does not do
-the job, it is raised once.
+the budget leaves out CPUs that would take hours. If the budget followed from one cheap node that does not do the job,
+or from prices that have risen since, it is raised once.
 """
 
 from __future__ import annotations
@@ -137,6 +137,16 @@ class Pricing:
             slowest_mflop_per_s=min(offer.throughput(request.order.precision) for offer in bidders),
         )
 
+    async def refresh_prices(self, quote: Quote, unsold: Unsold) -> None:
+        """Ask the nodes again whose offers fit a default budget that they have declined. Each job changes a price."""
+        offers = self.offers(quote.request) if quote.default_budget else {}
+        nodes = [
+            node
+            for node, offer in offers.items()
+            if unsold.reasons.get(node) in PRICE_REASONS and quote.request.price_at(offer) <= quote.price_limit
+        ]
+        await self.presence.exchange.ask_all(nodes)
+
     def repriced(self, quote: Quote, unsold: Unsold) -> Quote | None:
         """Return a quote with a higher default budget, if a single cheap node set it and then did not take the job.
 
@@ -151,7 +161,9 @@ class Pricing:
         if not quote.default_budget or len(cheap_nodes) > 1 or PRICE_REASONS.isdisjoint(unsold.reasons.values()):
             return None
         new_quote = self.quoted(Quote(request, MicroCyx(0), jury=quote.jury), but=cheap_nodes)
-        if isinstance(request.order, SlotOrder):
+        if not cheap_nodes:  # Their prices have risen since the quote.
+            price_cap = PRICE_SPREAD * quote.price_limit
+        elif isinstance(request.order, SlotOrder):
             held_ms = request.held_ms(REFERENCE_MFLOP_PER_S, "cpu")
             rate = REFERENCE_MICRO_PER_S
             is_unable = any(unsold.reasons.get(node) in QUEUEING_REASONS | TEMPORARY_REASONS for node in cheap_nodes)
