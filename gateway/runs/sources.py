@@ -131,7 +131,7 @@ def _link_data(file: File, files: Files, spec: JobSpec) -> Path:
 
 
 def _holds_table(path: Path) -> bool:
-    from ...prepare.readers.text_formats import holds_table  # It imports NumPy, which only training needs.
+    from ...prepare.readers.layout.prose import holds_table  # It imports NumPy, which only training needs.
 
     text = _first_text(path)
     return "\0" not in text and not _JSON_LINE.search(text) and holds_table(text.splitlines(keepends=True))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -11,7 +11,6 @@ from ...executor.data.columns import Columns
 from .number_formats import NumberFormat, TrainedFormats
 
 _TRAINED_FORMATS = ContextVar[TrainedFormats]("trained_formats")
-_TRAINED_DATES = ContextVar[Collection[str]]("trained_dates")
 
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
@@ -70,30 +69,15 @@ def check_same_units(first: Columns, other: Columns) -> None:
 
 
 @contextmanager
-def reading_as_trained(formats: TrainedFormats, date_names: Collection[str] = ()) -> Iterator[None]:
-    """Read tables for a prediction: these columns hold numbers, and their formats settle what has two readings.
-
-    `date_names` lists the columns that the model reads as dates.
-    """
+def reading_as_trained(formats: TrainedFormats) -> Iterator[None]:
+    """Read tables for a prediction: these columns hold numbers, and their formats settle what has two readings."""
     token = _TRAINED_FORMATS.set(formats)
-    dates_token = _TRAINED_DATES.set(date_names)
     try:
         yield
     finally:
         _TRAINED_FORMATS.reset(token)
-        _TRAINED_DATES.reset(dates_token)
 
 
 def trained_formats() -> TrainedFormats:
     """Return the formats of `reading_as_trained`, or nothing if the table is not read for a prediction."""
     return _TRAINED_FORMATS.get({})
-
-
-def trained_date_names() -> Collection[str]:
-    """Return the date columns of `reading_as_trained`, or nothing if the table is not read for a prediction."""
-    return _TRAINED_DATES.get(())
-
-
-def is_read_for_prediction() -> bool:
-    """Return whether the table being read gets one prediction for each row. A validation file does not."""
-    return _TRAINED_FORMATS.get(None) is not None

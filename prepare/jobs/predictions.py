@@ -98,10 +98,7 @@ def read_predictions(
     else:
         train = training_encoding(job)
         options = {"size": size or job.size, **text_options(job)}
-        with reading_as_trained({}):
-            columns = (
-                load_named(data, **options) if train is None else load_like(data, train, with_target=False, **options)
-            )
+        columns = load_named(data, **options) if train is None else load_like(data, train, with_target=False, **options)
         examples = model_inputs(job.model, columns, train)
         input_names = list(train.inputs) if train else []
     if on_ids is not None and (ids := read_ids(data or job.data, input_names, job.target)):
@@ -152,7 +149,7 @@ def load_raw(source: Any, preprocessing: Preprocessing) -> Columns:
     if is_instance(source, "pandas", "DataFrame"):
         source = _with_markers(source, preprocessing)
     formats = {column.name: column.number or None for column in preprocessing.columns if column.name not in categorical}
-    with reading_as_trained(formats, [column.name for column in preprocessing.columns if column.date]):
+    with reading_as_trained(formats):
         columns = load_named(source, keep=names, categorical=categorical, size=image_shape and image_shape[1:])
     return columns if "x" in columns and not preprocessing.columns else select_columns(columns, None, names)
 

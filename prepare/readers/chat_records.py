@@ -31,7 +31,6 @@ from .record import OnBadLine, numbered, refuse_line
 from .role_guesses import layout_roles
 from .sources import is_instance
 from .split_files import SplitFiles, split_files
-from .table_rows import open_table
 from .text_formats import format_of
 from .text_records import table_records, text_sections
 
@@ -71,8 +70,10 @@ def is_learnt_as_text(source: Any, roles: Collection[str]) -> bool:
         return True
     if file.suffix != ".txt" or file.options.describes_content or set(roles) - {"text"}:
         return False
-    with suppress(LocalError), open_table(file, RECORD_COLUMNS, is_text=True) as table:
-        return not layout_roles(dict.fromkeys(table.layout.names, ()))
+    from .rows.reading import text_column_names  # It imports pyarrow.
+
+    with suppress(LocalError):
+        return not layout_roles(dict.fromkeys(text_column_names(file, RECORD_COLUMNS), ()))
     return True
 
 

@@ -6,19 +6,19 @@ so that neither the time for parsing nor the memory grows with the number of pas
 
 from __future__ import annotations
 
-import tempfile
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import IO, Any
+from typing import Any
 
 import numpy as np
-import pyarrow
 from numpy.typing import NDArray
 
-from ....executor.data import scratch
-from ..csv_records import open_csv
+from ...datasets.notes import summarize_names
 from ..data_file import DataFile
+from ..record import refuse_line
+from .reading import Table, read_table
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,34 +40,36 @@ class CellTable:
     notes: tuple[str, ...]
     # For each column, the line and text of the first cell such as 1.061 that a workbook stores as a number.
     stored_decimals: Mapping[str, tuple[int, str]]
-    _spool: IO[bytes]
-    _extents: Sequence[tuple[int, int]]  # The offset and size of each batch in the spool.
+    date_orders: Mapping[str, str]  # For each column of dates, "dmy" or "mdy" if a workbook shows them so.
+    _table: Table
 
     def batches(self, names: Sequence[str]) -> Iterator[CellBatch]:
         """Yield the examples with these columns."""
-        schema = _schema(len(self.names))
-        places = {name: place for place, name in enumerate(self.names, 1)}
-        for offset, size in self._extents:
-            self._spool.seek(offset)
-            batch = pyarrow.ipc.read_record_batch(pyarrow.py_buffer(self._spool.read(size)), schema)
-            yield CellBatch(batch.column(0).to_numpy(), {name: batch.column(places[name]) for name in names})
+        places = dict(zip(self.names, self._table.layout.places, strict=True))
+        for block in self._table.spool.blocks([places[name] for name in names]):
+            yield CellBatch(block.lines, {name: block.columns[places[name]] for name in names})
 
 
 @contextmanager
 def read_cells(source: DataFile, expected_names: Collection[str] = ()) -> Iterator[CellTable]:
     """Read a CSV or Excel table. `expected_names` lists column names that the user has mentioned. Raises LocalError."""
-    file = open_csv(source, expected_names)
-    schema = _schema(len(file.names))
-    extents = list[tuple[int, int]]()
-    rows = 0
-    with tempfile.TemporaryFile(dir=scratch.folder()) as spool:
-        for lines, columns in file.pieces(range(len(file.names))):
-            data = pyarrow.record_batch([lines, *columns], schema).serialize()
-            extents.append((spool.tell(), data.size))
-            spool.write(data)
-            rows += len(lines)
-        yield CellTable(source, file.names, file.layout.separator, rows, file.notes, {}, spool, extents)
-
-
-def _schema(width: int) -> Any:
-    return pyarrow.schema([("line", pyarrow.int64()), *((str(place), pyarrow.string()) for place in range(width))])
+    with read_table(source, expected_names, refuse_line, is_text=False) as table:
+        if table.error:
+            raise table.error
+        places_by_note = defaultdict[str, list[str]](list)
+        for line, note in table.quote_notes.items():
+            places_by_note[note].append(f"line {line}")
+        notes = (*table.notes, *(f"{summarize_names(places)}: {note}" for note, places in places_by_note.items()))
+        layout, sheet = table.layout, table.sheet
+        names = dict(zip(layout.places, layout.names, strict=True))
+        decimals, orders = (sheet.stored_decimals, sheet.date_orders) if sheet else ({}, {})
+        yield CellTable(
+            source=source,
+            names=layout.names,
+            separator=layout.separator,
+            rows=len(table.spool),
+            notes=notes,
+            stored_decimals={names[place]: cell for place, cell in decimals.items() if place in names},
+            date_orders={names[place]: order for place, order in orders.items() if place in names},
+            _table=table,
+        )

@@ -18,9 +18,9 @@ from ....protocol.errors import LocalError, LocatedError
 from ...datasets.notes import summarize_names
 from ..archives import open_archive
 from ..data_file import SHEET_QUERY, DataFile
-from ..excel_merges import MERGES_MAX, Merges, vertical_merges
-from ..layout_cells import Row, cell_at
-from ..layout_sheets import SHEET_SAMPLE_ROWS, choose_sheet
+from ..layout.cells import Row, cell_at
+from ..layout.sheets import SHEET_SAMPLE_ROWS, choose_sheet
+from .merged_cells import MERGES_MAX, Merges, vertical_merges
 
 if TYPE_CHECKING:
     from .sheet_cells import SheetCells, SheetRow, WorkbookParts

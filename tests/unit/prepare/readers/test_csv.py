@@ -13,8 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cyxnode.executor.data.columns import Columns, blob
-from cyxnode.prepare.readers import csv_records
 from cyxnode.prepare.readers.load import load, pieces
+from cyxnode.prepare.readers.rows import blocks, body
 from cyxnode.protocol.errors import LocalError
 
 TABLE = """area,rooms,town,price
@@ -149,7 +149,8 @@ def test_unknown_columns_are_answered_with_those_that_exist(path: Path) -> None:
 
 def test_large_files_come_in_pieces_that_agree(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     whole = read(path, TABLE)
-    monkeypatch.setattr(csv_records, "_CELLS_MAX", 4)
+    monkeypatch.setattr(blocks, "_BLOCK_CELLS", 4)
+    monkeypatch.setattr(body, "TAIL_ROWS", 1)
     parts = list(pieces(path))
     assert [part.rows for part in parts] == [1] * 4
     assert {part.classes["town"] for part in parts} == {whole.classes["town"]}

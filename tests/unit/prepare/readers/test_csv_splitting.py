@@ -5,15 +5,15 @@ import io
 import os
 import threading
 
+import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cyxnode.prepare.readers import csv_splitting
 from cyxnode.prepare.readers.chat_records import read_records
-from cyxnode.prepare.readers.csv_splitting import split_csv
 from cyxnode.prepare.readers.data_file import parse_file
 from cyxnode.prepare.readers.load import load
+from cyxnode.prepare.readers.rows import text_table
 from cyxnode.protocol.errors import LocalError
 
 pytestmark = pytest.mark.filterwarnings("ignore::cyxnode.prepare.datasets.notes.DataWarning")
@@ -34,8 +34,18 @@ def write_table(path, delimiter, remarks, place=2):
 
 def split(tmp_path, text, name="table.csv"):
     (path := tmp_path / name).write_bytes(text.encode())
-    with split_csv(parse_file(path), is_text=True) as (_, rows):
-        return list(rows)
+    return rows_of(path)
+
+
+def rows_of(path, is_text=True):
+    """Return a file's rows. Python and pyarrow must give the same ones below the header."""
+    with text_table.open_text_table(parse_file(path), is_text, lambda rows: 0) as table:
+        rows = list(table.rows())
+    with text_table.open_text_table(parse_file(path), is_text, lambda rows: 0) as table:
+        header = next(table.rows())
+        blocks = list(table.blocks(len(header[1])))
+    assert [header, *(row for block in blocks for row in block.rows(np.arange(len(block))))] == rows
+    return rows
 
 
 @pytest.mark.parametrize("place", [0, 1, 2])
@@ -55,7 +65,7 @@ def test_stray_quotes_are_text_in_a_tsv_file_and_refused_in_a_csv_file(tmp_path,
 
 
 def test_an_open_quote_is_found_beyond_the_length_limit(tmp_path, monkeypatch):
-    monkeypatch.setattr(csv_splitting, "CSV_RECORD_MAX_CHARS", 100)
+    monkeypatch.setattr(text_table, "CSV_RECORD_MAX_CHARS", 100)
     assert load(write_table(tmp_path / "a.tsv", "\t", {10: '"open'}))["size"].tolist() == list(range(2, 102))
     with pytest.raises(LocalError, match="line 10 cannot be read: a quote opens a cell, and is not closed in time"):
         load(write_table(tmp_path / "a.csv", ",", {10: '"open'}))
@@ -181,19 +191,16 @@ def test_commas_of_prose_in_a_cell_of_several_lines_give_no_note(tmp_path, cells
     path = tmp_path / "table.csv"
     with path.open("w", newline="") as file:
         csv.writer(file).writerows([header, cells])
-    with split_csv(parse_file(path), is_text=True) as (_, rows):
-        assert list(rows) == [(1, header, ""), (2, cells, "")]
+    assert rows_of(path) == [(1, header, ""), (2, cells, "")]
 
 
 def test_stray_quotes_are_still_found_after_a_cell_with_commas_of_prose(tmp_path):
     path = tmp_path / "table.csv"
     path.write_text('id,a,b\n7,"Dear Ann, thanks\nBest, Bob",sent\n9,x,"check\n' + "0,y,fine\n" * 40 + '50,z,disk 5"\n')
-    with split_csv(parse_file(path)) as (_, rows):
-        assert [number for number, _, note in rows if "quotes join several lines" in note] == [4]
+    assert [number for number, _, note in rows_of(path, is_text=False) if "quotes join several lines" in note] == [4]
 
 
 def test_stray_quotes_in_different_columns_before_an_empty_cell_get_a_note(tmp_path):
     path = tmp_path / "table.csv"
     path.write_text('name,size,remark\nAnn,1,"check\nBob,5",\n')
-    with split_csv(parse_file(path)) as (_, rows):
-        assert list(rows)[1][2].startswith("quotes join several lines")
+    assert rows_of(path, is_text=False)[1][2].startswith("quotes join several lines")

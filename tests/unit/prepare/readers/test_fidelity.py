@@ -20,8 +20,9 @@ from torch.utils.data import TensorDataset
 from cyxnode.executor.data.columns import Columns, split
 from cyxnode.prepare.datasets.dataset import Dataset, write_dataset
 from cyxnode.prepare.datasets.notes import DataWarning
-from cyxnode.prepare.readers import csv_records, examples, npz, parquet, tables
+from cyxnode.prepare.readers import examples, npz, parquet, tables
 from cyxnode.prepare.readers.load import load, pieces
+from cyxnode.prepare.readers.rows import blocks, body
 from cyxnode.protocol.errors import LocalError
 
 
@@ -60,7 +61,8 @@ def test_every_row_is_the_sources_own(tmp_path_factory, kind: str, rows, piece: 
     with pytest.MonkeyPatch.context() as patch:
         for module, limit in ((tables, "ROWS_MAX"), (parquet, "_ROWS_MAX"), (examples, "_PIECE_EXAMPLES")):
             patch.setattr(module, limit, piece)
-        patch.setattr(csv_records, "_CELLS_MAX", 4 * piece)
+        patch.setattr(blocks, "_BLOCK_CELLS", 4 * piece)
+        patch.setattr(body, "TAIL_ROWS", 1)
         patch.setattr(npz, "PIECE_MAX_BYTES", 50 * piece)
         found = load(SOURCES[kind](frame, tmp_path_factory.getbasetemp()))
     assert found.classes == {"name": tuple(sorted(set(frame["name"])))}

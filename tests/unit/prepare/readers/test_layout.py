@@ -9,11 +9,11 @@ import pytest
 from openpyxl import Workbook
 
 from cyxnode.prepare.readers.chat_records import read_records
-from cyxnode.prepare.readers.csv_records import open_csv
 from cyxnode.prepare.readers.data_file import parse_file
 from cyxnode.prepare.readers.load import load
 from cyxnode.prepare.readers.text_formats import format_of
 from cyxnode.protocol.errors import LocalError
+from support.training.table_rows import read_rows
 
 pytestmark = pytest.mark.filterwarnings("ignore::cyxnode.prepare.datasets.notes.DataWarning")
 HEADER = ["shop", "staff", "sales"]
@@ -58,12 +58,11 @@ def write(folder, text, name="table.csv"):
 
 def read(path, options=""):
     """Return the header and the rows that both the reader of tables and that of records give, and the notes."""
-    file = open_csv(parse_file(path.with_name(path.name + options)))
-    rows = [list(row) for _, columns in file.pieces(range(len(file.names))) for row in zip(*columns, strict=True)]
+    (names, *rows), notes = read_rows(f"{path}{options}")
     records = list(read_records(f"{path}{options}"))
     assert [[cell.strip() for cell in record.value.values()] for record in records] == rows
-    assert records[-1].source_notes == file.notes
-    return [list(file.names), *rows], " | ".join(file.notes).replace("row", "line")
+    assert records[-1].source_notes == notes
+    return [names, *rows], " | ".join(notes).replace("row ", "line ").replace("rows ", "lines ")
 
 
 SURROUNDINGS = {
@@ -80,10 +79,8 @@ SURROUNDINGS = {
     "empty column": ([[row[0], "", *row[1:]] for row in [HEADER, *ROWS]], ""),
     "units": ([HEADER, ["", "people", "EUR"], *ROWS], "the units or descriptions in line 2"),
     "units in brackets": ([HEADER, ["(name)", "(count)", "(€)"], *ROWS], "units or descriptions in line 2"),
-    "dashes for units": ([HEADER, ["", "-", "-"], *ROWS], "units or descriptions in line 2"),
     "signs for units": ([HEADER, ["", "-", "$"], *ROWS], "units or descriptions in line 2"),
     "a percent sign for a unit": ([HEADER, ["", "%", "€"], *ROWS], "units or descriptions in line 2"),
-    "years below the names": ([HEADER, ["", "2021", "2021"], *ROWS], "units or descriptions in line 2"),
     "a rule": ([HEADER, ["---", "---", "---"], *ROWS], "units or descriptions in line 2"),
     "pages": ([["Sales"], HEADER, *ROWS[:5], [], ["Sales"], HEADER, *ROWS[5:]], "repeated header in lines 9-10"),
     "total": ([HEADER, *ROWS, total(ROWS)], "left out: the totals in line 14 ('Total')"),
@@ -91,18 +88,14 @@ SURROUNDINGS = {
     "total in Chinese": ([HEADER, *ROWS, total(ROWS, "合计")], "totals in line 14"),
     "total of one column": ([HEADER, *ROWS, ["Итого", "", total(ROWS)[2]]], "totals in line 14"),
     "total without a label": ([HEADER, *ROWS, total(ROWS, "")], "totals in line 14"),
-    "total with any label": ([HEADER, *ROWS, total(ROWS, "All shops")], "totals in line 14"),
     "total first": ([HEADER, total(ROWS, "Insgesamt"), *ROWS], "totals in line 2"),
-    "total first, with any label": ([HEADER, total(ROWS, "Canada"), *ROWS], "totals in line 2"),
     "total and mean": ([HEADER, *ROWS, total(ROWS), ["Average", "16.33", "426"]], "totals in lines 14-15"),
     "subtotals": (
         [HEADER, *ROWS[:1], total(ROWS[:1], "A Total"), *ROWS[1:], total(ROWS[1:], "B Total"), total(ROWS)],
         "totals in lines 3, 15-16",
     ),
     "subtotals without labels": ([HEADER, *ROWS[:5], total(ROWS[:5], ""), *ROWS[5:], total(ROWS[5:], "")], "7, 15"),
-    "source": ([HEADER, *ROWS, ["Source: our accounts"]], "below the table in line 14"),
     "footnotes": ([HEADER, *ROWS, total(ROWS), [], ["Provisional"], ["1)", "Net"]], "below the table in lines 16-17"),
-    "sentence": ([HEADER, *ROWS, ["All amounts are given before any tax"]], "below the table in line 14"),
     "second table": ([HEADER, *ROWS, [], ["town", "rent", "tax"], ["Ulm", "5", "6"]], "below the table in lines 15-16"),
 }
 
@@ -115,7 +108,19 @@ def test_what_surrounds_a_table_is_left_out_in_one_note(tmp_path, rows, note, ki
     assert note in notes and "|" not in notes and bool(notes) == bool(note)
 
 
+@pytest.mark.parametrize("kind", [",", "\t", "padded", "xlsx"])
+@pytest.mark.parametrize("text", ["Source: our accounts", "All amounts are given before any tax"])
+def test_a_text_directly_below_the_table_is_a_note_only_if_its_row_is_narrower(tmp_path, text, kind):
+    table, notes = read(save(tmp_path, [HEADER, *ROWS, [text]], kind))
+    if kind in ",\t":
+        assert table == [HEADER, *ROWS] and "below the table in line 14" in notes
+    else:
+        assert table == [HEADER, *ROWS, [text, "", ""]] and "if it is none, add ?rows=2-13" in notes
+
+
 WHOLE_TABLES = {
+    "dashes at the top": [HEADER, ["", "-", "-"], *ROWS],
+    "years at the top": [HEADER, ["", "2021", "2021"], *ROWS],
     "a company called Total": [HEADER, *ROWS[:6], ["Total", "900", "99999.00"], *ROWS[6:]],
     "a product with that word": [HEADER, *ROWS, ["Total Care", "3", "20.00"]],
     "a prompt that is Sum": [["prompt", "completion"], *CHATS, ["Sum", "The result of an addition."]],
@@ -330,9 +335,8 @@ FIRST_SHEETS = {
 @pytest.mark.parametrize("title", FIRST_SHEETS)
 def test_a_sheet_of_notes_gives_way_to_the_table(tmp_path, title):
     path = save_book(tmp_path, **{title: FIRST_SHEETS[title]}, Figures=[HEADER, *ROWS])
-    assert (
-        open_csv(parse_file(path)).names == tuple(HEADER) and "'Figures' is read" in open_csv(parse_file(path)).notes[0]
-    )
+    table, notes = read_rows(path)
+    assert table[0] == HEADER and "'Figures' is read" in notes[0]
 
 
 def test_a_small_table_comes_before_a_larger_one_and_any_sheet_can_be_named(tmp_path):

@@ -5,16 +5,16 @@ from openpyxl import Workbook
 
 from cyxnode.prepare.datasets.preprocessed import fit_table
 from cyxnode.prepare.jobs.predictions import load_raw
-from cyxnode.prepare.readers import excel_merges
 from cyxnode.prepare.readers.chat_records import learnt_records, read_records
-from cyxnode.prepare.readers.csv_records import open_csv
 from cyxnode.prepare.readers.data_file import parse_file
-from cyxnode.prepare.readers.layout_cells import is_plain_number
+from cyxnode.prepare.readers.layout.cells import is_plain_number
 from cyxnode.prepare.readers.load import load
 from cyxnode.prepare.readers.raw_tables import load_raw_table
 from cyxnode.prepare.readers.record import refuse_line
+from cyxnode.prepare.readers.rows import merged_cells
 from cyxnode.prepare.readers.text_formats import format_of
 from cyxnode.protocol.errors import LocalError
+from support.training.table_rows import read_rows
 
 pytestmark = pytest.mark.filterwarnings("ignore::cyxnode.prepare.datasets.notes.DataWarning")
 
@@ -25,9 +25,7 @@ def write(folder, lines, name="table.csv"):
 
 
 def table_lines(path):
-    file = open_csv(parse_file(path))
-    rows = (row for _, columns in file.pieces(range(len(file.names))) for row in zip(*columns, strict=True))
-    return [",".join(row) for row in (file.names, *rows)]
+    return [",".join(row) for row in read_rows(path)[0]]
 
 
 def record_lines(path):
@@ -74,9 +72,11 @@ def test_a_sum_with_many_digits_is_evidence_enough(tmp_path, total):
     assert table_lines(write(tmp_path, [*lines, total])) == lines
 
 
-def test_a_long_first_example_may_have_a_rare_category(tmp_path):
+def test_a_header_whose_names_recur_below_it_gets_a_note(tmp_path):
     lines = ["a,b,c,d,e,rare", *["a,b,c,d,e,f", "g,h,i,j,k,l"] * 6]
-    assert table_lines(write(tmp_path, lines))[1:] == lines
+    path = write(tmp_path, lines)
+    assert table_lines(path) == table_lines(f"{path}?header=none")[1:] == lines
+    assert "?header=none" in read_rows(path)[1][0]
 
 
 @pytest.mark.parametrize("header", ["Frage;Antwort", "prompt; completion"])
@@ -107,7 +107,7 @@ def test_each_prompt_with_an_answer_is_kept(tmp_path, header, lines):
 PREDICTED_ROWS = {
     "the mean": (["Good,2011", "Poor,2002", "Good,2014", "Average,2009"], 4),
     "a sum without a label": (["Good,1021", "Poor,35", ",1056", "Good,20"], 4),
-    "a sum first": (["Total,1076", "Good,1021", "Poor,35", "Good,20"], 4),
+    "a sum first": (["Total,1076", "Good,1021", "Poor,35", "Good,20"], 3),
     "gaps first": (["-,-", "Good,2.25", "Poor,5"], 3),
     "gaps after a blank line": (["Good,2.25", "Poor,5", "", "Good,"], 3),
     "units and a footnote": ([",EUR", "Good,2.25", "Poor,5", "Good,7", "Source: us"], 3),
@@ -115,7 +115,7 @@ PREDICTED_ROWS = {
 
 
 @pytest.mark.parametrize(("lines", "count"), PREDICTED_ROWS.values(), ids=PREDICTED_ROWS)
-def test_each_row_of_the_width_of_the_table_gets_a_prediction(tmp_path, lines, count):
+def test_each_example_gets_a_prediction(tmp_path, lines, count):
     rows = [f"{('Good', 'Poor', 'Average')[n % 3]},{1990 + n},{n % 2}" for n in range(12)]
     table = fit_table([load_raw_table(write(tmp_path, ["quality,size,y", *rows], "train.csv"))], "y", None, [], False)
     columns = load_raw(write(tmp_path, ["quality,size", *lines]), table.preprocessing)
@@ -204,7 +204,7 @@ def test_a_text_keeps_the_comma_at_its_end(tmp_path):
 
 @pytest.mark.parametrize("chunk_bytes", [7, 1 << 20])
 def test_a_merged_cell_belongs_to_each_row_that_it_spans(tmp_path, monkeypatch, chunk_bytes):
-    monkeypatch.setattr(excel_merges, "_CHUNK_BYTES", chunk_bytes)
+    monkeypatch.setattr(merged_cells, "_CHUNK_BYTES", chunk_bytes)
     workbook = Workbook()
     rows = [["fan", "x", 1, 5], [None, "y", 2], [None, "z", 9, 6], ["tv", None, 4, 7], [None, None, 3, 8]]
     for row in [["item", "kind", "sales"], [None, None, "net", "tax"], *rows, [None, "x", 5, 2]]:

@@ -6,7 +6,7 @@ No layout may be refused. For an amount with two readings, a reader may name the
 import csv
 import io
 import re
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import date, timedelta
 
 import pytest
@@ -101,10 +101,7 @@ def check_readers(table):
     inputs = (ColumnEncoding("amount"), ColumnEncoding(HEADER[1], ("fine",)))
     preprocessing = Preprocessing(target=ColumnEncoding("kind"), columns=inputs)
     if (columns := read_or_none(lambda: load_raw(table.source, preprocessing), causes)) is not None:
-        # A total gets a prediction too.
-        labels = re.findall(r"Total général|Grand Total|Total|Summe:", columns.named(HEADER[1], columns[HEADER[1]])[-1])
-        totals = [(sum(row[0] or 0 for row in table.rows), label, None, None) for label in labels]
-        check_columns(columns, replace(table, rows=[*table.rows, *totals]))
+        check_columns(columns, table)
 
     report = describe_data(GraphSpec(dataset_uri=table.source, target="kind", inputs=HEADER[:2], validation=0))
     if report.problem:

@@ -9,8 +9,6 @@ from torch import nn
 
 from cyxnode.prepare.datasets.date_columns import date_format, days_in
 from cyxnode.prepare.datasets.preprocessed import fit_table
-from cyxnode.prepare.datasets.table_columns import is_read_for_prediction
-from cyxnode.prepare.jobs import data as job_data
 from cyxnode.prepare.jobs.data import load_like, training_data
 from cyxnode.prepare.jobs.predictions import load_raw
 from cyxnode.prepare.readers.chat_records import read_records
@@ -135,12 +133,6 @@ def test_a_prediction_file_that_shows_another_decimal_mark_is_not_read_as_the_tr
     preprocessing = fit_table([load(tmp_path / "train.csv")], "y", None, (), False).preprocessing
     with pytest.raises(LocalError, match=r"since column 'b' has '2\.5'"):
         load_raw(tmp_path / "new.csv", preprocessing)
-
-
-def test_a_validation_file_is_not_read_for_a_prediction(tmp_path, monkeypatch):
-    path = saved(tmp_path / "train.csv", "1|2")
-    monkeypatch.setattr(job_data, "load_named", lambda *_, **__: is_read_for_prediction())
-    assert [load_like(path, load(path, target="y"), with_target=flag) for flag in (True, False)] == [False, True]
 
 
 @pytest.mark.parametrize(

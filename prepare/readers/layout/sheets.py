@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 
-from ..datasets.class_checks import header_key
-from .layout_cells import Row, filled_places, pattern_of
-from .layout_header import find_head
+from ...datasets.class_checks import header_key
+from .cells import Row, filled_places, pattern_of
+from .header import find_head
 
 SHEET_SAMPLE_ROWS = 60
 _NOTES_TITLE = re.compile(

@@ -5,64 +5,56 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from unicodedata import normalize
 
-from ...executor.limits import COLUMNS_MAX
-from ...protocol.errors import LocalError
-from ..datasets.notes import summarize_names
-from .file_options import SPACES, FileOptions
-from .layout_cells import Pattern, Row, cell_at, filled_places, kind_of, pattern_of
-from .layout_header import Head, find_head
-from .layout_keeping import Keeping, keeping_for
-from .layout_names import distinct_names, joined_names
+from ....executor.limits import COLUMNS_MAX
+from ....protocol.errors import LocalError
+from ...datasets.notes import summarize_names
+from ..file_options import SPACES, FileOptions
+from .cells import Pattern, Row, cell_at, filled_places, is_value, keys_of, kind_of, pattern_of
+from .header import Head, find_head, joined_names
 
+ESCAPED_FORMULA = r"^'('*[-=+@])"  # as `export` and spreadsheets write text that looks like a formula
 _UNNAMED_LAST_COLUMNS_MAX = 2  # More suggest that separators within cells have moved the values to the right.
-_ESCAPED_FORMULA = re.compile(r"^'(?='*[-=+@])")  # as `export` and spreadsheets write text that looks like a formula
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
     """Where a table lies in a file. The rows between and below its examples are found while they are read."""
 
-    options: FileOptions
     separator: str  # Empty in a workbook.
+    is_text: bool  # Whether the cells are texts for a language model.
     head: Head
     header_lines: range  # Empty without a header.
-    top_rows: tuple[list[str], ...]  # The rows above the first example, which may recur on each page.
+    top_keys: frozenset[tuple[str, ...]]  # Those of the rows above the first example, which may recur on each page.
     names: tuple[str, ...]  # An index without a name, as pandas saves it, is "".
     places: tuple[int, ...]  # The index of each named column in a row.
     width: int  # The number of cells in a row, including empty columns.
     pattern: Pattern
-    keeping: Keeping
-    label_words_max: int  # The most words in a sampled cell of the first column.
     notes: tuple[str, ...]
 
     @property
-    def is_workbook(self) -> bool:
-        return not self.separator
+    def row_word(self) -> str:
+        """What messages call a row."""
+        return "line" if self.separator else "row"
+
+    def is_misshapen(self, cells: Sequence[str]) -> bool:
+        """Return whether a row has another width than the table. A workbook does not store empty cells at its end."""
+        return bool(self.separator) and len(cells) != self.width
 
 
-def row_word(separator: str) -> str:
-    """Return what messages call a row: "line" in a text file, and "row" in a workbook."""
-    return "line" if separator else "row"
-
-
-def choose_head(rows: Sequence[Row], options: FileOptions, expected_names: Collection[str]) -> Head:
-    """Return the top of the table, which is guessed as far as the options leave it open."""
-
-    def index_of(line: int) -> int:
-        return sum(row[0] < line for row in rows)
-
+def choose_head(rows: Sequence[Row], options: FileOptions, expected_names: Collection[str], is_text: bool) -> Head:
+    """Return the top of the table, which is found as far as the options leave it open."""
     if options.header:
-        end = index_of(options.header.stop)
-        return Head(range(index_of(options.header.start), end), end)
+        start, end = (sum(row[0] < line for row in rows) for line in (options.header.start, options.header.stop))
+        return Head(range(start, end), end)
     columns = options.columns or range(COLUMNS_MAX)
     rows = [(line, [""] * columns.start + cells[columns.start : columns.stop], "") for line, cells, _ in rows]
     filled = [index for index, row in enumerate(rows) if filled_places(row[1])]
     if not filled:
         return Head(range(0), 0)
-    head = find_head([rows[index] for index in filled], expected_names)
+    head = find_head([rows[index] for index in filled], expected_names, is_text)
     filled.append(len(rows))
     start = filled[head.header.start]
     if options.header is not None:
@@ -76,25 +68,28 @@ def find_layout(
     rows: Sequence[Row], separator: str, options: FileOptions, expected_names: Collection[str], is_text: bool
 ) -> Layout:
     """Return the layout of the table that begins in `rows`. Raises LocalError, without a field."""
-    word = row_word(separator)
+    word = "line" if separator else "row"
+    if not rows:
+        raise LocalError("is empty", fix="give a table with a header")
     if wide_row := next((cells for _, cells, _ in rows if any(cells[COLUMNS_MAX:])), None):
         column_count = max(place for place, cell in enumerate(wide_row, 1) if cell)
         raise LocalError(f"has {column_count} columns", fix=f"at most {COLUMNS_MAX}; store arrays as .npz")
-    head = choose_head(rows, options, expected_names)
+    head = choose_head(rows, options, expected_names, is_text)
     header = [rows[index] for index in head.header]
     if options.header and not header:
         raise LocalError(f"has no header in {word} {options.header[0]}", fix=f"give a {word} that is not empty")
-    top_keys = set(map(tuple, _top_rows(rows, head)))
-    examples = [row for row in rows[head.first_example :] if tuple(row[1]) not in top_keys]
+    top_keys = frozenset(keys_of(row[1]) for row in rows[: head.first_example] if not all(map(is_value, row[1])))
+    examples = [row for row in rows[head.first_example :] if keys_of(row[1]) not in top_keys]
     pattern = pattern_of(examples)
     full_rows = [cells for _, cells, _ in examples if pattern.is_wide(cells)]
     fills = Counter(place for cells in full_rows for place in filled_places(cells))
     usual_length = max(Counter(map(len, full_rows)).items(), key=lambda item: item[1], default=(0, 0))[0]
-    if header:
-        cells = joined_names([cells for _, cells, _ in header])
-        cells = cells if is_text else list(clean_cells(cells))
-        if separator and not is_text and usual_length == len(cells) + 1 and _has_row_names(full_rows, separator):
+    cells = joined_names([cells for _, cells, _ in header]) if header else []
+    if not is_text:
+        cells = [normalize("NFC", re.sub(ESCAPED_FORMULA, r"\1", cell)) for cell in cells]
+        if header and separator and usual_length == len(cells) + 1 and _has_row_names(full_rows, separator):
             cells.insert(0, "")
+    if header:
         # In a text file, a value that the header has no cell for shows a separator within a cell.
         fills_min = len(full_rows) / 2 if is_text and separator else 1
         unnamed = {place for place in fills if fills[place] >= fills_min and (place < len(cells) or not separator)}
@@ -105,53 +100,32 @@ def find_layout(
             raise LocalError(message, fix=f"name the columns, and quote cells that contain {separator!r}")
     else:
         used = [place for place in fills if place < usual_length or not separator] or [0]
-        cells = []
-        places = list(range(min(used), max(used) + 1))
-    if options.columns:
-        places = [place for place in places if place in options.columns] if header else list(options.columns)
-    if not places:
+        places = list(options.columns or range(min(used), max(used) + 1))
+    if not (places := [place for place in places if not options.columns or place in options.columns]):
         raise LocalError("has nothing in the chosen columns", fix="give the letters of the table's columns")
+    names, notes = [f"column_{number}" for number in range(1, len(places) + 1)], list[str]()
     if header:
         has_index = all(re.fullmatch(r"[-+]?\d+", cell_at(row, 0)) for row in full_rows)
         if head.header.start or not cell_at(cells, 1):  # pandas does not write this, so they may be years or ages.
             has_index &= len(full_rows) > 0 and cell_at(full_rows[0], 0) in ("0", "1")
         names, notes = _column_names([cell_at(cells, place) for place in places], places, has_index)
-    else:
-        names, notes = [f"column_{number}" for number in range(1, len(places) + 1)], []
     if not head.is_certain:
-        notes.append(_doubt(rows[head.header.start], word, has_header=bool(header)))
-    keeping = keeping_for(dict(zip(names, places, strict=True)), pattern, full_rows, expected_names, is_text)
-    kept = (index for index in range(head.header.stop, head.first_example) if keeping.keeps(rows[index][1]))
-    head = replace(head, first_example=next(kept, head.first_example))
-    has_empty_end = separator and places[-1] < usual_length <= max(len(cells), places[-1] + 2)
+        line = rows[head.header.start][0]
+        reading, other, option = ("the header", "an example", "none") if header else ("an example", "the header", line)
+        notes.append(f"{word} {line} is read as {reading}; if it is {other}, add ?header={option} to the file's name")
+    has_more_cells = separator and (options.columns or usual_length <= max(len(cells), places[-1] + 2))
     return Layout(
-        options=options,
         separator=separator,
+        is_text=is_text,
         head=head,
         header_lines=range(header[0][0], header[-1][0] + 1) if header else range(0),
-        top_rows=_top_rows(rows, head),
+        top_keys=top_keys - {()},
         names=tuple(names),
         places=tuple(places),
-        width=min(usual_length, COLUMNS_MAX + 1) if has_empty_end else places[-1] + 1,
-        pattern=pattern,
-        keeping=keeping,
-        label_words_max=max((len(cell_at(row, places[0]).split()) for row in full_rows), default=0),
+        width=max(places[-1] + 1, min(usual_length, COLUMNS_MAX + 1) if has_more_cells else 0),
+        pattern=pattern.for_texts(cells, examples, expected_names) if is_text else pattern,
         notes=tuple(notes),
     )
-
-
-def clean_cells(cells: Sequence[str]) -> Sequence[str]:
-    """Strip cells, undo formula escaping, and normalize Unicode to NFC so that equal texts compare equal."""
-    text = "".join(cells)
-    if "'" in text:
-        cells = [_ESCAPED_FORMULA.sub("", cell) for cell in cells]
-    if text.isascii():
-        return [cell.strip() for cell in cells] if " " in text or "\t" in text else cells
-    return [normalize("NFC", cell.strip()) for cell in cells]
-
-
-def _top_rows(rows: Sequence[Row], head: Head) -> tuple[list[str], ...]:
-    return tuple(cells for _, cells, _ in rows[: head.first_example] if "word" in map(kind_of, cells))
 
 
 def _has_row_names(rows: Sequence[Sequence[str]], separator: str) -> bool:
@@ -164,19 +138,21 @@ def _has_row_names(rows: Sequence[Sequence[str]], separator: str) -> bool:
 
 
 def _column_names(cells: Sequence[str], places: Sequence[int], has_index: bool) -> tuple[list[str], list[str]]:
-    """Return distinct names for the cells of a header, and a note if some had to be made up."""
-    names = distinct_names(
-        [
-            cell or ("" if has_index and not place else f"Unnamed: {place - places[0]}")
-            for cell, place in zip(cells, places, strict=True)
-        ]
-    )
+    """Return distinct names for the cells of a header, as pandas makes them, and a note if some had to be made up."""
+    given_names = [
+        cell or ("" if has_index and not place else f"Unnamed: {place - places[0]}")
+        for cell, place in zip(cells, places, strict=True)
+    ]
+    taken = set(given_names)
+    counts = Counter[str]()
+    names = list[str]()
+    for given_name in given_names:
+        name = given_name
+        while counts[given_name] and (name := f"{given_name}.{counts[given_name]}") in taken:
+            counts[given_name] += 1
+        counts[given_name] += 1
+        taken.add(name)
+        names.append(name)
     new_names = [repr(name) for name, cell in zip(names, cells, strict=True) if name != cell]
     note = f"columns whose name is missing or repeated are called {summarize_names(new_names)}"
     return names, [note] if new_names else []
-
-
-def _doubt(row: Row, word: str, *, has_header: bool) -> str:
-    if has_header:
-        return f"{word} {row[0]} is read as the header, although it has numbers; if it is an example, add one"
-    return f"{word} {row[0]} is read as an example, since it is like those below it, so the table has no header"

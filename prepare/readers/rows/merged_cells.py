@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from operator import attrgetter
 from typing import IO
 
-from .layout_cells import Row, cell_at
+from ..layout.cells import Row, cell_at
 
 Merges = dict[int, list[tuple[int, int]]]  # For a first row: each merged cell's column index and last row.
 MERGES_MAX = 500_000

@@ -3,28 +3,31 @@
 from __future__ import annotations
 
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from itertools import accumulate, pairwise
+from statistics import median
 from typing import Literal
 
-from ..datasets.cell_numbers import possible_numbers
-from ..datasets.cell_values import is_missing_number, split_scale
+from ...datasets.cell_numbers import possible_numbers
+from ...datasets.cell_values import is_gap_marker, split_scale
+from ...datasets.class_checks import first_date, header_key
 
 Row = tuple[int, list[str], str]
 """The line in which a row begins, its cells, and a note if its quotes are doubtful."""
 Kind = Literal["gap", "number", "date", "word"]
+SHORT_TABLE_ROWS = 3  # So few rows do not show the types of their columns.
+NAME_WORDS_MAX = 3  # A cell with more words is a sentence.
 _VALUE_MAX_CHARS = 40
 _PLAIN_NUMBER = re.compile(r"[-+]?(\d+([.,]\d*)?|[.,]\d+)(e[-+]?\d+)?", re.IGNORECASE)
-_DATE_OR_TIME = re.compile(r"\d{1,4}[-/.:] ?\d[-+\d/.:, TZ]*( ?[AP]M)?|\d\d?[- ][A-Za-z]{3}[- ]\d{2,4}")
-_RULE = re.compile(r":?[-=]{3,}:?")
+_DATE_OR_TIME = re.compile(r"\d{1,4}[-/.:] ?\d[-+\d/.:, TZ]*( ?[AP]M)?|\d{4}[- ]?[MQT]\d\d?")
 _COMMENT = re.compile(r"(#+|%|//)(\s|$)|```|@(relation|attribute|data|inputs?|outputs?)\b", re.IGNORECASE)
 
 
 def kind_of(cell: str) -> Kind:
-    """Return what a cell holds. A gap is empty, a marker such as "n/a", or a few signs such as ".."."""
+    """Return what a cell holds. A gap is empty, or a marker such as "n/a" or ".."."""
     cell = cell.strip()
     return "word" if len(cell) > _VALUE_MAX_CHARS else _short_kind(cell)
 
@@ -33,22 +36,18 @@ def kind_of(cell: str) -> Kind:
 def _short_kind(cell: str) -> Kind:
     if is_plain_number(cell):
         return "number"
-    if is_missing_number(cell) or (len(cell) <= 3 and not any(map(str.isalnum, cell))):
+    if is_gap_marker(cell):
         return "gap"
     if not any(map(str.isdigit, cell)):
         return "word"
-    return "number" if possible_numbers(cell) else "date" if _DATE_OR_TIME.fullmatch(cell) else "word"
+    if possible_numbers(cell):
+        return "number"
+    return "date" if _DATE_OR_TIME.fullmatch(cell) or first_date([cell]) else "word"
 
 
 def is_value(cell: str) -> bool:
     """Return whether a cell is a number, a date or a time."""
     return kind_of(cell) in ("number", "date")
-
-
-def is_abbreviation(cell: str) -> bool:
-    """Return whether a cell can be an abbreviated number, such as 1.2M or 900K."""
-    is_candidate = len(cell) <= _VALUE_MAX_CHARS and split_scale(cell)[1] > 1
-    return is_candidate and bool(possible_numbers(cell, is_abbreviated=True))
 
 
 def is_plain_number(cell: str) -> bool:
@@ -61,11 +60,6 @@ def is_comment(text: str) -> bool:
     return _COMMENT.match(text.lstrip()) is not None
 
 
-def is_rule(cells: Sequence[str]) -> bool:
-    """Return whether a row only draws a line, as below the header of a Markdown table."""
-    return all(_RULE.fullmatch(cells[place].strip()) for place in filled_places(cells))
-
-
 def filled_places(cells: Sequence[str]) -> list[int]:
     """Return the indices of the cells that are not blank."""
     return [place for place, cell in enumerate(cells) if cell and not cell.isspace()]
@@ -76,18 +70,14 @@ def cell_at(cells: Sequence[str], place: int) -> str:
     return cells[place].strip() if place < len(cells) else ""
 
 
-def may_repeat(names: Iterable[str], cells: Iterable[str]) -> bool:
-    """Return False if no cell is one of `names`, even with other case and quotes. This is quick for many cells."""
-
-    def folded_lines(texts: Iterable[str]) -> Iterable[str]:
-        return map(str.strip, "\n".join(texts).casefold().replace('"', "").replace("\ufeff", "").split("\n"))
-
-    return not set(folded_lines(names)).isdisjoint(folded_lines(cells))
+def keys_of(cells: Iterable[str]) -> tuple[str, ...]:
+    """Return what a row has in common with its repetition on another page or in a joined file."""
+    return tuple(filter(None, map(header_key, cells)))
 
 
 def follows_blank(previous: Row, row: Row) -> bool:
     """Return whether a blank line lies between two rows."""
-    line_breaks = sum(len(re.findall(r"\r\n?|\n", cell)) for cell in previous[1])
+    line_breaks = len(re.findall(r"\r\n?|\n", " ".join(previous[1])))
     return row[0] > previous[0] + line_breaks + 1
 
 
@@ -106,22 +96,26 @@ class Pattern:
     labels: frozenset[int]  # The columns that are mostly filled, and not with numbers.
     abbreviated: frozenset[int]  # The columns with numbers such as 1.2M, among which 900K is no code.
 
-    def kind_at(self, cells: Sequence[str], place: int) -> Kind:
-        """Return what a row's cell holds, given its column."""
-        return _kind_in_column(cell_at(cells, place), place in self.abbreviated)
-
     def is_wide(self, cells: Sequence[str]) -> bool:
         """Return whether a row fills more than half as many cells as usual."""
         return 2 * len(filled_places(cells)) > self.fill
 
     def count(self, cells: Sequence[str]) -> tuple[int, int]:
         """Return how many values and how many words a row has in the columns of values."""
-        kinds = Counter(self.kind_at(cells, place) for place in self.values)
+        kinds = Counter(_kind_in_column(cell_at(cells, place), place in self.abbreviated) for place in self.values)
         return kinds["number"] + kinds["date"], kinds["word"]
 
+    def for_texts(self, names: Sequence[str], rows: Sequence[Row], text_names: Iterable[str]) -> Pattern:
+        """Return the pattern for a language model, whose answers are texts even if most of them are numbers.
 
-def _kind_in_column(cell: str, is_abbreviated: bool) -> Kind:
-    return "number" if is_abbreviated and is_abbreviation(cell) else kind_of(cell)
+        The answers are the columns in `text_names`, or the only column of values beside sentences.
+        """
+        keys = keys_of(text_names)
+        texts = {place for place, name in enumerate(names) if header_key(name) in keys}
+        word_counts = ([len(cell_at(cells, place).split()) for _, cells, _ in rows] for place in self.labels)
+        if len(self.values) == 1 and any(median(counts) > NAME_WORDS_MAX for counts in word_counts):
+            texts |= self.values
+        return replace(self, values=self.values - texts, numbers=self.numbers - texts)
 
 
 def pattern_of(rows: Sequence[Row]) -> Pattern:
@@ -134,18 +128,18 @@ def pattern_of(rows: Sequence[Row]) -> Pattern:
     top_rows = {tuple(cells) for cells in wide_rows[:start] if not any(map(is_value, cells))}  # They may recur.
     body = [cells for cells in wide_rows[start:] if tuple(cells) not in top_rows] or wide_rows[start:]
     abbreviated = frozenset(
-        place for cells in wide_rows for place, cell in enumerate(cells) if is_abbreviation(cell) and is_value(cell)
+        place for cells in wide_rows for place, cell in enumerate(cells) if _has_scale(cell) and is_value(cell)
     )
-    columns = dict[int, Counter[Kind]]()
+    columns = defaultdict[int, Counter[Kind]](Counter)
     codes = Counter[int]()  # Among codes such as "PC 17", those without letters are no numbers either.
     for cells in body:
         for place in filled_places(cells):
             kind = _kind_in_column(cells[place], place in abbreviated)
-            columns.setdefault(place, Counter())[kind] += 1
+            columns[place][kind] += 1
             codes[place] += kind == "word" and cells[place].strip()[-1].isdigit()
     for cells in wide_rows[:start]:  # A column with many gaps may have its only values there.
         for place in filled_places(cells):
-            if is_value(cells[place]) and not columns.setdefault(place, Counter())["word"]:
+            if is_value(cells[place]) and not columns[place]["word"]:
                 columns[place][kind_of(cells[place])] += 1
     values = frozenset(
         place
@@ -155,3 +149,11 @@ def pattern_of(rows: Sequence[Row]) -> Pattern:
     numbers = frozenset(place for place in values if columns[place]["number"] > columns[place]["date"])
     labels = frozenset(place for place in columns.keys() - numbers if columns[place].total() >= 0.6 * len(body))
     return Pattern(fill, values, numbers, labels, abbreviated)
+
+
+def _has_scale(cell: str) -> bool:
+    return len(cell) <= _VALUE_MAX_CHARS and cell[-1:].isalpha() and split_scale(cell)[1] > 1
+
+
+def _kind_in_column(cell: str, is_abbreviated: bool) -> Kind:
+    return kind_of(split_scale(cell)[0] if is_abbreviated and _has_scale(cell) else cell)

@@ -7,10 +7,11 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import pairwise
 
-from .chat_forms import RECORD_COLUMNS
-from .file_options import SPACES, WIDE_SPACES
-from .layout_cells import Row, filled_places, is_comment, is_plain_number, is_value, pattern_of
+from ..chat_forms import RECORD_COLUMNS
+from ..file_options import SPACES, WIDE_SPACES
+from .cells import Row, filled_places, is_comment, is_plain_number, is_value, pattern_of
 
 _DELIMITERS = ",;\t|"
 _SPACED_CELLS = {
@@ -50,7 +51,8 @@ def find_separator(lines: Sequence[str], is_text: bool, *, is_csv: bool = False)
     With `is_text`, cells are texts, which may contain any delimiter. `is_csv` says that the file is named as one with a
     delimiter, so single spaces are more likely part of its cells.
     """
-    lines = [line for line in lines if not is_comment(line)] if is_comment("".join(lines[:1])) else lines
+    if has_comments := is_comment("".join(lines[:1])) and not _is_header_of_all(lines):
+        lines = [line for line in lines if not is_comment(line)]
     records = {mark: [cells for _, cells, _ in sample_rows(lines, mark)] for mark in _DELIMITERS}
     widths = {mark: list(map(len, rows)) for mark, rows in records.items()}
     first_mark = _first_row_delimiter(widths)
@@ -76,9 +78,10 @@ def find_separator(lines: Sequence[str], is_text: bool, *, is_csv: bool = False)
         return SPACES
     if (not is_usual or _has_aligned_numbers(records[str(mark)])) and (spaces := _aligning_spaces(lines, is_csv)):
         return spaces
-    if mark and first_mark is None and _is_punctuation(lines, mark):
+    mark = mark if is_usual or (mark and not is_text) else first_mark
+    if mark and (first_mark is None or has_comments) and not _has_table_rows(records[mark], is_usual):
         return None
-    return mark if is_usual or (mark and not is_text) else first_mark
+    return None if mark and first_mark is None and _is_punctuation(lines, mark) else mark
 
 
 def is_padded(lines: Sequence[str]) -> bool:
@@ -87,6 +90,12 @@ def is_padded(lines: Sequence[str]) -> bool:
     if len(lines) < 2 or not lines[0].endswith(","):
         return False
     return sum(line.count(",") == lines[0].count(",") or line.endswith(",") for line in lines) >= 0.9 * len(lines)
+
+
+def _is_header_of_all(lines: Sequence[str]) -> bool:
+    """Return whether a delimiter splits the first line and all others alike."""
+    widths = ({len(cells) for _, cells, _ in sample_rows(lines, mark)} for mark in _DELIMITERS)
+    return any(len(counts) == 1 and counts != {1} for counts in widths)
 
 
 def _usual_width(widths: Sequence[int]) -> tuple[int, int]:
@@ -99,7 +108,7 @@ def _first_row_delimiter(widths: dict[str, list[int]]) -> str | None:
     """Return the delimiter of the first row, preferring one that gives the second row as many cells."""
     candidates = {mark: counts[0] for mark, counts in widths.items() if counts and counts[0] > 1}
     fitting = [mark for mark, count in candidates.items() if widths[mark][1:2] == [count]]
-    preferred = [mark for mark in fitting if mark in ";\t"] or fitting or list(candidates)
+    preferred = [mark for mark in fitting if mark != ","] or fitting or list(candidates)
     return max(preferred, key=candidates.__getitem__, default=None)
 
 
@@ -108,6 +117,12 @@ def _names_one_column(lines: Sequence[str], is_text: bool) -> bool:
     if is_text and _COLUMN_NAME.fullmatch(lines[0].strip().strip('"')):
         return True
     return len(lines) > 1 and all(is_value(line) for line in lines[1:] if line.strip()) and bool(lines[1].strip())
+
+
+def _has_table_rows(records: Sequence[Sequence[str]], is_usual: bool) -> bool:
+    """Return whether two different rows of one width follow each other. If few rows are so wide, they need values."""
+    pairs = (pair for pair in pairwise(records) if len(pair[0]) == len(pair[1]) > 1 and pair[0] != pair[1])
+    return any(is_usual or any(map(is_value, lower)) for _, lower in pairs)
 
 
 def _is_punctuation(lines: Sequence[str], mark: str) -> bool:

@@ -1,0 +1,173 @@
+"""Separates a table's examples from the rows between and below them, in one pass with bounded memory.
+
+Arrow's kernels find the rows of a block that stand out, and Python examines only those. Totals that fit the table are
+left for `totals`, which needs all rows.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+
+import numpy as np
+
+from ....protocol.errors import LocalError, LocatedError
+from ...datasets.class_checks import header_key, repeats_header
+from ..data_file import DataFile
+from ..file_options import SPACES, WIDE_SPACES
+from ..layout.cells import SHORT_TABLE_ROWS, Row, cell_at, filled_places, is_comment, keys_of, kind_of
+from ..layout.footer import TAIL_ROWS, footer_start
+from ..layout.table import Layout
+from ..record import OnBadLine
+from .blocks import Block, Mask, matching
+from .findings import Findings, Reason
+from .total_labels import LABEL, is_label
+
+_LABEL_COLUMNS = 3  # Further right, the label of a total is looked for only in rows that stand out anyway.
+_KEY_MAX_CHARS = 30
+
+
+class Body:
+    """Filters the rows below a header. It records what it leaves out, and passes bad rows to `on_bad_line`."""
+
+    def __init__(self, source: DataFile, layout: Layout, findings: Findings, on_bad_line: OnBadLine) -> None:
+        self._name = source.name
+        self._options = source.options
+        self._layout = layout
+        self._pattern = layout.pattern
+        self._findings = findings
+        self._on_bad_line = on_bad_line
+        self._unnamed_places = sorted(set(range(layout.width)) - set(layout.places))
+        self._is_short = False
+        first_keys = {keys[0] for keys in layout.top_keys}
+        if layout.header_lines:
+            first_keys.update(keys_of(layout.names))
+        starts = "|".join(re.sub(r"[^ -~]+", ".+", re.escape(key[:_KEY_MAX_CHARS])) for key in first_keys)
+        self._top_start = f'^[\\s"\ufeff]*({starts})' if first_keys and len(layout.places) > 1 else ""
+
+    def examples(self, blocks: Iterable[Block]) -> Iterator[Block]:
+        """Yield the examples. Those that the user has chosen with `rows=` are never left out."""
+        held = None
+        for block in self._chosen(blocks) if self._options.rows else blocks:
+            if held is None:
+                held = block
+            elif len(block) < TAIL_ROWS and len(held) < 2 * TAIL_ROWS:
+                held = held.joined(block)
+            else:
+                is_tail = np.arange(len(held))[::-1] < TAIL_ROWS - len(block)
+                yield self._examples(held.without(is_tail))
+                held = held.without(~is_tail).joined(block) if is_tail.any() else block
+        if held:
+            self._is_short = len(held) <= SHORT_TABLE_ROWS
+            yield self._examples(held if self._options.rows else self._without_footer(held), is_last=True)
+
+    def _chosen(self, blocks: Iterable[Block]) -> Iterator[Block]:
+        for block in filter(None, blocks):
+            is_chosen = [(block.lines >= lines.start) & (block.lines < lines.stop) for lines in self._options.rows]
+            yield block.without(~np.logical_or.reduce(is_chosen))
+            if self._layout.separator and all(block.lines[-1] + 1 >= lines.stop for lines in self._options.rows):
+                return  # A sheet is read to its end, where its reader may still object.
+
+    def _without_footer(self, block: Block) -> Block:
+        rows = block.rows(np.arange(len(block))[-TAIL_ROWS:])
+        footer = rows[footer_start(rows, self._layout) :]
+        while footer and self._is_marked_total(footer[0][1], anywhere=True):  # The sums decide about it.
+            del footer[0]
+        for row in footer:
+            self._findings.add("below", row)
+        return block.without(np.arange(len(block)) >= len(block) - len(footer))
+
+    def _examples(self, block: Block, *, is_last: bool = False) -> Block:
+        is_left_out = np.zeros(len(block), bool)
+        indices = np.flatnonzero(self._stand_out(block))
+        for index, row in zip(indices, block.rows(indices), strict=True):
+            if reason := self._reason(row[1]):
+                self._findings.add(reason, row)
+            elif error := self._error(row, is_last and index == len(block) - 1):
+                self._on_bad_line(error)
+            else:
+                if row[2]:
+                    self._findings.quote_notes[row[0]] = row[2]
+                continue
+            is_left_out[index] = True
+        return block.without(is_left_out)
+
+    def _stand_out(self, block: Block) -> Mask:
+        """Return which rows may be something other than examples."""
+        first_place, *other_places = self._layout.places
+        mask = np.isin(block.lines, list(block.odd_rows))
+        if not self._options.columns:
+            mask |= ~block.are_empty(self._unnamed_places)
+        if self._top_start:
+            mask |= matching(block.columns[first_place], self._top_start)
+            if block.are_empty([first_place]).any():  # A repeated header may begin with an empty cell.
+                mask |= block.are_empty([first_place]) & matching(block.columns[other_places[0]], self._top_start)
+        if first_place in self._pattern.values:
+            mask |= block.are_empty(other_places) & matching(block.columns[first_place], r"\pL\pL")
+        for place in self._pattern.values.intersection(self._layout.places[:_LABEL_COLUMNS]):
+            mask |= matching(block.columns[place], LABEL)
+        return mask
+
+    def _reason(self, cells: Sequence[str]) -> Reason | None:
+        """Return why a row is no example, or None if it is one."""
+        layout = self._layout
+        if self._options.rows or len(layout.places) == 1:
+            return None
+        if keys_of(cells) in layout.top_keys:
+            return "repeated"
+        if self._is_marked_total(cells):
+            return "totals"
+        if len(cells) < layout.width and layout.separator and is_comment(cells[0]):
+            return "between" if not layout.is_text or len(cells) == 1 else None
+        first_text = cell_at(cells, layout.places[0])
+        if len(layout.places) < 3 or len(filled_places(cells)) > 1 or kind_of(first_text) != "word":
+            return None
+        is_among_values = self._pattern.count(cells)[1] > 0 and not (self._is_short or first_text[-1].isdigit())
+        is_lone = len(cells) == 1 and layout.is_misshapen(cells) and not layout.is_text
+        return "between" if is_among_values or is_lone else None
+
+    def _is_marked_total(self, cells: Sequence[str], *, anywhere: bool = False) -> bool:
+        """Return whether a row has values, and begins with a word for a total in a column that takes no words."""
+        places = filled_places(cells)
+        if not self._pattern.count(cells)[0] or self._is_short:
+            return False
+        if anywhere:
+            return any(is_label(cells[place]) for place in places[:_LABEL_COLUMNS])
+        return places[0] in self._pattern.values and is_label(cells[places[0]])
+
+    def _error(self, row: Row, is_last: bool) -> LocalError | None:
+        """Return an error if a row's cells may be in the wrong columns, and otherwise note what is odd about it."""
+        line, cells, _ = row
+        layout = self._layout
+        options = self._options
+        outside = [] if options.columns else [place for place in filled_places(cells) if place not in layout.places]
+        is_short = layout.is_misshapen(cells) and len(cells) <= layout.places[-1]
+        quoting = f"and quote cells that contain {layout.separator!r}"
+        if outside and not layout.separator:
+            self._findings.add("beside", (line, cells[outside[0] :], ""))
+            return None
+        if (outside and outside[-1] >= layout.width) or (is_short and not self._ends_early(cells, is_last)):
+            problem = f" has {len(cells)} cells, the first line of the table has {layout.places[-1] + 1}"
+            fix = f"give each line the same number of cells, {quoting}"
+        elif outside:
+            problem, fix = f" has a value in column {outside[0] + 1}, which has no name", f"name the column, {quoting}"
+        elif layout.header_lines and not options.rows and self._has_names(cells):
+            problem, fix = " repeats the header in another order", "give the joined files the same order of columns"
+        else:
+            if is_short:
+                self._findings.add("short", row)
+            return None
+        return LocatedError(f"{layout.row_word} {line}", problem, field=self._name, fix=fix)
+
+    def _has_names(self, cells: Sequence[str]) -> bool:
+        names = self._layout.names
+        return repeats_header(names, cells) and any(kind_of(header_key(name)) != "number" for name in names)
+
+    def _ends_early(self, cells: Sequence[str], is_last: bool) -> bool:
+        """Return whether the cells that a short row lacks are its last ones."""
+        text_places = self._pattern.labels - self._pattern.values
+        has_shifted = self._pattern.count(cells)[1] or any(
+            kind_of(cell_at(cells, at)) == "number" for at in text_places
+        )
+        may_lack_any = self._layout.is_text or self._layout.separator in (SPACES, WIDE_SPACES)
+        return len(cells) > 1 and not has_shifted and (is_last or not may_lack_any)

@@ -1,0 +1,140 @@
+"""Reads a CSV or Excel table to its end, once. Training, fine-tuning, the editor and predictions all read it here."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import chain
+from typing import TypeVar
+
+from ....executor.data import scratch
+from ....executor.limits import EXAMPLES_MAX
+from ....protocol.errors import LocalError
+from ...datasets.notes import summarize_names
+from ..data_file import EXCEL_SUFFIXES, DataFile
+from ..file_options import FileOptions
+from ..layout.cells import Row
+from ..layout.table import Layout, choose_head, find_layout
+from .blocks import Block, blocks_of, cleaned
+from .body import Body
+from .findings import Findings
+from .merged_cells import MergedCells
+from .spool import Spool
+from .text_table import open_text_table
+from .totals import leave_out_totals
+from .workbook import Sheet, open_sheet
+
+_SAMPLED_ROWS = 400
+_SAMPLED_CELLS = 20_000
+_SAMPLED_CHARS = 1 << 22
+_SAMPLED_ROWS_MIN = 12  # However wide they are.
+_HEADER_LINE_MAX = 10_000
+_Item = TypeVar("_Item")
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """The examples of a table that has been read."""
+
+    layout: Layout
+    spool: Spool
+    sheet: Sheet | None
+    notes: tuple[str, ...]
+    quote_notes: Mapping[int, str]  # For each line whose quotes are doubtful.
+    error: LocalError | None  # What ended the reading early. The caller must raise it, after the examples above it.
+
+
+@contextmanager
+def read_table(
+    source: DataFile, expected_names: Collection[str], on_bad_line: Callable[[LocalError], None], *, is_text: bool
+) -> Iterator[Table]:
+    """Find a file's table, and read it into a temporary file. The source may be a pipe. Raises LocalError.
+
+    `expected_names` lists the column names that the caller looks for. With `is_text`, cells are texts for a language
+    model: they may be long and are not trimmed, and a workbook's numbers are given as it shows them.
+    """
+    errors = list[LocalError]()
+    sheet = text_table = None
+    with tempfile.TemporaryFile(dir=scratch.folder()) as file:
+        with ExitStack() as stack:
+            if source.suffix in EXCEL_SUFFIXES:
+                sheet = stack.enter_context(open_sheet(source, is_text=is_text))
+                rows, separator = sheet.rows, ""
+            else:
+                find_first_line = partial(_first_line, source.options, expected_names, is_text)
+                text_table = stack.enter_context(open_text_table(source, is_text, find_first_line))
+                rows, separator = text_table.rows(), text_table.separator
+            sample = _sample(_until_error(rows, errors), source.options)
+            try:
+                layout = find_layout(sample, separator, source.options, expected_names, is_text)
+            except LocalError as error:
+                raise (errors[0] if errors else error.for_field(source.name)) from None
+            findings = Findings(layout, sample[: layout.head.first_example])
+            merged_cells = MergedCells(sheet.merges if sheet else {})
+            first_rows = sample[layout.head.first_example :]
+            if text_table:
+                later_blocks = () if errors else text_table.blocks(layout.width)
+                blocks: Iterator[Block] = chain(blocks_of(first_rows, layout.width), later_blocks)
+            else:
+                blocks = blocks_of(merged_cells.fill(chain(first_rows, rows)), layout.width)
+            spool = Spool(file, layout.width)
+            for block in filter(
+                None, Body(source, layout, findings, on_bad_line).examples(_until_error(blocks, errors))
+            ):
+                spool.append(block.lines, block.columns if is_text else list(map(cleaned, block.columns)))
+                if len(spool) > EXAMPLES_MAX:
+                    raise LocalError("has too many lines", field=source.name, fix=f"at most {EXAMPLES_MAX} examples")
+        if not source.options.rows and not errors:
+            leave_out_totals(source, layout, spool, findings, merged_cells)
+        notes = (*(sheet.notes if sheet else ()), *layout.notes, *findings.notes(spool.lines))
+        notes += _merge_notes(layout, merged_cells)
+        yield Table(layout, spool, sheet, notes, findings.quote_notes, errors[0] if errors else None)
+
+
+def text_column_names(source: DataFile, expected_names: Collection[str]) -> tuple[str, ...]:
+    """Return the names in the header of a table of texts, without reading its examples. Raises LocalError."""
+    without_examples = replace(source, options=replace(source.options, rows=(range(0),)))
+    with read_table(without_examples, expected_names, lambda error: None, is_text=True) as table:
+        return table.layout.names
+
+
+def _first_line(options: FileOptions, expected_names: Collection[str], is_text: bool, rows: list[Row]) -> int:
+    if options.header:
+        return options.header[0]
+    rows = _sample(iter(rows), options)
+    return rows[min(len(rows) - 1, choose_head(rows, options, expected_names, is_text).header.start)][0]
+
+
+def _merge_notes(layout: Layout, merged_cells: MergedCells) -> tuple[str, ...]:
+    columns = zip(layout.names, layout.places, strict=True)
+    names = [repr(name) for name, place in columns if name and place in merged_cells.filled_places]
+    note = f"merged cells in {summarize_names(names, 8)} give their value to each row that they span"
+    return (note,) if names else ()
+
+
+def _until_error(items: Iterator[_Item], errors: list[LocalError]) -> Iterator[_Item]:
+    """End at an error, so that reading ahead does not hide the faults above it."""
+    try:
+        yield from chain(items)  # A generator itself would be closed when the sample is complete.
+    except LocalError as error:
+        errors.append(error)
+
+
+def _sample(rows: Iterator[Row], options: FileOptions) -> list[Row]:
+    """Read the first rows. Those down to a header that the user has named do not count towards the limits."""
+    sample = list[Row]()
+    header_end = min(options.header.stop, _HEADER_LINE_MAX) if options.header else 0
+    row_count = cell_count = char_count = 0
+    for row in rows:
+        sample.append(row)
+        char_count += sum(map(len, row[1])) + len(row[1])
+        if row[0] >= header_end:
+            row_count += 1
+            cell_count += len(row[1])
+        is_full = row_count == _SAMPLED_ROWS or (cell_count > _SAMPLED_CELLS and row_count >= _SAMPLED_ROWS_MIN)
+        if is_full or (char_count > _SAMPLED_CHARS and len(sample) > 1):
+            break
+    return sample
