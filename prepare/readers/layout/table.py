@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from unicodedata import normalize
 
@@ -12,7 +12,7 @@ from ....executor.limits import COLUMNS_MAX
 from ....protocol.errors import LocalError
 from ...datasets.notes import summarize_names
 from ..file_options import SPACES, FileOptions
-from .cells import Pattern, Row, cell_at, filled_places, is_value, keys_of, kind_of, pattern_of
+from .cells import Pattern, Row, cell_at, filled_places, keys_of, kind_of, pattern_of
 from .header import Head, find_head, joined_names
 
 ESCAPED_FORMULA = r"^'('*[-=+@])"  # as `export` and spreadsheets write text that looks like a formula
@@ -27,7 +27,7 @@ class Layout:
     is_text: bool  # Whether the cells are texts for a language model.
     head: Head
     header_lines: range  # Empty without a header.
-    top_keys: frozenset[tuple[str, ...]]  # Those of the rows above the first example, which may recur on each page.
+    top_rows: Mapping[tuple[str, ...], list[str]]  # The rows above the examples, which may recur, by their `keys_of`.
     names: tuple[str, ...]  # An index without a name, as pandas saves it, is "".
     places: tuple[int, ...]  # The index of each named column in a row.
     width: int  # The number of cells in a row, including empty columns.
@@ -78,8 +78,10 @@ def find_layout(
     header = [rows[index] for index in head.header]
     if options.header and not header:
         raise LocalError(f"has no header in {word} {options.header[0]}", fix=f"give a {word} that is not empty")
-    top_keys = frozenset(keys_of(row[1]) for row in rows[: head.first_example] if not all(map(is_value, row[1])))
-    examples = [row for row in rows[head.first_example :] if keys_of(row[1]) not in top_keys]
+    top_rows = {
+        keys_of(cells): cells for _, cells, _ in rows[: head.first_example] if any(map(str.isalpha, "".join(cells)))
+    }
+    examples = [row for row in rows[head.first_example :] if keys_of(row[1]) not in top_rows]
     pattern = pattern_of(examples)
     full_rows = [cells for _, cells, _ in examples if pattern.is_wide(cells)]
     fills = Counter(place for cells in full_rows for place in filled_places(cells))
@@ -119,7 +121,7 @@ def find_layout(
         is_text=is_text,
         head=head,
         header_lines=range(header[0][0], header[-1][0] + 1) if header else range(0),
-        top_keys=top_keys - {()},
+        top_rows=top_rows,
         names=tuple(names),
         places=tuple(places),
         width=max(places[-1] + 1, min(usual_length, COLUMNS_MAX + 1) if has_more_cells else 0),

@@ -7,6 +7,7 @@ left for `totals`, which needs all rows.
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
 import numpy as np
@@ -15,7 +16,7 @@ from ....protocol.errors import LocalError, LocatedError
 from ...datasets.class_checks import header_key, repeats_header
 from ..data_file import DataFile
 from ..file_options import SPACES, WIDE_SPACES
-from ..layout.cells import SHORT_TABLE_ROWS, Row, cell_at, filled_places, is_comment, keys_of, kind_of
+from ..layout.cells import SHORT_TABLE_ROWS, Row, cell_at, filled_places, is_comment, is_value, keys_of, kind_of
 from ..layout.footer import TAIL_ROWS, footer_start
 from ..layout.table import Layout
 from ..record import OnBadLine
@@ -24,7 +25,7 @@ from .findings import Findings, Reason
 from .total_labels import LABEL, is_label
 
 _LABEL_COLUMNS = 3  # Further right, the label of a total is looked for only in rows that stand out anyway.
-_KEY_MAX_CHARS = 30
+_TEXT_MAX_CHARS = 30  # A longer text is searched for by its start.
 
 
 class Body:
@@ -39,11 +40,7 @@ class Body:
         self._on_bad_line = on_bad_line
         self._unnamed_places = sorted(set(range(layout.width)) - set(layout.places))
         self._is_short = False
-        first_keys = {keys[0] for keys in layout.top_keys}
-        if layout.header_lines:
-            first_keys.update(keys_of(layout.names))
-        starts = "|".join(re.sub(r"[^ -~]+", ".+", re.escape(key[:_KEY_MAX_CHARS])) for key in first_keys)
-        self._top_start = f'^[\\s"\ufeff]*({starts})' if first_keys and len(layout.places) > 1 else ""
+        self._top_patterns = _top_patterns(layout) if len(layout.places) > 1 else {}
 
     def examples(self, blocks: Iterable[Block]) -> Iterator[Block]:
         """Yield the examples. Those that the user has chosen with `rows=` are never left out."""
@@ -98,10 +95,8 @@ class Body:
         mask = np.isin(block.lines, list(block.odd_rows))
         if not self._options.columns:
             mask |= ~block.are_empty(self._unnamed_places)
-        if self._top_start:
-            mask |= matching(block.columns[first_place], self._top_start)
-            if block.are_empty([first_place]).any():  # A repeated header may begin with an empty cell.
-                mask |= block.are_empty([first_place]) & matching(block.columns[other_places[0]], self._top_start)
+        for place, pattern in self._top_patterns.items():
+            mask |= matching(block.columns[place], pattern)
         if first_place in self._pattern.values:
             mask |= block.are_empty(other_places) & matching(block.columns[first_place], r"\pL\pL")
         for place in self._pattern.values.intersection(self._layout.places[:_LABEL_COLUMNS]):
@@ -113,7 +108,7 @@ class Body:
         layout = self._layout
         if self._options.rows or len(layout.places) == 1:
             return None
-        if keys_of(cells) in layout.top_keys:
+        if keys_of(cells) in layout.top_rows:
             return "repeated"
         if self._is_marked_total(cells):
             return "totals"
@@ -171,3 +166,23 @@ class Body:
         )
         may_lack_any = self._layout.is_text or self._layout.separator in (SPACES, WIDE_SPACES)
         return len(cells) > 1 and not has_shifted and (is_last or not may_lack_any)
+
+
+def _top_patterns(layout: Layout) -> dict[int, str]:
+    """Return for some columns a regular expression that finds the top of the table again, or a name of its header."""
+    texts = defaultdict[int, set[str]](set)
+    for cells in layout.top_rows.values():
+        for place in [place for place, cell in enumerate(cells[: layout.width]) if any(map(str.isalpha, cell))][:1]:
+            texts[place].add(cells[place].strip())
+    if layout.header_lines:
+        texts[layout.places[0]].update(name for name in layout.names if not is_value(name))
+    patterns = {}
+    for place, place_texts in texts.items():
+        options = (
+            re.escape(text[:_TEXT_MAX_CHARS]) + r'[\s"]*$' * (len(text) <= _TEXT_MAX_CHARS)
+            for text in place_texts
+            if text
+        )
+        if option := "|".join(options):
+            patterns[place] = f'^[\\s"\ufeff]*({option})'
+    return patterns

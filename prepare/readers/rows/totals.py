@@ -166,9 +166,8 @@ class _Search:
                     numbers = _numbers(block.columns[place], decimal_marks[place], is_abbreviated)
                     window[:, index] = np.where(np.abs(numbers) < _NUMBER_MAX, numbers, 0)
                     if place in self._merged_cells.filled_places:  # A merged cell counts once.
-                        window[
-                            [self._merged_cells.is_repeated(line, place) for line in block.lines.tolist()], index
-                        ] = 0
+                        are_repeated = [self._merged_cells.is_repeated(line, place) for line in block.lines.tolist()]
+                        window[are_repeated, index] = 0
                 file.write(window.data)
 
             def read(start: int, stop: int) -> Numbers:
@@ -217,9 +216,8 @@ def _numbers(cells: Strings, decimal_mark: str, is_abbreviated: bool) -> Numbers
     table[list(f"{decimal_mark}(0123456789eE-".encode())] = list(b".-0123456789eE-")
     data = table[bytes_of(cells)]
     offsets = offsets_of(cells) - offsets_of(cells)[0]
-    texts = compute.ascii_trim(
-        strings_from(data[data > 0], offsets - np.flatnonzero(data == 0).searchsorted(offsets)), "eE"
-    )
+    offsets -= np.flatnonzero(data == 0).searchsorted(offsets).astype(np.int32)
+    texts = compute.ascii_trim(strings_from(data[data > 0], offsets), "eE")
     are_numbers = compute.match_substring_regex(texts, _PLAIN_NUMBER)
     numbers = np.zeros(len(cells))
     numbers[as_mask(are_numbers)] = np.from_dlpack(texts.filter(are_numbers).cast(pyarrow.float64()))
