@@ -12,6 +12,7 @@ _REWORDINGS = {
     r"name the other columns in inputs=\[…\]": "choose the role Not used",
     r"choose columns with inputs=\[…\]": "choose the role Not used for some columns",
     r"add \?sheet=NAME to the file's name": "enter its name under How the file is read",
+    r"name its encoding after its name, as in \?encoding=[\w-]+": "choose a Character set under How the file is read",
     r"give a size for all, as size=(\d+)": r"set Size to \1",
     r"give --max-length (\d+)": r"set Max length to \1",
     r"a lower --max-length": "a lower Max length",
@@ -32,9 +33,14 @@ _OPTION_FIELDS = {
     "format": "Content",
 }
 # An option that follows a file's name, as in sales.csv?rows=5-, is no advice.
-_OPTION = re.compile(rf"(?<![\w'])\?({'|'.join(_OPTION_FIELDS)})=((?:[\w&=-]|,(?=\d))*)")
-_ADDED_OPTIONS = re.compile(r"\b(?:add|give) (\?[^;]*?) (?:to|after) (?:the file's|its) name")
+_OPTION = re.compile(rf"(?<![\w'])\?({'|'.join(_OPTION_FIELDS)})=((?:[\w-]|,(?=\d))*)")
+_ADDED_OPTIONS = re.compile(r"\badd (\?[^;]*?) to the file's name")
 _FORM = "under How the file is read"
+
+
+def _field_of(option: re.Match[str]) -> str:
+    field = _OPTION_FIELDS[option[1]]
+    return f"{field} “{option[2]}”" if option[2] else field
 
 
 def without_flags(text: str) -> str:
@@ -44,5 +50,5 @@ def without_flags(text: str) -> str:
     if not _OPTION.search(text):
         return text
     text, count = _ADDED_OPTIONS.subn(rf"{_FORM}, choose \1", text)
-    text = _OPTION.sub(lambda match: f"{_OPTION_FIELDS[match[1]]} “{match[2]}”", text)
+    text = _OPTION.sub(_field_of, text)
     return text if count else f"{text} ({_FORM})"

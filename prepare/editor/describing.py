@@ -14,9 +14,10 @@ from pathlib import Path
 from typing import Any
 
 from ...executor.data.columns import Columns
+from ...executor.limits import CLASSES_MAX
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
-from ..datasets.date_columns import date_format
+from ..datasets.date_columns import are_dates, date_format
 from ..datasets.distinct_split import split_distinct
 from ..datasets.encoding import are_pixels
 from ..datasets.joining import join
@@ -36,6 +37,7 @@ from ..readers.rows.workbook import list_sheets
 from ..readers.sources import source_label
 from ..readers.table_kinds import SAMPLED_ROWS, table_kind
 from ..readers.text_formats import format_of
+from ..readers.values import NotClassNames
 from ..spec import GraphSpec
 from .default_roles import default_inputs, default_target
 from .reports import ColumnRole, GraphData
@@ -57,7 +59,8 @@ def describe_data(spec: GraphSpec) -> GraphData:
         with opened(spec.dataset_uri) as content:
             rows = _add_first_rows(report, content, spec)
             if report.columns:
-                columns, errors = _read_table(content, spec, report)
+                columns, errors = _read_table(content, rows, spec, report)
+                errors |= _date_errors(columns, errors, rows, spec)
                 columns, spec = _with_roles(_with_truth_values(columns, rows, spec), errors, spec, report)
             else:
                 columns = _read(content, spec, report, ReadOptions())
@@ -94,14 +97,18 @@ def _chosen_names(spec: GraphSpec) -> list[str]:
     return [*(spec.inputs or ()), *filter(None, [spec.value("target")])]
 
 
-def _read_table(content: Any, spec: GraphSpec, report: GraphData) -> tuple[Columns, dict[str, LocalError]]:
+def _read_table(
+    content: Any, rows: Sequence[Mapping[str, str]], spec: GraphSpec, report: GraphData
+) -> tuple[Columns, dict[str, LocalError]]:
     """Return the columns that can be read, and the error of each other one."""
     errors = dict[str, LocalError]()
     try:
-        return _read(content, spec, report, ReadOptions(on_bad_column=errors.__setitem__)), errors
+        return _read(content, spec, report, ReadOptions(keep=report.columns, on_bad_column=errors.__setitem__)), errors
     except LocalError:
         # The files of a folder need to agree only in the columns that the model uses.
-        names = _chosen_names(spec) if spec.inputs else [name for name in report.columns if name not in errors]
+        names = _chosen_names(spec) if spec.inputs else [name for name in rows[0] if name and name not in errors]
+        if names == report.columns:
+            raise
         return _read(content, spec, report, ReadOptions(keep=names or report.columns)), errors
 
 
@@ -130,9 +137,8 @@ def _with_roles(
     columns: Columns, errors: Mapping[str, LocalError], spec: GraphSpec, report: GraphData
 ) -> tuple[Columns, GraphSpec]:
     """Return the columns that the model uses, and the settings with a guess for the roles that are not given."""
-    errors = {**errors, **_date_errors(columns, spec)}
     if not spec.inputs:
-        target = spec.value("target") or default_target(columns, report.columns)
+        target = spec.value("target") or default_target(columns, [name for name in report.columns if not isinstance(errors.get(name), NotClassNames)])
         if target is not None:
             settings = _settings_for(target, columns, errors, spec)
             report.guessed_settings |= settings if spec.target else {"target": target, **settings}
@@ -160,8 +166,15 @@ def _settings_for(target: str, columns: Columns, errors: Mapping[str, LocalError
     return {name: value for name, value in (("inputs", inputs), ("categorical", categorical)) if value}
 
 
-def _date_errors(columns: Columns, spec: GraphSpec) -> dict[str, LocalError]:
-    errors = {}
+def _date_errors(
+    columns: Columns, read_errors: Mapping[str, LocalError], rows: Sequence[Mapping[str, str]], spec: GraphSpec
+) -> dict[str, LocalError]:
+    """Return the error of each column whose dates cannot be an input."""
+    errors = dict[str, LocalError]()
+    for name, read_error in read_errors.items():
+        if isinstance(read_error, NotClassNames) and are_dates([row.get(name, "") for row in rows]):
+            fix = "write them like 2024-01-31, without the time of day"
+            errors[name] = NotClassNames(f"column {name!r} has over {CLASSES_MAX:,} different dates", fix=fix)
     for name in columns:
         try:
             if holds_dates(columns, name, spec.categorical or ()):

@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from ...executor.data.columns import Columns
+from ...protocol.errors import LocalError
 from ..datasets.class_checks import date_note
 from ..datasets.class_spellings import merged_spellings
 from ..datasets.joining import join
@@ -13,12 +14,23 @@ from ..datasets.preprocessed import is_scalar_table
 from ..datasets.preprocessing import categories_in
 from .load import ReadOptions, load, pieces
 from .sources import source_label
+from .values import NotClassNames
 
 
 def load_raw_table(source: Any, **options: Any) -> Columns:
     """Read a source as `load` does. `options` are fields of `ReadOptions`. Raises LocalError."""
     reading = ReadOptions(**options)
-    return load(without_handled_notes(join(pieces(source, reading), source_label(source)), reading.target_column))
+    notes = list[str]()
+
+    def leave_out_texts(name: str, error: LocalError) -> None:
+        if not isinstance(error, NotClassNames) or name in (reading.target_column, *reading.categorical):
+            raise error
+        notes.append(f"not used (too many or too long texts): {name!r}")
+
+    if reading.keep is None and reading.target_column is not None:
+        reading = replace(reading, on_bad_column=leave_out_texts)
+    columns = join(pieces(source, reading), source_label(source))
+    return load(without_handled_notes(replace(columns, notes=(*columns.notes, *notes)), reading.target_column))
 
 
 def without_handled_notes(columns: Columns, target: str | None) -> Columns:

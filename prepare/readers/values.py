@@ -91,7 +91,11 @@ def class_names(texts: set[str], name: str, source: str) -> Classes:
     return tuple(sorted(texts))
 
 
+class NotClassNames(LocalError):
+    """A column holds ids or free texts, which a table's default inputs do without."""
+
+
 def texts_error(example: str, name: str, source: str) -> LocalError:
     """Return the error for a column whose texts are too many or too long to be class names."""
     fix = f"{LEAVE_OUT}, or convert it to numbers first, for example with a tokenizer"
-    return LocalError(f"column {name!r} holds texts, not classes: {example[:40]!r}…", field=source, fix=fix)
+    return NotClassNames(f"column {name!r} holds texts, not classes: {example[:40]!r}…", field=source, fix=fix)

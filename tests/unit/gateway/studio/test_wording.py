@@ -52,3 +52,23 @@ def test_the_advice_to_name_a_locale_names_its_field(tmp_path, cells):
 def test_a_cell_that_looks_like_a_flag_is_quoted_as_it_is():
     note = "line 3 has '--skip' in column 'a--b'"
     assert without_flags(note) == note
+
+
+@pytest.mark.parametrize(
+    ("advice", "wording"),
+    [
+        (
+            "add ?hidden=exclude to the file's name for the visible rows, or ?hidden=include for all",
+            "under How the file is read, choose Hidden rows “exclude” for the visible rows, "
+            "or Hidden rows “include” for all",
+        ),
+        (
+            "if not, add ?rows=2-9,11- to the file's name; or fill it in",
+            "if not, under How the file is read, choose Data rows “2-9,11-”; or fill it in",
+        ),
+        ("leave them out with ?rows=", "leave them out with Data rows (under How the file is read)"),
+        ("sales.csv?rows=5- has '?sheet=a' in line 5", "sales.csv?rows=5- has '?sheet=a' in line 5"),
+    ],
+)
+def test_an_option_of_a_file_is_named_by_its_field(advice, wording):
+    assert without_flags(advice) == wording

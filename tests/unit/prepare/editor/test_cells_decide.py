@@ -2,6 +2,7 @@
 
 import json
 import random
+from unittest.mock import Mock
 
 import numpy as np
 import pandas as pd
@@ -9,6 +10,9 @@ import pytest
 
 from cyxnode.prepare.datasets.preprocessing import ColumnEncoding, Preprocessing
 from cyxnode.prepare.editor.describing import describe_data
+from cyxnode.prepare.jobs import table_cells
+from cyxnode.prepare.readers import csv
+from cyxnode.prepare.readers.rows import cell_table
 from cyxnode.prepare.jobs.data import training_data
 from cyxnode.prepare.jobs.graph_job import graph_job
 from cyxnode.prepare.jobs.predictions import load_raw
@@ -187,3 +191,29 @@ def test_a_table_without_a_usable_input_is_refused(tmp_path):
     path = saved(tmp_path, {"id": ROWS, "sales": SALES + 0.5})
     with pytest.raises(LocalError, match=r"has no column to learn from: not used \(identifier\): 'id'"):
         prepared(path, describe_data(GraphSpec(dataset_uri=path)), auto_preprocess=True, target="sales")
+
+
+def test_more_ids_than_a_column_may_have_classes_are_left_out_alike(tmp_path):
+    columns = {"noise": np.resize(NOISE, 66_000), "sales": np.resize(SALES + 0.5, 66_000)}
+    path = saved(tmp_path, columns | {"Order": [f"A-{row}" for row in range(66_000)]})
+    report = describe_data(GraphSpec(dataset_uri=path))
+    assert (report.roles, report.problem) == (["input", "number", ""], "")
+    with pytest.warns(match="not used .*'Order'"):
+        assert prepared(path, report, auto_preprocess=True, target="sales").train["x"].shape[1] == 1
+
+
+def test_the_files_of_a_folder_need_to_agree_only_in_the_chosen_columns(tmp_path):
+    saved(tmp_path, {"remark": REGIONS, "noise": NOISE, "sales": SALES}, "train.csv")
+    saved(tmp_path, {"noise": NOISE + 100, "sales": SALES}, "test.csv")
+    assert describe_data(GraphSpec(dataset_uri=str(tmp_path), target="sales", inputs=["noise"])).examples == 400
+
+
+def test_describing_and_predicting_read_a_table_twice_however_many_columns_it_has(tmp_path, monkeypatch):
+    days = {f"visit {number}": pd.date_range("2020-01-01", periods=200) for number in range(8)}
+    path = saved(tmp_path, days | {"id": ROWS, "sales": SALES + 0.5})
+    try_on = fitted(tmp_path, dataset_uri=path)[2]
+    read_cells = Mock(wraps=cell_table.read_cells)
+    for module in (table_cells, csv):
+        monkeypatch.setattr(module, "read_cells", read_cells)
+    assert not describe_data(GraphSpec(dataset_uri=path)).problem and read_cells.call_count == 2
+    assert try_on(path).count == 200 and read_cells.call_count == 4
