@@ -8,8 +8,7 @@ import numpy as np
 
 from ...executor.data.columns import Columns
 from ..datasets.preprocessed import holds_dates
-from ..jobs.table_roles import FEW_CLASSES, code_names, unused_reason, unused_reasons, whole_numbers
-from ..readers.identifiers import has_id_name
+from ..jobs.table_roles import FEW_CLASSES, code_names, holds_codes, unused_reason, unused_reasons, whole_numbers
 
 _CLASS_NAMES = ("label", "labels", "class", "survived", "churn", "diagnosis", "species")
 _TARGET_NAMES = ("target", *_CLASS_NAMES, "outcome", "price", "y")
@@ -27,7 +26,10 @@ def default_target(columns: Columns, names: list[str]) -> str | None:
     counters = [name for name in names if reasons.get(name) == "identifier" and name not in columns.classes]
     named = [name for word in _TARGET_NAMES for name in usable_names + counters if name.strip().lower() == word]
     last_names = usable_names if len(usable_names) > 1 else [name for name in names if name in usable_names + counters]
-    return next(iter(named + [name for name in reversed(last_names) if not has_id_name(name)]), None)
+    return next(
+        iter(named + [name for name in reversed(last_names) if name not in columns or not holds_codes(columns, name)]),
+        None,
+    )
 
 
 def default_inputs(

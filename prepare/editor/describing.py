@@ -35,9 +35,10 @@ from ..readers.opening import opened
 from ..readers.raw_tables import without_handled_notes
 from ..readers.rows.workbook import list_sheets
 from ..readers.sources import source_label
+from ..readers.split_files import split_files
 from ..readers.table_kinds import SAMPLED_ROWS, table_kind
 from ..readers.text_formats import format_of
-from ..readers.values import NotClassNames
+from ..readers.values import LEAVE_OUT, NotClassNames
 from ..spec import GraphSpec
 from .default_roles import default_inputs, default_target
 from .reports import ColumnRole, GraphData
@@ -59,7 +60,7 @@ def describe_data(spec: GraphSpec) -> GraphData:
         with opened(spec.dataset_uri) as content:
             rows = _add_first_rows(report, content, spec)
             if report.columns:
-                columns, errors = _read_table(content, rows, spec, report)
+                columns, errors = _read_table(content, spec, report)
                 errors |= _date_errors(columns, errors, rows, spec)
                 columns, spec = _with_roles(_with_truth_values(columns, rows, spec), errors, spec, report)
             else:
@@ -97,19 +98,19 @@ def _chosen_names(spec: GraphSpec) -> list[str]:
     return [*(spec.inputs or ()), *filter(None, [spec.value("target")])]
 
 
-def _read_table(
-    content: Any, rows: Sequence[Mapping[str, str]], spec: GraphSpec, report: GraphData
-) -> tuple[Columns, dict[str, LocalError]]:
+def _read_table(content: Any, spec: GraphSpec, report: GraphData) -> tuple[Columns, dict[str, LocalError]]:
     """Return the columns that can be read, and the error of each other one."""
     errors = dict[str, LocalError]()
     try:
         return _read(content, spec, report, ReadOptions(keep=report.columns, on_bad_column=errors.__setitem__)), errors
     except LocalError:
-        # The files of a folder need to agree only in the columns that the model uses.
-        names = _chosen_names(spec) if spec.inputs else [name for name in rows[0] if name and name not in errors]
-        if names == report.columns:
+        # The files of a folder need to agree only in the columns that the model uses. The first one proposes those.
+        if not spec.inputs and isinstance(content, str | Path) and (files := split_files(content)):
+            spec = spec.updated(describe_data(spec.updated({"dataset_uri": str(files.train[0])})).guessed_settings)
+        if not spec.inputs:
             raise
-        return _read(content, spec, report, ReadOptions(keep=names or report.columns)), errors
+        report.roles = [_role_of(name, spec) for name in report.columns]
+        return _read(content, spec, report, ReadOptions(keep=_chosen_names(spec))), errors
 
 
 def _with_truth_values(columns: Columns, rows: Sequence[Mapping[str, str]], spec: GraphSpec) -> Columns:
@@ -138,7 +139,9 @@ def _with_roles(
 ) -> tuple[Columns, GraphSpec]:
     """Return the columns that the model uses, and the settings with a guess for the roles that are not given."""
     if not spec.inputs:
-        target = spec.value("target") or default_target(columns, [name for name in report.columns if not isinstance(errors.get(name), NotClassNames)])
+        target = spec.value("target") or default_target(
+            columns, [name for name in report.columns if not isinstance(errors.get(name), NotClassNames)]
+        )
         if target is not None:
             settings = _settings_for(target, columns, errors, spec)
             report.guessed_settings |= settings if spec.target else {"target": target, **settings}
@@ -148,9 +151,11 @@ def _with_roles(
     report.notes = _unused_notes(columns, errors, [name for name in report.columns if name not in names])
     if not spec.target:
         raise LocalError("no column is the target", fix="choose the column that the model should predict")
-    for name in names:
-        if name in errors:
-            raise errors[name]
+    for name in names if spec.inputs else [*names, *errors]:
+        if error := errors.get(name):
+            may_leave_out = name != spec.target and LEAVE_OUT not in error.fix
+            fix = f"{error.fix}; or {LEAVE_OUT}" if may_leave_out else error.fix
+            raise LocalError(error.message, field=error.field, fix=fix)
         if name not in columns:
             raise columns.refusal(f"has no column {name!r}", f"it has {shortened(', '.join(report.columns), 200)}")
     if not spec.inputs:
@@ -187,9 +192,9 @@ def _date_errors(
 def _unused_notes(columns: Columns, errors: Mapping[str, LocalError], names: list[str]) -> list[str]:
     """Name each unused column once, with the reason. Of those that cannot be read, the first has its error quoted."""
     reasons = {
-        name: (unused_reason(columns, name) if columns[name].ndim == 1 else "") or "not chosen"
+        name: (unused_reason(columns, name) if name in columns and columns[name].ndim == 1 else "") or "not chosen"
         for name in names
-        if name in columns and name not in errors
+        if name not in errors
     }
     notes = unused_notes(reasons)
     if unreadable_names := [name for name in names if name in errors]:

@@ -11,13 +11,13 @@ import pytest
 from cyxnode.prepare.datasets.preprocessing import ColumnEncoding, Preprocessing
 from cyxnode.prepare.editor.describing import describe_data
 from cyxnode.prepare.jobs import table_cells
-from cyxnode.prepare.readers import csv
-from cyxnode.prepare.readers.rows import cell_table
 from cyxnode.prepare.jobs.data import training_data
 from cyxnode.prepare.jobs.graph_job import graph_job
 from cyxnode.prepare.jobs.predictions import load_raw
+from cyxnode.prepare.readers import csv
 from cyxnode.prepare.readers.load import load
 from cyxnode.prepare.readers.role_guesses import guess_roles, layout_roles
+from cyxnode.prepare.readers.rows import cell_table
 from cyxnode.prepare.spec import GraphSpec
 from cyxnode.protocol.errors import LocalError
 from support.training.raw_tables import fitted, linear_graph

@@ -57,11 +57,11 @@ def test_a_column_that_the_reader_refuses_is_not_used(tmp_path, form, cell):
 
 
 @pytest.mark.parametrize(("suffix", "place"), [("csv", "line 61"), ("xlsx", "row 61"), ("parquet", "row 60")])
-def test_refused_columns_share_one_note_and_few_values_are_categories(tmp_path, suffix, place):
+def test_refused_columns_share_one_note(tmp_path, suffix, place):
     seats = [*(str(row % 14) for row in range(59)), "2+2"]
     columns = {"power": numbers_with("70-85"), "seats": seats, "torque": numbers_with("?!")}
     report = described(saved(tmp_path, columns, suffix))
-    assert report.roles == ["", "category", "", "input", "number"]
+    assert report.roles == ["", "", "", "input", "number"]
     (note,) = [note for note in report.notes if "'power'" in note or "'torque'" in note]
     assert f"'70-85' in {place}" in note and "'seats'" in note and "'torque'" in note
 

@@ -151,3 +151,12 @@ def test_a_saved_template_learns_its_example(template, tmp_path):
         losses[-1].backward()
         optimizer.step()
     assert losses[-1] < losses[0] / 2
+
+
+@pytest.mark.parametrize(
+    "join", [layer("join", "Concat", "flat", "input", dim=1), layer("join", "Add", "flat", "input")]
+)
+def test_a_shape_error_of_a_join_names_its_branches(join):
+    with pytest.raises(LocalError, match=r"but flat has \[6\] and input has \[2, 3\]") as refusal:
+        parse_graph(json.dumps(graph([2, 3], layer("flat", "Flatten", "input"), join)))
+    assert "dim" not in refusal.value.field
