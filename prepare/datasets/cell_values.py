@@ -56,12 +56,15 @@ def category_of(cell: object) -> str:
 def category_index(category: str, categories: Sequence[str]) -> int:
     """Return the index of a category, or of the only one that differs from it just in case, or else -1.
 
-    A marker such as NA that is no category of its own counts as an empty cell.
+    A marker such as NA that is no category of its own counts as an empty cell. A model that has learnt the numbers 501
+    and 0.15 as categories also finds them as a workbook shows them: 00501 and 15%.
     """
     if category in categories:
         return categories.index(category)
     if is_missing(category):
         return categories.index("") if "" in categories else -1
+    if match := re.fullmatch(r"0+(\d+)|(-?\d+(?:\.\d+)?)%", category):
+        category = match[1] or f"{float(match[2]) / 100:.15g}"
     matches = [index for index, known in enumerate(categories) if known.casefold() == category.casefold()]
     return matches[0] if len(matches) == 1 else -1
 

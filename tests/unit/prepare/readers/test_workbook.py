@@ -13,6 +13,7 @@ from openpyxl.cell.text import InlineFont
 from openpyxl.styles import Font
 from openpyxl.utils.datetime import CALENDAR_MAC_1904
 
+from cyxnode.prepare.datasets.cell_values import category_index
 from cyxnode.prepare.readers.chat_records import read_records
 from cyxnode.prepare.readers.data_file import parse_file
 from cyxnode.prepare.readers.load import load
@@ -103,6 +104,13 @@ def test_a_table_gets_all_digits_with_the_format_that_changes_their_meaning(tmp_
     book = book_of([[value]])
     book.active["A1"].number_format = number_format
     assert cells_of(saved(book, tmp_path)) == [[text]]
+
+
+@pytest.mark.parametrize(
+    ("cell", "index"), [("00501", 0), ("15%", 1), ("100%", 2), ("007", 3), ("7", 4), ("07", 4), ("0502", -1)]
+)
+def test_a_model_finds_the_stored_numbers_of_its_categories_as_a_workbook_shows_them(cell, index):
+    assert category_index(cell, ["501", "0.15", "1", "007", "7"]) == index
 
 
 def test_durations_are_hours_with_a_note_and_are_shown_to_a_language_model(tmp_path):
