@@ -127,9 +127,8 @@ def pattern_of(rows: Sequence[Row]) -> Pattern:
     start = min(len(wide_rows) - 1, max(1, len(wide_rows) // 4))
     top_rows = {tuple(cells) for cells in wide_rows[:start] if not any(map(is_value, cells))}  # They may recur.
     body = [cells for cells in wide_rows[start:] if tuple(cells) not in top_rows] or wide_rows[start:]
-    abbreviated = frozenset(
-        place for cells in wide_rows for place, cell in enumerate(cells) if _has_scale(cell) and is_value(cell)
-    )
+    distinct_cells = {item for cells in wide_rows for item in enumerate(cells)}
+    abbreviated = frozenset(place for place, cell in distinct_cells if _has_scale(cell) and is_value(cell))
     columns = defaultdict[int, Counter[Kind]](Counter)
     codes = Counter[int]()  # Among codes such as "PC 17", those without letters are no numbers either.
     for cells in body:
@@ -152,7 +151,7 @@ def pattern_of(rows: Sequence[Row]) -> Pattern:
 
 
 def _has_scale(cell: str) -> bool:
-    return len(cell) <= _VALUE_MAX_CHARS and cell[-1:].isalpha() and split_scale(cell)[1] > 1
+    return len(cell) <= _VALUE_MAX_CHARS and cell.endswith(("k", "K", "M", "B", "n", ")")) and split_scale(cell)[1] > 1
 
 
 def _kind_in_column(cell: str, is_abbreviated: bool) -> Kind:

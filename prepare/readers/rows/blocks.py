@@ -5,6 +5,7 @@ Arrays are made from buffers, since `pyarrow.array` and `to_numpy` import pandas
 
 from __future__ import annotations
 
+import re
 import unicodedata
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -21,6 +22,7 @@ from ..layout.table import ESCAPED_FORMULA
 
 Strings = Any  # An Arrow array of strings without nulls.
 Mask = NDArray[np.bool_]
+_FEW_TEXTS = 32
 _BLOCK_CELLS = 1 << 17
 _BLOCK_CHARS = 1 << 22
 
@@ -50,8 +52,7 @@ class Block:
     def without(self, mask: Mask) -> Block:
         if not mask.any():
             return self
-        bits = pyarrow.py_buffer(np.packbits(~mask, bitorder="little"))
-        is_kept = pyarrow.Array.from_buffers(pyarrow.bool_(), len(mask), [None, bits])
+        is_kept = as_filter(~mask)
         return Block(self.lines[~mask], [column.filter(is_kept) for column in self.columns], self.odd_rows)
 
     def joined(self, other: Block) -> Block:
@@ -118,6 +119,11 @@ def as_mask(booleans: Any) -> Mask:
     return np.from_dlpack(booleans.cast(pyarrow.uint8())).astype(bool)
 
 
+def as_filter(mask: Mask) -> Any:
+    bits = pyarrow.py_buffer(np.packbits(mask, bitorder="little"))
+    return pyarrow.Array.from_buffers(pyarrow.bool_(), len(mask), [None, bits])
+
+
 def trimmed(cells: Strings) -> Strings:
     """Return cells without their outer spaces."""
     may_have_spaces = bytes_of(cells).view(np.int8).min(initial=127) <= ord(" ")  # Bytes beyond ASCII are negative.
@@ -130,12 +136,20 @@ def are_blank(cells: Strings) -> Mask:
 
 
 def matching(cells: Strings, pattern: str) -> Mask:
-    """Return which cells have a match of a regular expression for words, in any case."""
-    if bytes_of(cells).max(initial=0) < ord("A"):
+    """Return which cells have a match of a regular expression for words, in any case. Python must understand it too."""
+    if bytes_of(cells).max(initial=0) < ord("A") or not _has_letters(bytes_of(cells)):
         return np.zeros(len(cells), bool)
     texts = compute.unique(cells)
+    # Arrow compiles the pattern at each call, which takes longer than Python needs for a few categories.
+    if len(texts) < _FEW_TEXTS and not any(re.search(pattern, text, re.IGNORECASE) for text in texts.to_pylist()):
+        return np.zeros(len(cells), bool)
     matches = texts.filter(compute.match_substring_regex(texts, pattern, ignore_case=True))
     return as_mask(compute.is_in(cells, matches)) if len(matches) else np.zeros(len(cells), bool)
+
+
+def _has_letters(data: NDArray[np.uint8]) -> bool:
+    """Return whether UTF-8 may have letters. Signs such as € and £ begin with the bytes E2 and C2."""
+    return bool((((data >= ord("A")) & (data <= ord("z"))) | ((data > 0xC2) & (data != 0xE2))).any())
 
 
 def cleaned(cells: Strings) -> Strings:

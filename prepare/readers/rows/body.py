@@ -97,8 +97,8 @@ class Body:
             mask |= ~block.are_empty(self._unnamed_places)
         for place, pattern in self._top_patterns.items():
             mask |= matching(block.columns[place], pattern)
-        if first_place in self._pattern.values:
-            mask |= block.are_empty(other_places) & matching(block.columns[first_place], r"\pL\pL")
+        if first_place in self._pattern.values and (are_lone := block.are_empty(other_places)).any():
+            mask |= are_lone & matching(block.columns[first_place], r"[^\x00-@]{2}")
         for place in self._pattern.values.intersection(self._layout.places[:_LABEL_COLUMNS]):
             mask |= matching(block.columns[place], LABEL)
         return mask

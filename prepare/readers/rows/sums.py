@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 from numpy.typing import NDArray
@@ -38,13 +38,28 @@ class Match:
     evidence: float
 
 
-def sums_of_rows_above(read: Reader, count: int, unmarked_evidence: float) -> Iterator[Match]:
+def searches_for_sums(
+    read: Reader, count: int, ceilings: Numbers, unmarked_evidence: float
+) -> Iterator[Iterator[Match]]:
+    """Yield the matches of each search in turn. No row matches a sum that has passed the `ceilings` of the columns."""
+    ceilings = ceilings * (1 + _TOLERANCES.max())
+
+    def read_upwards(start: int, stop: int) -> Numbers:
+        return read(count - stop, count - start)[::-1]
+
+    yield _sums_of_rows_above(read, count, ceilings, unmarked_evidence)
+    upwards = _sums_of_rows_above(read_upwards, count, ceilings, unmarked_evidence)
+    yield (replace(match, index=count - 1 - match.index) for match in upwards)
+    yield _sums_of_all_others(read, count, ceilings, unmarked_evidence)
+
+
+def _sums_of_rows_above(read: Reader, count: int, ceilings: Numbers, unmarked_evidence: float) -> Iterator[Match]:
     """Yield the rows that sum up those above them. A match does not count towards later sums."""
-    starts = [_moments(read(0, 1)[:0, 1:]).sum(axis=0)]  # The moments of the rows before each group.
+    starts = [np.zeros((4, len(ceilings)))]  # The moments of the rows before each group.
     before = starts[0]
     previous = before[0]
     position, size = 0, _WINDOW_ROWS_MIN
-    while position < count:
+    while position < count and (before[0] - starts[-1][0] <= ceilings).any():
         window = read(position, min(count, position + size))
         marks, numbers = window[:, 0].astype(int), window[:, 1:]
         group_sums = (np.cumsum(numbers, axis=0) - numbers + before[0])[:, None] - np.array(starts)[:, 0]
@@ -70,10 +85,14 @@ def sums_of_rows_above(read: Reader, count: int, unmarked_evidence: float) -> It
             size = _WINDOW_ROWS_MIN
 
 
-def sums_of_all_others(read: Reader, count: int, unmarked_evidence: float) -> Iterator[Match]:
+def _sums_of_all_others(read: Reader, count: int, ceilings: Numbers, unmarked_evidence: float) -> Iterator[Match]:
     """Yield the rows that sum up all others."""
     spans = [(start, min(count, start + _WINDOW_NUMBERS)) for start in range(0, count, _WINDOW_NUMBERS)]
-    total = np.sum([_moment_sums(read(*span)[:, 1:]) for span in spans], axis=0)
+    total = np.zeros((4, len(ceilings)))
+    for span in spans:
+        total += _moment_sums(read(*span)[:, 1:])
+        if (total[0] > 2 * ceilings).all():
+            return
     for start, stop in spans:
         window = read(start, stop)
         marks, numbers = window[:, 0].astype(int), window[:, 1:]

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
-from dataclasses import replace
+from contextlib import contextmanager
 from statistics import median
 
 import numpy as np
@@ -23,7 +22,7 @@ from ...datasets.cell_values import plain_digits, split_number
 from ..data_file import DataFile
 from ..layout.cells import NAME_WORDS_MAX, SHORT_TABLE_ROWS, Row, cell_at, filled_places
 from ..layout.table import Layout
-from .blocks import Block, Strings, are_blank, as_mask, bytes_of, matching, offsets_of, strings_from
+from .blocks import Block, Mask, Strings, are_blank, as_filter, as_mask, bytes_of, matching, offsets_of, strings_from
 from .findings import Findings
 from .merged_cells import MergedCells
 from .spool import Spool
@@ -36,8 +35,7 @@ from .sums import (
     Match,
     Numbers,
     Reader,
-    sums_of_all_others,
-    sums_of_rows_above,
+    searches_for_sums,
 )
 from .total_labels import BARE_LABEL, LABEL, is_bare_label
 
@@ -107,6 +105,7 @@ class _Search:
         self._label_places = [place for place in layout.places if place not in pattern.values][:_LABEL_COLUMNS]
         self._filled_places = {layout.places[0], *(pattern.labels & set(layout.places[:_LABEL_COLUMNS]))}
         self._mark_counts = np.zeros(BARE + 1, int)
+        self._ceilings = np.zeros(0)  # For each parsed column: its largest number, or infinity if one is negative.
 
     def totals(self) -> list[Match]:
         """Return the totals, marked or not, in order."""
@@ -114,7 +113,7 @@ class _Search:
         if not self._samples or count < SHORT_TABLE_ROWS:
             return []
         with self._parsed([max(self._samples, key=self._amount_rank)]) as read:
-            searches = _searches(read, count, _SEARCH_EVIDENCE)
+            searches = searches_for_sums(read, count, self._ceilings, _SEARCH_EVIDENCE)
             if self._mark_counts[UNMARKED] == count and not any(next(matches, None) for matches in searches):
                 return []
         totals = list[Match]()
@@ -126,7 +125,7 @@ class _Search:
                 return window
 
             indices = np.zeros(0, int)
-            for matches in _searches(read_others, count, FIRM_EVIDENCE[UNMARKED]):
+            for matches in searches_for_sums(read_others, count, self._ceilings, FIRM_EVIDENCE[UNMARKED]):
                 totals += self._confirmed(list(matches), totals, count)
                 indices = np.sort([total.index for total in totals]).astype(int)
         return sorted(totals, key=lambda total: total.index)
@@ -156,6 +155,7 @@ class _Search:
         """Write the marks and the numbers of some columns to a temporary file, and yield its reader."""
         decimal_marks = {place: _decimal_mark(self._samples[place], self._layout.separator) for place in places}
         self._mark_counts[:] = 0
+        self._ceilings = np.zeros(len(places))
         with tempfile.TemporaryFile(dir=scratch.folder()) as file:
             for block in self._spool.blocks({*places, *self._label_places, *self._filled_places}):
                 window = np.empty((len(block), 1 + len(places)))
@@ -168,6 +168,8 @@ class _Search:
                     if place in self._merged_cells.filled_places:  # A merged cell counts once.
                         are_repeated = [self._merged_cells.is_repeated(line, place) for line in block.lines.tolist()]
                         window[are_repeated, index] = 0
+                    ceiling = window[:, index].max() if window[:, index].min() >= 0 else np.inf
+                    self._ceilings[index - 1] = max(self._ceilings[index - 1], ceiling)
                 file.write(window.data)
 
             def read(start: int, stop: int) -> Numbers:
@@ -189,13 +191,6 @@ class _Search:
         return marks
 
 
-def _searches(read: Reader, count: int, unmarked_evidence: float) -> Iterator[Iterator[Match]]:
-    yield sums_of_rows_above(read, count, unmarked_evidence)
-    upwards = sums_of_rows_above(lambda start, stop: read(count - stop, count - start)[::-1], count, unmarked_evidence)
-    yield (replace(match, index=count - 1 - match.index) for match in upwards)
-    yield sums_of_all_others(read, count, unmarked_evidence)
-
-
 def _decimal_mark(cells: Sequence[str], separator: str) -> str:
     """Return the decimal mark that reads more of some cells. 1.200 beside 950 adds up only as thousands."""
     digits = [parts[0] for parts in map(split_number, cells) if parts]
@@ -206,19 +201,28 @@ def _decimal_mark(cells: Sequence[str], separator: str) -> str:
 
 def _numbers(cells: Strings, decimal_mark: str, is_abbreviated: bool) -> Numbers:
     """Return the numbers that cells display, without their units, or 0. They only serve to compare sums."""
-    if decimal_mark == ".":
-        with suppress(pyarrow.ArrowInvalid):
-            cells[:16].cast(pyarrow.float64())  # A cast is slow if it fails for many cells.
-            return np.from_dlpack(cells.cast(pyarrow.float64()))
+    if decimal_mark == "." and (numbers := _cast(cells, ~are_blank(cells))) is not None:
+        return numbers
     for letters, replacement in (("\N{MINUS SIGN}", "-"), *(_SCALES if is_abbreviated else ())):
         cells = compute.replace_substring(cells, letters, replacement)
     table = np.zeros(256, np.uint8)
     table[list(f"{decimal_mark}(0123456789eE-".encode())] = list(b".-0123456789eE-")
-    data = table[bytes_of(cells)]
+    data = np.frombuffer(bytes_of(cells).tobytes().translate(table.tobytes()), np.uint8)
     offsets = offsets_of(cells) - offsets_of(cells)[0]
     offsets -= np.flatnonzero(data == 0).searchsorted(offsets).astype(np.int32)
     texts = compute.ascii_trim(strings_from(data[data > 0], offsets), "eE")
-    are_numbers = compute.match_substring_regex(texts, _PLAIN_NUMBER)
+    if (numbers := _cast(texts, ~are_blank(texts))) is None:
+        numbers = _cast(texts, as_mask(compute.match_substring_regex(texts, _PLAIN_NUMBER)))
+    return np.zeros(len(cells)) if numbers is None else numbers
+
+
+def _cast(cells: Strings, mask: Mask) -> Numbers | None:
+    """Return the numbers of some cells and 0 for the others, or None if one is no plain number."""
+    texts = cells if mask.all() else cells.filter(as_filter(mask))
     numbers = np.zeros(len(cells))
-    numbers[as_mask(are_numbers)] = np.from_dlpack(texts.filter(are_numbers).cast(pyarrow.float64()))
+    try:
+        texts[:16].cast(pyarrow.float64())  # A cast is slow if it fails for many cells.
+        numbers[mask] = np.from_dlpack(texts.cast(pyarrow.float64()))
+    except pyarrow.ArrowInvalid:
+        return None
     return numbers
