@@ -110,7 +110,7 @@ def _kind_of(cell: str) -> NumberKind | None:
         is_padded=is_digits and digit_count > 1 and cell.startswith("0"),
         is_well=re.fullmatch(r"\d+E\d+", cell) is not None,
         is_one_word=bool(unit) and cell.isalnum(),
-        may_be_name=has_prefix and not is_grouped and (len(unit) == 1 or 0 < digit_count <= 2),
+        may_be_name=has_prefix and not is_grouped and (len(unit) == 1 or digit_count > 0),
     )
 
 

@@ -69,8 +69,8 @@ def values_limit(rules: NumberRules) -> int:
     evidence = rules.evidence
     if are_codes(evidence) or _are_texts(evidence) or not _are_mostly_numbers(evidence):
         return CLASSES_MAX
-    has_flags = any(is_flag(kind.unit) for kind in evidence.numbers)
-    has_labels = evidence.first_misfit or rules.unit_clash() or has_flags or _label_gaps(evidence)
+    has_letters = any(is_flag(kind.unit) or kind.may_be_name for kind in evidence.numbers)
+    has_labels = evidence.first_misfit or rules.unit_clash() or has_letters or _label_gaps(evidence)
     return _RECURRING_VALUES_MAX if has_labels else 0
 
 
@@ -108,11 +108,13 @@ def _differ_as_integers(evidence: ColumnEvidence) -> bool:
 
 
 def _are_texts(evidence: ColumnEvidence) -> bool:
-    """Return whether a column has no numbers, or only what looks like them: `TOP 10`, `R10.12` or `3 PM`."""
+    """Return whether a column has no numbers, or only what looks like them: `FR 1`, `R10.12` or `3 PM`."""
     kinds = evidence.numbers
     if not kinds:
         return evidence.first_text is not None or not all(map(is_missing_number, evidence.gaps))
-    if evidence.is_surely_text or all(kind.may_be_name for kind in kinds):
+    if evidence.is_surely_text or all(
+        kind.may_be_name and (len(kind.unit) == 1 or kind.digit_count <= 2) for kind in kinds
+    ):
         return True
     return all(kind.unit.isalpha() for kind in kinds) and are_dates([cell.text for cell in kinds.values()])
 
@@ -138,7 +140,7 @@ def _are_recurring_labels(evidence: ColumnEvidence, counts: dict[str, int]) -> b
 def _is_label(text: str) -> bool:
     if (kind := number_kind(text)) is None:
         return not is_gap_marker(text)
-    return bool(kind.unit or kind.is_abbreviated) and not kind.is_amount
+    return kind.may_be_name or (bool(kind.unit or kind.is_abbreviated) and not kind.is_amount)
 
 
 def spelling_note(name: str, first_lines: dict[str, int], place_word: str) -> list[str]:
