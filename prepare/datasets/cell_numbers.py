@@ -47,15 +47,15 @@ def is_flag(unit: str) -> bool:
     return _FLAG.fullmatch(unit) is not None
 
 
-def possible_numbers(cell: str, *, is_abbreviated: bool = False) -> tuple[float, ...]:
+def possible_numbers(cell: str) -> tuple[float, ...]:
     """Return every reading of a displayed number in any common locale, or nothing for text.
 
     "1.200" gives 1.2 and 1200, "($5)" gives -5, and "4%" gives 0.04. A unit such as "kg" makes a cell text.
-    "1.2M" and "$50K" are numbers. "3M" and "10K" may be codes, so they are numbers only with `is_abbreviated`.
+    "1.2M" and "$50K" are numbers. "3M" and "10K" may be codes, so they are not.
     """
     text, factor = split_scale(cell)
     if factor > 1 and (kind := number_kind(cell)):
-        is_number = is_abbreviated or kind.unit or kind.decimal_mark or kind.unclear_mark
+        is_number = kind.unit or kind.decimal_mark or kind.unclear_mark
         return tuple(number * factor for number in possible_numbers(text)) if is_number else ()
     digits, unit = split_number(cell) or ("", "")
     readings = [float(plain) for mark in ".," if digits and (plain := plain_digits(digits, mark))]

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections import Counter
 from collections.abc import Collection, Iterable
 
-from ...protocol.errors import LocalError
 from .cell_values import missing_markers
 
 NOT_AVAILABLE = frozenset(missing_markers())
@@ -64,13 +62,6 @@ def date_note(name: str, texts: Iterable[str]) -> list[str]:
     """Return a warning if the column holds dates. Readers only warn, since the column may never be used."""
     date = first_date(texts)
     return [] if date is None else [f"column {name!r} has dates or times, such as {date!r}: {date_fix(name)}"]
-
-
-def check_names(names: Iterable[str], source: str) -> None:
-    """Raise LocalError if two columns have the same name."""
-    duplicate = next((name for name, count in Counter(filter(None, names)).items() if count > 1), None)
-    if duplicate is not None:
-        raise LocalError(f"has two columns named {duplicate!r}", field=source, fix="rename one of them")
 
 
 def header_key(cell: str) -> str:

@@ -73,15 +73,6 @@ def are_dates(cells: Collection[str]) -> bool:
     return any(_days(sample, DateEncoding(order, words=words)) is not None for order in ("time", *_ORDER_NAMES))
 
 
-def may_be_date(cell: str) -> bool:
-    """Return whether a single cell can belong to a column of dates, in any known language."""
-    if are_dates([cell]):
-        return True
-    if len(cell) >= 80 or not _MAY_BE_DATE.search(cell):
-        return False
-    return bool(first_date([english_date(cell, date_words([cell])).replace(". ", "/")]))
-
-
 def date_format(columns: Columns, name: str, this_year: int | None = None) -> DateEncoding:
     """Return how a column's dates are read, still without periods. Raises LocalError if that is not clear."""
     cells = columns.classes[name]

@@ -1,16 +1,12 @@
-"""Carries the formats of a table's cells from its reader to a run, and from a run back to the reader."""
+"""Carries the formats of a table's cells from its reader to a run, and to the readers of later files."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
-from contextvars import ContextVar
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from ...executor.data.columns import Columns
 from .number_formats import NumberFormat, TrainedFormats
-
-_TRAINED_FORMATS = ContextVar[TrainedFormats]("trained_formats")
 
 
 @dataclass(frozen=True, slots=True, eq=False, repr=False)
@@ -66,18 +62,3 @@ def check_same_units(first: Columns, other: Columns) -> None:
         if all(units) and units[0] != units[1]:
             message = f"column {name!r} has numbers with {units[1]!r}, and in {first.source} with {units[0]!r}"
             raise other.refusal(message, "convert them to one unit")
-
-
-@contextmanager
-def reading_as_trained(formats: TrainedFormats) -> Iterator[None]:
-    """Read tables for a prediction: these columns hold numbers, and their formats settle what has two readings."""
-    token = _TRAINED_FORMATS.set(formats)
-    try:
-        yield
-    finally:
-        _TRAINED_FORMATS.reset(token)
-
-
-def trained_formats() -> TrainedFormats:
-    """Return the formats of `reading_as_trained`, or nothing if the table is not read for a prediction."""
-    return _TRAINED_FORMATS.get({})

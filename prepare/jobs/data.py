@@ -9,7 +9,6 @@ from __future__ import annotations
 import copy
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from numbers import Real
@@ -35,7 +34,7 @@ from ..datasets.notes import check_one_split, summarize_names, warn
 from ..datasets.preprocessed import array_preprocessing, fit_table, is_scalar_table
 from ..datasets.preprocessing import Preprocessing
 from ..datasets.store import resolve_source
-from ..datasets.table_columns import formats_for_later_files, reading_as_trained
+from ..datasets.table_columns import formats_for_later_files
 from ..datasets.targets import select_columns
 from ..readers.byte_windows import are_text_windows, split_text
 from ..readers.data_file import split_options
@@ -103,15 +102,14 @@ def load_like(source: Any, train: Columns, *, with_target: bool, **options: Any)
     options["size"] = options.get("size") or train.size
     categorical = text_columns(train)
     formats = formats_for_later_files(train, set(column_names or train) - set(categorical))
-    with nullcontext() if with_target else reading_as_trained(formats):
-        return load_named(
-            source,
-            keep=column_names or None,
-            categorical=categorical,
-            target_column=train.target,
-            number_formats=formats,
-            **options,
-        )
+    return load_named(
+        source,
+        keep=column_names or None,
+        categorical=categorical,
+        target_column=train.target,
+        number_formats=formats,
+        **options,
+    )
 
 
 def training_encoding(job: Job) -> Columns | None:

@@ -29,7 +29,6 @@ from ..capture.use import capture_use
 from ..datasets.cell_values import null_category
 from ..datasets.encoding import are_pixels, column_like, inputs_like, match_channels
 from ..datasets.preprocessing import ColumnEncoding, Preprocessing, recorded_preprocessing
-from ..datasets.table_columns import reading_as_trained
 from ..datasets.targets import select_columns, stack_columns
 from ..readers.data_file import CSV_SUFFIXES, EXCEL_SUFFIXES, parse_file
 from ..readers.sources import is_instance
@@ -149,8 +148,8 @@ def load_raw(source: Any, preprocessing: Preprocessing) -> Columns:
     if is_instance(source, "pandas", "DataFrame"):
         source = _with_markers(source, preprocessing)
     formats = {column.name: column.number or None for column in preprocessing.columns if column.name not in categorical}
-    with reading_as_trained(formats):
-        columns = load_named(source, keep=names, categorical=categorical, size=image_shape and image_shape[1:])
+    size = image_shape and image_shape[1:]
+    columns = load_named(source, keep=names, categorical=categorical, number_formats=formats, size=size)
     return columns if "x" in columns and not preprocessing.columns else select_columns(columns, None, names)
 
 

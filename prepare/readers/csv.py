@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
 
 from ...executor.data.columns import Columns
 from ...protocol.errors import LocalError
@@ -35,8 +36,10 @@ def _text_table(cells: CellTable, file_names: Mapping[str, str]) -> TextTable:
         for batch in cells.batches([file_names[name] for name in names]):
             yield batch.lines, {name: batch.cells[file_names[name]] for name in names}
 
+    def renamed(values: Mapping[str, Any]) -> dict[str, Any]:
+        return {name: values[file_name] for name, file_name in file_names.items() if file_name in values}
+
     is_workbook = not cells.separator
-    stored = cells.stored_decimals
     return TextTable(
         cells.source.name,
         list(file_names),
@@ -46,7 +49,8 @@ def _text_table(cells: CellTable, file_names: Mapping[str, str]) -> TextTable:
         option_names=("locale", "rows"),
         has_semicolons=cells.separator == ";",
         is_workbook=is_workbook,
-        stored_decimals={name: stored[file_name] for name, file_name in file_names.items() if file_name in stored},
+        stored_decimals=renamed(cells.stored_decimals),
+        date_orders=renamed(cells.date_orders),
     )
 
 

@@ -3,7 +3,7 @@
 A column without numbers holds classes. One with numbers does so in three cases:
 
 - Its numbers are codes: `00417`, `1E5`, or integers that are too long for int64.
-- It has a few values that recur, and labels are among them: `1, 2, 2b`, or `0, 1, 2, 3+`.
+- It has a few values that recur, and labels are among them: `1, 2, 2b`, `0, 1, 2, 3+`, or ticked options.
 - Its texts are too many to be mistakes.
 
 Any other text among numbers is refused by `number_rules`, because a typo must not turn quantities into classes.
@@ -12,6 +12,7 @@ Any other text among numbers is refused by `number_rules`, because a typo must n
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Any
 from unicodedata import normalize
@@ -26,7 +27,7 @@ from .evidence import ColumnEvidence
 from .kernels import DistinctCells
 from .number_rules import NumberRules
 
-_RECURRING_VALUES_MAX = 25  # Enough for the chromosomes 1 to 22, X, Y and MT.
+RECURRING_VALUES_MAX = 25  # Enough for the chromosomes 1 to 22, X, Y and MT.
 _MISTAKES_MAX = 10  # The distinct texts among numbers that may be mistakes, however often they occur.
 _NUMBERS_PER_MISTAKE = 10
 _INITIALS = frozenset("YyNnTtFfMm")  # Of yes, no, true, false, female and male. Other letters may differ by case.
@@ -71,7 +72,8 @@ def values_limit(rules: NumberRules) -> int:
         return CLASSES_MAX
     has_letters = any(is_flag(kind.unit) or kind.may_be_name for kind in evidence.numbers)
     has_labels = evidence.first_misfit or rules.unit_clash() or has_letters or _label_gaps(evidence)
-    return _RECURRING_VALUES_MAX if has_labels else 0
+    may_be_ticks = evidence.decimal_marks == {","} and evidence.first(lambda kind: kind.digit_count == 1)
+    return RECURRING_VALUES_MAX if has_labels or may_be_ticks else 0
 
 
 def holds_classes(evidence: ColumnEvidence, values: ColumnValues) -> bool:
@@ -132,9 +134,18 @@ def _label_gaps(evidence: ColumnEvidence) -> list[str]:
 
 def _are_recurring_labels(evidence: ColumnEvidence, counts: dict[str, int]) -> bool:
     """Return whether a few values occur twice each on average, and one is a label. A single one may be a typo."""
-    if len(counts) > _RECURRING_VALUES_MAX or sum(counts.values()) < 2 * len(counts):
+    if len(counts) > RECURRING_VALUES_MAX or sum(counts.values()) < 2 * len(counts):
         return False
-    return bool(_label_gaps(evidence)) or any(count > 1 and _is_label(text) for text, count in counts.items())
+    if _label_gaps(evidence) or _are_ticked_options(counts):
+        return True
+    return any(count > 1 and _is_label(text) for text, count in counts.items())
+
+
+def _are_ticked_options(texts: Collection[str]) -> bool:
+    """Return whether cells such as `1,3` list, in rising order, options that also occur alone. Halves are numbers."""
+    pairs = [text.split(",") for text in texts if "," in text]
+    are_options = all(pair == sorted(set(pair)) and all(option in texts for option in pair) for pair in pairs)
+    return are_options and any(pair[-1] != "5" for pair in pairs)
 
 
 def _is_label(text: str) -> bool:

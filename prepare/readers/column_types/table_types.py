@@ -14,10 +14,10 @@ from ...datasets.class_checks import HEADER_FIX, date_note
 from ...datasets.locales import date_order_in
 from ...datasets.notes import summarize_names
 from ...datasets.number_formats import NumberFormat
-from ...datasets.table_columns import TableColumns, trained_formats
+from ...datasets.table_columns import TableColumns
 from ..reading import ReadOptions
 from ..values import LEAVE_OUT, Classes, texts_error
-from .class_rules import ColumnValues, are_codes, holds_classes, spelling_note, values_limit
+from .class_rules import RECURRING_VALUES_MAX, ColumnValues, are_codes, holds_classes, spelling_note, values_limit
 from .evidence import ColumnEvidence
 from .kernels import class_indices
 from .number_rules import NumberColumn, NumberRules
@@ -60,6 +60,7 @@ class TableTypes:
                 name: column.format for name, column in self.numbers.items() if column.format != NumberFormat()
             },
             date_order=date_order_in(table.locale) if table.locale else "",
+            shown_date_orders=table.date_orders,
             takes_options="locale" in table.option_names,
             **fields,
         )
@@ -68,7 +69,7 @@ class TableTypes:
 def type_columns(table: TextTable, names: Sequence[str], reading: ReadOptions) -> TableTypes:
     """Return the types of some columns. Raises one LocalError that names all columns which cannot be read."""
     declared_names = {*reading.categorical, *reading.earlier_classes}
-    file = _FileEvidence(table, {**reading.number_formats, **trained_formats()})
+    file = _FileEvidence(table, reading.number_formats)
     rules = {
         name: NumberRules(table, name, evidence, file.trained_format(name), file.objection)
         for name, evidence in file.observe([name for name in names if name not in declared_names]).items()
@@ -97,7 +98,7 @@ def type_columns(table: TextTable, names: Sequence[str], reading: ReadOptions) -
             if error.field != table.source:  # The fault lies in an option, and not in the column.
                 raise
             errors[name] = error
-    _report(errors, reading, may_leave_out=not file.trained_formats)
+    _report(errors, reading)
     types.notes += _dash_note([rules[name] for name in types.numbers])
     return types
 
@@ -132,7 +133,7 @@ class _FileEvidence:
             names = [name for name, stored in formats if stored and stored.decimal_mark == trained_mark]
             columns = {name: self._observed[name] for name in names if name in self._observed}
         else:
-            columns = self._all_columns if self.table.has_semicolons else {}
+            columns = self._all_numbers if self.table.has_semicolons else {}
         for name, evidence in columns.items():
             shows_other_mark = evidence.decimal_marks == {"." if trained_mark == "," else ","}
             cell = evidence.first(lambda kind: kind.decimal_mark)
@@ -141,9 +142,11 @@ class _FileEvidence:
         return ""
 
     @cached_property
-    def _all_columns(self) -> dict[str, ColumnEvidence]:
+    def _all_numbers(self) -> dict[str, ColumnEvidence]:
+        """The evidence of the columns that hold numbers, whether or not they are chosen."""
         self.observe([name for name in self.table.names if name not in self._observed])
-        return self._observed
+        values = _distinct_values(self.table, dict.fromkeys(self._observed, RECURRING_VALUES_MAX))
+        return {name: column for name, column in self._observed.items() if not holds_classes(column, values[name])}
 
 
 def _is_stored_as_text(rules: NumberRules, reading: ReadOptions) -> bool:
@@ -186,7 +189,7 @@ def _number_notes(rules: NumberRules) -> list[str]:
     return [f"column {rules.name!r} holds numbers as text, and is read as numbers"] if rules.table.has_types else []
 
 
-def _report(errors: Mapping[str, LocalError], reading: ReadOptions, may_leave_out: bool) -> None:
+def _report(errors: Mapping[str, LocalError], reading: ReadOptions) -> None:
     if reading.on_bad_column is not None:
         for name, error in errors.items():
             reading.on_bad_column(name, error)
@@ -196,7 +199,7 @@ def _report(errors: Mapping[str, LocalError], reading: ReadOptions, may_leave_ou
         message = (
             f"{first.message}; these columns cannot be read either: {other_names}" if other_names else first.message
         )
-        fix = f"{first.fix}; or {LEAVE_OUT}" if may_leave_out and LEAVE_OUT not in first.fix else first.fix
+        fix = first.fix if reading.number_formats or LEAVE_OUT in first.fix else f"{first.fix}; or {LEAVE_OUT}"
         raise LocalError(message, field=first.field, fix=fix)
 
 

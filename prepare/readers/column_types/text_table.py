@@ -34,6 +34,7 @@ class TextTable:
     has_semicolons: bool = False
     is_workbook: bool = False
     stored_decimals: Mapping[str, tuple[int, str]] = field(default_factory=dict)  # See `CellTable`.
+    date_orders: Mapping[str, str] = field(default_factory=dict)
 
     def quote(self, cell: Cell) -> str:
         """Return a cell with its place, such as "'1,75' in line 12"."""

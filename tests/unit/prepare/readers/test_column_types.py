@@ -12,10 +12,12 @@ import numpy as np
 import pandas as pd
 import pyarrow
 import pytest
+from openpyxl import Workbook
 
 from cyxnode.prepare.datasets.cell_values import number_of
 from cyxnode.prepare.datasets.date_values import days_of
 from cyxnode.prepare.datasets.number_formats import NumberFormat
+from cyxnode.prepare.datasets.preprocessed import fit_table
 from cyxnode.prepare.datasets.preprocessing import ColumnEncoding, Preprocessing
 from cyxnode.prepare.jobs.predictions import load_raw
 from cyxnode.prepare.readers import table_files
@@ -45,6 +47,7 @@ CLASS_VALUES = {
     "well": ["1E5", "10E4", "2E3", "4E1"],
     "card": ["12345678901234567890", "12345678901234567891", "7"],
     "ticks": ["1", "1,3", "2", "2,4", "1,2,4"],
+    "pairs": ["1", "2", "3", "1,3", "2,3"],
     "screen": ["2K", "4K", "8K"],
     "answer": ["1", "2", "unknown", "missing"],
     "region": ["EU", "NA", "APAC"],
@@ -123,6 +126,9 @@ def test_a_shape_keeps_the_zeros_at_the_ends_of_digits():
         ("1|2|NA", [1, 2, math.nan]),
         ("$5|$10|7", [5, 10, 7]),
         ("36 months|60 months", [36, 60]),
+        ("1|1,5|2|2,5|5", [1, 1.5, 2, 2.5, 5]),
+        ("1,2|1,6|2", [1.2, 1.6, 2]),
+        ("1|1,3|2|2,3|3|3,3", [1, 1.3, 2, 2.3, 3, 3.3]),
         ("05|7.5", [5, 7.5]),
         ("1e5|2e3", [1e5, 2e3]),
         ("1E5|2.5", [1e5, 2.5]),
@@ -132,7 +138,8 @@ def test_a_shape_keeps_the_zeros_at_the_ends_of_digits():
 def test_recurring_quantities_stay_numbers(tmp_path, cells, numbers):
     columns = load(beside_a_count(tmp_path, cells.split("|") * 20))
     assert not columns.classes
-    np.testing.assert_array_equal(columns["a"][: len(numbers)], numbers)
+    np.testing.assert_array_equal(columns["a"][: len(numbers)], np.array(numbers, columns["a"].dtype))
+    assert (columns["a"].dtype == np.int64) == all(isinstance(number, int) for number in numbers)
 
 
 @pytest.mark.parametrize("typo", ["4o", "l", "3+", "2b", "1.2.3"])
@@ -208,6 +215,22 @@ def test_a_model_takes_what_its_workbook_displays():
     assert days_of("05/23/2023", "ymd") == days_of("23.05.2023", "ymd") == (date(2023, 5, 23) - date(1970, 1, 1)).days
     with pytest.raises(ValueError, match="order"):
         days_of("05/06/2023", "ymd")
+
+
+@pytest.mark.parametrize(("date_format", "month"), [("mm/dd/yyyy", 5), ("dd/mm/yyyy", 6)])
+def test_a_run_keeps_the_order_in_which_its_workbook_displays_dates(tmp_path, date_format, month):
+    workbook = Workbook()
+    workbook.active.append(["day", "share", "y"])
+    for row in range(2, 12):
+        workbook.active.append([date(2023, row, 3), row / 100, row % 2])
+        workbook.active.cell(row, 1).number_format = date_format
+        workbook.active.cell(row, 2).number_format = "0%"
+    workbook.save(path := tmp_path / "table.xlsx")
+    day, share = fit_table([load(path)], "y", ["day", "share"], (), False).preprocessing.columns
+    assert day.date.days("05/06/2023") == day.date.days(f"2023-{month}-{11 - month}")
+    assert share.number.number("15%") == 0.15
+    earlier_run = Preprocessing(target=ColumnEncoding("y"), columns=(ColumnEncoding("share"),))
+    assert load_raw(path, earlier_run)["share"][0] == np.float32(0.02)
 
 
 def test_a_json_table_is_read_twice(tmp_path, monkeypatch):

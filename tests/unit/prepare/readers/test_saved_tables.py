@@ -98,10 +98,9 @@ def check_readers(table):
         spelling_notes = "".join(note for note in columns.notes if "spell them alike" in note)
         assert all(repr(kind) in spelling_notes for kind in set(kinds) - {"Yes", "No"})
 
-    inputs = (ColumnEncoding("amount"), ColumnEncoding(HEADER[1], ("fine",)))
-    preprocessing = Preprocessing(target=ColumnEncoding("kind"), columns=inputs)
-    if (columns := read_or_none(lambda: load_raw(table.source, preprocessing), causes)) is not None:
-        check_columns(columns, table)
+        amount = ColumnEncoding("amount", number=columns.number_formats.get("amount"))
+        inputs = (amount, ColumnEncoding(HEADER[1], ("fine",)))
+        check_columns(load_raw(table.source, Preprocessing(target=ColumnEncoding("kind"), columns=inputs)), table)
 
     report = describe_data(GraphSpec(dataset_uri=table.source, target="kind", inputs=HEADER[:2], validation=0))
     if report.problem:
