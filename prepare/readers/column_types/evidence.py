@@ -9,7 +9,7 @@ from typing import Any
 from ....executor.data.tensors import Array
 from ...datasets.cell_numbers import INT64_DIGITS, NumberKind, number_kind
 from ...datasets.cell_values import is_gap_marker
-from .kernels import DistinctCells, exceed_int64, shapes_of
+from .kernels import DistinctCells, count_decimals, exceed_int64, integer_lengths, shapes_of
 from .text_table import Cell
 
 _KINDS_MAX = 1_024
@@ -37,6 +37,9 @@ class ColumnEvidence:
 
     def observe(self, cells: Any, lines: Array) -> None:
         """Add an Arrow array of cells."""
+        if (count := self._count_familiar_numbers(cells)) is not None:
+            self.number_count += count
+            return
         shapes = DistinctCells(shapes_of(cells))
 
         def first_cell(index: int) -> Cell:
@@ -60,6 +63,16 @@ class ColumnEvidence:
                     return
         if any(kind.digit_count >= INT64_DIGITS for kind in self.numbers):
             self.exceeds_int64 = self.exceeds_int64 or exceed_int64(cells)
+
+    def _count_familiar_numbers(self, cells: Any) -> int | None:
+        """Return the count of numbers, if the cells are plain ones that tell nothing new. Their shapes take longer."""
+        kinds = [kind for kind in self.numbers if kind.is_plain and not kind.is_zero and not kind.is_padded]
+        if self.decimal_marks == {"."} and any(kind.decimal_mark for kind in kinds):
+            count = count_decimals(cells)
+            return count if count == len(cells) or "" in self.gaps else None
+        known_lengths = {kind.digit_count for kind in kinds if kind.is_digits and kind.digit_count < INT64_DIGITS}
+        lengths = integer_lengths(cells) if known_lengths else None
+        return len(cells) if lengths and lengths <= known_lengths else None
 
     def first(self, test: Callable[[NumberKind], object]) -> Cell | None:
         """Return the first number whose kind passes a test."""

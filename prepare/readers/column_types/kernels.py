@@ -69,9 +69,37 @@ def class_indices(cells: Any, indices: Mapping[str, int]) -> Array:
     return np.array([indices[text] for text in distinct.texts], np.int64).take(distinct.indices)
 
 
+def integer_lengths(cells: Any) -> set[int] | None:
+    """Return the lengths of the cells if all are digits without leading zeros, and otherwise None."""
+    offsets, data = _bytes_of(cells)
+    lengths = np.diff(offsets)
+    if not lengths.all() or not (data - _ZERO < 10).all() or ((data[offsets[:-1]] == _ZERO) & (lengths > 1)).any():
+        return None
+    return set(np.flatnonzero(np.bincount(lengths)).tolist())
+
+
+def count_decimals(cells: Any) -> int | None:
+    """Return how many cells are not empty, if all of these are numbers like -12.5, and otherwise None."""
+    offsets, data = _bytes_of(cells)
+    if not (data - ord("-") <= ord("9") - ord("-")).all():  # Arrow is slow to refuse cells.
+        return None
+    try:
+        plain_numbers(cells, is_whole=False)
+    except pyarrow.ArrowInvalid:
+        return None
+    return int(np.count_nonzero(np.diff(offsets)))
+
+
 def plain_numbers(cells: Any, is_whole: bool) -> Array:
-    """Return the numbers of cells that are all written as Python writes them."""
-    return np.from_dlpack(cells.cast(pyarrow.int64() if is_whole else pyarrow.float64()))
+    """Return the numbers of cells that are written as Python writes them. An empty cell becomes NaN."""
+    offsets, data = _bytes_of(cells)
+    is_filled = offsets[1:] > offsets[:-1]
+    if is_filled.all():
+        return np.from_dlpack(cells.cast(pyarrow.int64() if is_whole else pyarrow.float64()))
+    numbers = np.full(len(cells), 0 if is_whole else np.nan)
+    if is_filled.any():
+        numbers[is_filled] = plain_numbers(_strings(offsets[np.append(True, is_filled)], data), is_whole)
+    return numbers
 
 
 def displayed_numbers(cells: Any, number_format: NumberFormat, is_whole: bool) -> Array:
@@ -91,10 +119,8 @@ def displayed_numbers(cells: Any, number_format: NumberFormat, is_whole: bool) -
         data = data[pattern != _DROPPED]
     offsets = np.zeros(len(lengths) + 1, np.int32)
     np.cumsum(lengths, out=offsets[1:])
-    has_digits = lengths > 0
-    numbers = np.empty(len(cells), np.int64 if is_whole else np.float64)
-    numbers[has_digits] = plain_numbers(_strings(offsets[np.append(True, has_digits)], data), is_whole)
-    if len(other_rows := np.flatnonzero(~has_digits)):  # These are gaps, "inf", or digits of other scripts.
+    numbers = np.array(plain_numbers(_strings(offsets, data), is_whole))
+    if len(other_rows := np.flatnonzero(lengths == 0)):  # These are gaps, "inf", or digits of other scripts.
         others = DistinctCells(cells.take(_arrow_array(other_rows)))
         texts = [_plain_text(text, number_format)[0] for text in others.texts]
         numbers[other_rows] = np.array(list(map(int if is_whole else float, texts))).take(others.indices)

@@ -43,7 +43,7 @@ class NumberColumn:
 
     format: NumberFormat
     is_whole: bool
-    is_plain: bool  # Whether each cell is a number as Python writes it.
+    is_plain: bool  # Whether each cell is empty, or a number as Python writes it.
     notes: list[str]
 
     def values(self, cells: Any) -> Array:
@@ -84,7 +84,7 @@ class NumberRules:
         number_format = NumberFormat(("," if mark == "," else ".") if is_stored else "", units, is_abbreviated)
         has_fractions = not all(kind.is_whole or kind.unclear_mark == _OTHER_MARK[mark or "."] for kind in kinds)
         is_whole = not (has_fractions or evidence.gaps or "%" in units or is_abbreviated or evidence.exceeds_int64)
-        is_plain = not evidence.gaps and mark != "," and all(kind.is_plain for kind in kinds)
+        is_plain = evidence.gaps.keys() <= {""} and mark != "," and all(kind.is_plain for kind in kinds)
         return NumberColumn(number_format, is_whole, is_plain, self._notes(number_format))
 
     def unit_clash(self) -> tuple[Cell, Cell] | None:

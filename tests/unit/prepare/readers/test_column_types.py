@@ -20,7 +20,7 @@ from cyxnode.prepare.datasets.number_formats import NumberFormat
 from cyxnode.prepare.datasets.preprocessed import fit_table
 from cyxnode.prepare.datasets.preprocessing import ColumnEncoding, Preprocessing
 from cyxnode.prepare.jobs.predictions import load_raw
-from cyxnode.prepare.readers import table_files
+from cyxnode.prepare.readers import arrow, table_files
 from cyxnode.prepare.readers.column_types import class_rules
 from cyxnode.prepare.readers.column_types.kernels import displayed_numbers, shapes_of
 from cyxnode.prepare.readers.load import load
@@ -149,6 +149,20 @@ def test_one_typo_among_numbers_is_refused_with_its_line(tmp_path, typo, distinc
     with pytest.raises(LocalError, match="in line 52") as caught:
         load(beside_a_count(tmp_path, cells))
     assert repr(typo) in caught.value.message and "rows=" not in caught.value.fix
+
+
+@pytest.mark.parametrize("first_cells", [["7", "12", "950"], ["0.5", "12", ""], ["-2.5", "3"]])
+@pytest.mark.parametrize("cell", ["8", "0", "07", "", "NA", "-", "1.200", "1.2.3", "1-2", "1,5", "4o", "9" * 19, "1/2"])
+def test_a_cell_has_the_same_effect_in_a_later_batch(monkeypatch, first_cells, cell):
+    table = pyarrow.table({"a": [*first_cells * 30, cell]})
+    results = []
+    for rows in (1_000, 10):
+        monkeypatch.setattr(arrow, "ROWS_MAX", rows)
+        try:
+            results.append(load(table))
+        except LocalError as error:
+            results.append(str(error))
+    assert results[0] == results[1]
 
 
 @pytest.mark.parametrize(("row", "option", "count"), [(2, "?rows=5-", 97), (97, "?rows=2-98", 97)])
