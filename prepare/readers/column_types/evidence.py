@@ -35,6 +35,10 @@ class ColumnEvidence:
         """Whether the column has so many kinds of text that its other cells need not be observed."""
         return len(self._text_shapes) > _TEXT_SHAPES_MAX
 
+    @property
+    def has_only_texts(self) -> bool:
+        return self.first_text is not None and not self.numbers
+
     def observe(self, cells: Any, lines: Array) -> None:
         """Add an Arrow array of cells."""
         if (count := self._count_familiar_numbers(cells)) is not None:

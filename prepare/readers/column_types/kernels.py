@@ -81,13 +81,17 @@ def integer_lengths(cells: Any) -> set[int] | None:
 def count_decimals(cells: Any) -> int | None:
     """Return how many cells are not empty, if all of these are numbers like -12.5, and otherwise None."""
     offsets, data = _bytes_of(cells)
-    if not (data - ord("-") <= ord("9") - ord("-")).all():  # Arrow is slow to refuse cells.
+    lengths = np.diff(offsets)
+    starts = offsets[:-1][lengths > 0]
+    ends = offsets[1:][lengths > 0]
+    is_point = data == ord(".")
+    is_digit = data - _ZERO < 10
+    other_count = len(data) - np.count_nonzero(is_point | is_digit)
+    if other_count != np.count_nonzero(data[starts] == ord("-")) or not is_digit[ends - 1].all():
         return None
-    try:
-        plain_numbers(cells, is_whole=False)
-    except pyarrow.ArrowInvalid:
+    if not 0 < lengths.max() < 256 or np.add.reduceat(is_point.view(np.uint8), starts, dtype=np.uint8).max() > 1:
         return None
-    return int(np.count_nonzero(np.diff(offsets)))
+    return len(starts)
 
 
 def plain_numbers(cells: Any, is_whole: bool) -> Array:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
 
 from ....executor.data.tensors import Array
 from ....executor.limits import CLASSES_MAX, TABLE_CLASSES_MAX
 from ....protocol.errors import LocalError
+from ...datasets.cell_numbers import number_kind
 from ...datasets.class_checks import HEADER_FIX, date_note
 from ...datasets.locales import date_order_in
 from ...datasets.notes import summarize_names
@@ -79,6 +80,10 @@ def type_columns(table: TextTable, names: Sequence[str], reading: ReadOptions) -
     limits = dict.fromkeys(names, CLASSES_MAX)
     limits |= {name: 0 if column.trained_format else values_limit(column) for name, column in rules.items()}
     values = _distinct_values(table, {name: limit for name, limit in limits.items() if limit})
+    skipped_names = [name for name, column in rules.items() if column.evidence.has_only_texts and name in values]
+    late_names = [name for name in skipped_names if values[name].example or any(map(number_kind, values[name].counts))]
+    for name, evidence in file.observe(late_names, skips_texts=False).items():  # Their numbers began in a later batch.
+        rules[name] = replace(rules[name], evidence=evidence)
     if table.may_repeat_header:
         _check_repeated_header(table, names, rules, values)
     types = TableTypes(table)
@@ -114,11 +119,12 @@ class _FileEvidence:
     def trained_format(self, name: str) -> NumberFormat | None:
         return (self.trained_formats[name] or NumberFormat()) if name in self.trained_formats else None
 
-    def observe(self, names: Sequence[str]) -> dict[str, ColumnEvidence]:
+    def observe(self, names: Sequence[str], skips_texts: bool = True) -> dict[str, ColumnEvidence]:
+        """Return the evidence of some columns. `skips_texts` ends it with a first batch that has only texts."""
         columns = {name: ColumnEvidence() for name in names}
         for lines, cells in self.table.batches(names) if names else ():
             for name, evidence in columns.items():
-                if not evidence.is_surely_text:
+                if not (evidence.is_surely_text or (skips_texts and evidence.has_only_texts)):
                     evidence.observe(cells[name], lines)
         self._observed |= columns
         return columns
@@ -150,11 +156,12 @@ class _FileEvidence:
 
 
 def _is_stored_as_text(rules: NumberRules, reading: ReadOptions) -> bool:
-    """Return whether a column in a source with types is meant as text: it has no numbers, or is a target of digits."""
+    """Return whether a column in a source with types is meant as text: it has only gaps, or is a target of digits."""
     evidence = rules.evidence
-    has_only_digits = all(kind.is_digits for kind in evidence.numbers) and not evidence.gaps and not evidence.first_text
-    is_text = not evidence.numbers or (has_only_digits and rules.name == reading.target_column)
-    return is_text and rules.trained_format is None
+    if evidence.first_text or rules.trained_format is not None:
+        return False
+    has_only_digits = all(kind.is_digits for kind in evidence.numbers) and not evidence.gaps
+    return not evidence.numbers or (has_only_digits and rules.name == reading.target_column)
 
 
 def _distinct_values(table: TextTable, limits: Mapping[str, int]) -> dict[str, ColumnValues]:

@@ -151,10 +151,10 @@ def test_one_typo_among_numbers_is_refused_with_its_line(tmp_path, typo, distinc
     assert repr(typo) in caught.value.message and "rows=" not in caught.value.fix
 
 
-@pytest.mark.parametrize("first_cells", [["7", "12", "950"], ["0.5", "12", ""], ["-2.5", "3"]])
-@pytest.mark.parametrize("cell", ["8", "0", "07", "", "NA", "-", "1.200", "1.2.3", "1-2", "1,5", "4o", "9" * 19, "1/2"])
+@pytest.mark.parametrize("first_cells", [["7", "12", "950"], ["0.5", "12", ""], ["-2.5", "3"], ["<0.5"]])
+@pytest.mark.parametrize("cell", ["0", "07", "", "NA", "-", "1.200", "1.2.3", "1-2", "1,5", "4o", "9" * 19, "."])
 def test_a_cell_has_the_same_effect_in_a_later_batch(monkeypatch, first_cells, cell):
-    table = pyarrow.table({"a": [*first_cells * 30, cell]})
+    table = pyarrow.table({"a": [*first_cells * 30, cell, *map(str, range(10, 50))]})
     results = []
     for rows in (1_000, 10):
         monkeypatch.setattr(arrow, "ROWS_MAX", rows)
