@@ -1,7 +1,7 @@
 """Finds the rows of a table that have no target.
 
 Among classes, a marker such as `NA` has two readings: North America, or not available. It is a class if it has at least
-half as many rows as the average other class. A rarer one stops the job until the user has chosen.
+three rows, and half as many as the average other class. A rarer one stops the job until the user has chosen.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from .cell_values import is_missing
 from .notes import summarize_names
 from .preprocessing import category_counts, gaps_in
 
+_CLASS_ROWS_MIN = 3
 _PLACES_SHOWN = 20
 
 
@@ -29,7 +30,8 @@ def markers_in(parts: Sequence[Columns], target: str) -> dict[str, str]:
     markers = [name for name in counts if name and name not in classes]
     if all(name.lstrip("-").replace(".", "", 1).isdecimal() for name in classes):
         return dict.fromkeys(markers, "gap")
-    return {name: "class" if 2 * counts[name] * len(classes) >= sum(classes.values()) else "" for name in markers}
+    rows_min = max(_CLASS_ROWS_MIN, sum(classes.values()) / len(classes) / 2)
+    return {name: "class" if counts[name] >= rows_min else "" for name in markers}
 
 
 def with_markers_read(

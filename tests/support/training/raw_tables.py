@@ -29,7 +29,7 @@ def fitted(folder, **settings):
     """Return the data of a graph with the described shapes, its exported predictor, and a function that tries it."""
     spec = GraphSpec(auto_preprocess=True, skip_invalid=True, **settings)
     report = describe_data(spec)
-    assert not report.problem
+    assert not report.problem, report.problem
     graph = linear_graph(report.input_shape, report.outputs)
     job, _ = graph_job(spec.updated({"model_definition": graph, **report.guessed_settings}))
     data = training_data(job)

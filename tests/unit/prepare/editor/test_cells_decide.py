@@ -129,6 +129,12 @@ def test_a_run_of_an_earlier_release_reads_every_marker_as_its_gap(tmp_path):
     assert old.inputs(load_raw(path, old)).argmax(1).tolist() == [0, 0, 0, 0, 0, 1, 2]
 
 
+def test_a_run_of_an_earlier_release_finds_the_codes_and_percentages_of_a_workbook(tmp_path):
+    old = Preprocessing(target=ColumnEncoding("y"), columns=(ColumnEncoding("code", ("0.07", "1", "501")),))
+    path = saved(tmp_path, {"code": ["7%", "100%", "00501"], "noise": NOISE[:3]})
+    assert old.inputs(load_raw(path, old)).tolist() == np.eye(3).tolist()
+
+
 def test_numbers_with_two_readings_stop_the_editor(tmp_path):
     path = saved(tmp_path, {"price": [f"1,{659 + row % 90}" for row in ROWS], "noise": NOISE, "sales": SALES})
     report = describe_data(GraphSpec(dataset_uri=path))

@@ -56,9 +56,10 @@ def test_notes_on_unknown_categories_are_told_from_the_others(predict, monkeypat
     assert len(trial.notes) == 2 and trial.category_notes == [note for note in trial.notes if "'Rom'" in note] != []
 
 
-def test_a_row_that_looks_like_a_total_keeps_its_id(predict):
+@pytest.mark.filterwarnings("ignore:.*the totals")
+def test_a_row_of_totals_gets_no_prediction_and_the_others_keep_their_ids(predict):
     trial = predict({"key": list("abcd"), "size": [121, 135, 104, 360], "town": ["Ulm", "Bonn", "Ulm", "Total"]})
-    assert [row.id for row in trial.predictions] == list("abcd")
+    assert [row.id for row in trial.predictions] == list("abc") and "the totals in line 5" in trial.notes[0]
 
 
 def test_blank_and_repeated_ids_keep_the_others_and_only_formulas_are_escaped(predict):

@@ -250,14 +250,14 @@ def test_the_editor_takes_numbers_with_many_gaps_for_numbers(tmp_path, marker):
     assert guessed(tmp_path, staff=[row % 29 if row % 3 else marker for row in range(120)]).input_shape == [1]
 
 
-def test_the_editor_names_a_word_that_makes_categories_of_numbers(tmp_path):
+def test_the_editor_names_a_word_that_keeps_numbers_from_being_read(tmp_path):
     report = guessed(tmp_path, ads=NOISE[::-1], staff=[row % 29 if row % 3 else "refused" for row in range(120)])
-    assert report.roles[1] == "category" and any("it also has 'refused'" in note for note in report.notes)
+    assert report.roles[1] == "" and any("has numbers, but 'refused'" in note for note in report.notes)
 
 
 @pytest.mark.parametrize(
     ("cells", "role"),
-    [("$5|$10", "input"), ("1|2|..", "input"), ("1|2|unknown", "category"), ("36 months|60 months", "category")],
+    [("$5|$10", "input"), ("1|2|..", "input"), ("1|2|unknown", "category"), ("36 months|60 months", "input")],
 )
 def test_the_editor_reads_few_distinct_values(tmp_path, cells, role):
     assert guessed(tmp_path, a=NOISE[::-1], b=cells.split("|") * 40).roles == ["input", role, "number"]
