@@ -28,7 +28,7 @@ class Predictor:
 
     def __call__(self, examples: Iterable[Any]) -> list[Any]:
         """Return the class name or the numbers of each example: a row as a dict, an image's path, or an array."""
-        examples = list(examples)
+        examples = [self._with_known_names(example) if self.columns else example for example in examples]
         self._warn_of_unknown_categories(examples)
         with torch.no_grad():
             outputs = self.model(torch.stack([self.encode(example) for example in examples]))
@@ -44,6 +44,11 @@ class Predictor:
         is_file = self.preprocessing["image_shape"] and not hasattr(example, "shape")
         array = self._read_image(example) if is_file else torch.as_tensor(example)
         return array.float() / (255 if self.preprocessing["pixels"] else 1)
+
+    def _with_known_names(self, row: Mapping[str, Any]) -> dict[str, Any]:
+        """Return a row's cells under the model's names, which may differ in case and outer spaces."""
+        names = {str(name).strip().lower(): name for name, _ in row.items()}
+        return {name: row[name if name in row else names.get(name.strip().lower(), name)] for name in self.columns}
 
     def _warn_of_unknown_categories(self, rows: list[Any]) -> None:
         for column in self.preprocessing["columns"]:

@@ -2,6 +2,8 @@
 
 import json
 import runpy
+import subprocess
+import sys
 
 import pytest
 import torch
@@ -110,6 +112,8 @@ def test_from_a_raw_table_to_a_model_that_takes_raw_rows(studio, page, tmp_path)
     expect(page.get_by_label("Leave out 1 row without a target")).to_be_checked()
     page.get_by_text("81 examples, with 1 column to learn from.").wait_for()
     expect_shape(page, "head", 2)
+    job_file = downloaded(page, "Save", tmp_path)
+    page.get_by_text(f"cyxnode submit train model.json --home {studio.home}").wait_for()
     run_id = start_quoted_run(page)
     page.set_viewport_size({"width": 390, "height": 700})
     expect(page.get_by_text("for guessing.")).to_be_in_viewport(ratio=1)
@@ -128,6 +132,12 @@ def test_from_a_raw_table_to_a_model_that_takes_raw_rows(studio, page, tmp_path)
     response = studio.http.post(f"/v1/studio/graphs/trained/{run_id}/predictions", json=body)
     assert response.json()["error"]["param"] == "file"
     assert studio.http.get(f"/v1/studio/graphs/trained/{run_id}").json()["preprocessing"]["target"]["name"] == "kind"
+
+    command = [sys.executable, "-m", "cyxnode.cli.main", "submit"]
+    for words in (("train", "--run-name", "birds"), ("predict", "--weights", "birds", "--output", "kinds.csv")):
+        subprocess.run([*command, *words, job_file, "--home", studio.home], cwd=tmp_path, check=True, timeout=HANG_S)
+    lines = (tmp_path / "kinds.csv").read_text().splitlines()
+    assert [line.split(",")[0] for line in lines] == ["id", *map(str, range(82))]
 
 
 def test_edits_by_mouse_survive_undo_a_reload_and_a_file(page, tmp_path):

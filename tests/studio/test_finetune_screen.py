@@ -53,7 +53,7 @@ def test_errors_are_shown_at_their_lines_and_fields_and_a_reload_loses_nothing(s
     page.get_by_text("All checked, no errors").wait_for()
     page.get_by_role("button", name="Copy as command").click()
     command = f'cyxnode finetune {studio.model} "my chats.jsonl" --hold-out --learning-rate 0.0001 --betas "0.8,0.9"'
-    assert page.get_by_role("dialog").locator("pre").inner_text() == command
+    assert page.get_by_role("dialog").locator("pre").inner_text() == f"{command} --home {studio.home}"
 
 
 def test_the_last_of_several_dropped_files_counts_and_epochs_replace_a_step_limit(studio, page):

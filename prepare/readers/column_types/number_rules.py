@@ -144,7 +144,7 @@ class NumberRules:
             return units
         unit = NumberFormat(units=units).unit
         trained_unit = self.trained_format.unit
-        if self.table.is_workbook and {unit, trained_unit} == {"", "%"}:  # A workbook stores 15% as 0.15.
+        if self.table.is_workbook and (unit, trained_unit) == ("%", ""):  # A workbook stores 15% as 0.15.
             return units
         is_alike = unit == trained_unit or (not trained_unit and is_currency(unit)) if unit else trained_unit != "%"
         if not is_alike and (cell := self.evidence.first(lambda kind: kind.unit == unit and not kind.is_zero)):

@@ -2,10 +2,12 @@
 
 import csv
 import json
+from datetime import date, timedelta
 from io import StringIO
 
 import pandas as pd
 import pytest
+from openpyxl import Workbook
 
 from cyxnode.prepare.editor import trying
 from cyxnode.prepare.jobs.predictions import read_predictions
@@ -95,3 +97,25 @@ def test_a_photo_is_not_called_a_dataset(tmp_path, predict):
     (tmp_path / "photo.heic").write_bytes(b"")
     with pytest.raises(LocalError, match="is an image, and the model was not trained on images"):
         fitted(tmp_path, dataset_uri=str(tmp_path / "train.csv"))[2](str(tmp_path / "photo.heic"))
+
+
+def test_a_workbook_is_predicted_in_the_spellings_that_it_displays(tmp_path):
+    book = Workbook()
+    book.active.append(["Region", "Discount", "Amount", "Day", "Sales"])
+    for row in range(40):
+        day = date(2023, 1, 6) + timedelta(9 * row)
+        book.active.append([("EU", "NA")[row % 2], (15 + row) / 100, 5877.52 + row * 37 % 90, day, row * 7 % 31 + 0.5])
+        for column, number_format in ((2, "0%"), (3, '"$"#,##0.00'), (4, "mm/dd/yyyy")):
+            book.active.cell(row + 2, column).number_format = number_format
+    book.save(path := tmp_path / "sales.xlsx")
+    _, exported, try_on = fitted(tmp_path, dataset_uri=str(path))
+    expected = float(try_on(str(path)).predictions[0].value)
+    cells = {"REGION": "EU", "Discount": "15%", "Amount": "$5,877.52", "Day": "01/06/2023"}
+    pd.DataFrame([cells]).to_csv(tmp_path / "new.csv", index=False)
+    values = [float(try_on(source).predictions[0].value) for source in (cells, str(tmp_path / "new.csv"))]
+    assert [*values, *exported([cells])] == pytest.approx([expected] * 3, rel=1e-4)
+
+    pd.DataFrame([cells | {"Discount": 15}]).to_excel(tmp_path / "new.xlsx", index=False)
+    for source in (cells | {"Discount": "15"}, str(tmp_path / "new.xlsx")):
+        with pytest.raises(LocalError, match="column 'Discount' has '15'"):
+            try_on(source)

@@ -278,7 +278,7 @@ def test_a_prediction_reads_cells_as_its_training_file_did(tmp_path):
         "born": [f"{day:%d/%m/%y}" for day in days],
         "since": [format_date(day, "long", "pl") for day in days[::-1]],
     }
-    data, predict, try_on = fitted(tmp_path, dataset_uri=saved(tmp_path, ";", **columns), target="noise")
+    data, predict, try_on = fitted(tmp_path, dataset_uri=f"{saved(tmp_path, ';', **columns)}?locale=de", target="noise")
     clean_row = {"price": 1200, "share": 0.045, "born": "1945-04-03", "since": "1950-10-01"}
     row = {"price": "1.200", "share": "4,5%", "born": "03/04/45", "since": "1 paź 1950"}
     price = data.preprocessing.columns[0]
