@@ -145,15 +145,15 @@ def _column_names(cells: Sequence[str], places: Sequence[int], has_index: bool) 
         cell or ("" if has_index and not place else f"Unnamed: {place - places[0]}")
         for cell, place in zip(cells, places, strict=True)
     ]
-    taken = set(given_names)
+    used_names = set(given_names)
     counts = Counter[str]()
     names = list[str]()
     for given_name in given_names:
         name = given_name
-        while counts[given_name] and (name := f"{given_name}.{counts[given_name]}") in taken:
+        while counts[given_name] and (name := f"{given_name}.{counts[given_name]}") in used_names:
             counts[given_name] += 1
         counts[given_name] += 1
-        taken.add(name)
+        used_names.add(name)
         names.append(name)
     new_names = [repr(name) for name, cell in zip(names, cells, strict=True) if name != cell]
     note = f"columns whose name is missing or repeated are called {summarize_names(new_names)}"

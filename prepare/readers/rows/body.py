@@ -44,19 +44,19 @@ class Body:
 
     def examples(self, blocks: Iterable[Block]) -> Iterator[Block]:
         """Yield the examples. Those that the user has chosen with `rows=` are never left out."""
-        held = None
+        previous = None
         for block in self._chosen(blocks) if self._options.rows else blocks:
-            if held is None:
-                held = block
-            elif len(block) < TAIL_ROWS and len(held) < 2 * TAIL_ROWS:
-                held = held.joined(block)
+            if previous is None:
+                previous = block
+            elif len(block) < TAIL_ROWS and len(previous) < 2 * TAIL_ROWS:
+                previous = previous.joined(block)
             else:
-                is_tail = np.arange(len(held))[::-1] < TAIL_ROWS - len(block)
-                yield self._examples(held.without(is_tail))
-                held = held.without(~is_tail).joined(block) if is_tail.any() else block
-        if held:
-            self._is_short = len(held) <= SHORT_TABLE_ROWS
-            yield self._examples(held if self._options.rows else self._without_footer(held), is_last=True)
+                is_tail = np.arange(len(previous))[::-1] < TAIL_ROWS - len(block)
+                yield self._examples(previous.without(is_tail))
+                previous = previous.without(~is_tail).joined(block) if is_tail.any() else block
+        if previous:
+            self._is_short = len(previous) <= SHORT_TABLE_ROWS
+            yield self._examples(previous if self._options.rows else self._without_footer(previous), is_last=True)
 
     def _chosen(self, blocks: Iterable[Block]) -> Iterator[Block]:
         for block in filter(None, blocks):

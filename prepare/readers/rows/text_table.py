@@ -18,6 +18,7 @@ from itertools import islice
 import numpy as np
 import pyarrow
 import pyarrow.csv
+from numpy.typing import NDArray
 from pyarrow import compute
 
 from ....executor.limits import CHAT_RECORD_MAX_CHARS, CSV_RECORD_MAX_CHARS
@@ -26,7 +27,7 @@ from ..decoding import open_text
 from ..file_options import SPACES, WIDE_SPACES
 from ..layout.cells import Row
 from ..layout.separator import find_separator, is_padded, sample_rows, split_at_spaces
-from .blocks import Block, as_mask, blocks_of, strings_from
+from .blocks import Block, Strings, as_mask, blocks_of, strings_from
 from .lines import Lines
 from .quotes import RecordSplitter
 
@@ -157,9 +158,7 @@ class TextTable:
         breaks = np.zeros(len(block), np.int64)
         may_hold_rows = np.zeros(len(block), bool)
         for cells in block.columns:
-            feeds, returns, pairs = (
-                np.from_dlpack(compute.count_substring(cells, end)) for end in ("\n", "\r", "\r\n")
-            )
+            feeds, returns, pairs = (_counts(cells, end) for end in ("\n", "\r", "\r\n"))
             if (counts := feeds + returns - pairs).any():
                 breaks += counts
                 may_hold_rows |= (counts > 0) & as_mask(compute.match_substring_regex(cells, self._splitter.row_sign))
@@ -172,6 +171,10 @@ class TextTable:
             if note := self._splitter.joined_lines_note(number, cells, lines[start : start + breaks[index] + 1]):
                 odd_rows[number] = number, cells, note
         return replace(block, odd_rows=odd_rows)
+
+
+def _counts(cells: Strings, text: str) -> NDArray[np.int64]:
+    return np.from_dlpack(compute.count_substring(cells, text)).astype(np.int64)
 
 
 def _line_count(text: str) -> int:

@@ -129,6 +129,7 @@ def test_a_stray_quote_far_below_the_header_is_refused(tmp_path, closing):
 NAMES = [f"{first}{second}land" for first in "ABCD" for second in "aeiou"]
 HEADERS = {
     "a year": [["country", "2020"], *([name, str(3 + n * 17 % 90)] for n, name in enumerate(NAMES))],
+    "only years": [["1850", "1860"], *([str(n), "0.5"] for n in range(9))],
     "minutes": [["gene", "0", "15", "30"], *([name, "0.5", f"0.{n}", "0.25"] for n, name in enumerate(NAMES))],
     "doses": [["plant", "0.5", "1.0", "2.0"], *([name, "7", str(n), "9"] for n, name in enumerate(NAMES))],
     "answers": [["smoker", "married"], *[["smoker", "single"], ["no", "married"], ["no", "single"]] * 5],
