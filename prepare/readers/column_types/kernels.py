@@ -140,14 +140,14 @@ def _template(shape: str, number_format: NumberFormat) -> tuple[bytes, float]:
     `1.010,10 €` gives `1 111.11    `. A 1 stands for the cell's own digit, and a space for a byte that is dropped.
     """
     text, factor = _plain_text(shape, number_format)
-    wanted = text.encode()
+    plain_bytes = text.encode()
     template = bytearray()
     position = 0
     for byte in shape.encode().replace(b",", b"."):
-        is_wanted = position < len(wanted) and byte == wanted[position]
-        template.append(byte if is_wanted else _DROPPED)
-        position += is_wanted
-    if position < len(wanted) or not text.isascii() or not any(map(str.isdigit, text)):
+        is_kept = position < len(plain_bytes) and byte == plain_bytes[position]
+        template.append(byte if is_kept else _DROPPED)
+        position += is_kept
+    if position < len(plain_bytes) or not text.isascii() or not any(map(str.isdigit, text)):
         return b" " * len(template), factor
     return bytes(template).replace(b"0", b"1"), factor
 
