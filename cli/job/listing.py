@@ -62,7 +62,10 @@ def list_jobs(
     from ...client.record.job_record import Selection
     from ...client.requester.job_index import JobIndex
     from ...client.requester.standings import standings
+    from ...client.requester.summary import JobSummary
     from .text import list_lines
+
+    sweep_runs: list[JobSummary] = []  # A run is compared with all of its sweep, also those that a filter hides.
 
     def select(job_index: JobIndex) -> list[ShownJob]:
         records = job_index.records
@@ -73,13 +76,17 @@ def list_jobs(
             found.sort(key=lambda record: (record.created_at_ms, record.numbers), reverse=True)
         else:
             found = records.newest(Selection(kind=kind, sweep=sweep), limit)
+        for sweep_name in {record.sweep for record in found} - {""}:
+            sweep_runs.extend(map(job_index.summary, job_index.sweep(sweep_name)))
         return [ShownJob(record, job_index.logs_of(record)) for record in found]
 
     job_index, jobs = read_jobs(home, name, rpc, program, select)
     jobs = [job for job in jobs if not labels or {job.summary.view.label, job.summary.job_state.label} & {*labels}]
     jobs = jobs[:limit]
     summaries = [job.summary for job in jobs]
-    job_standings = standings(job_index.folder, summaries)
+    shown_ids = {summary.record_id for summary in summaries}
+    hidden_runs = [run for run in sweep_runs if run.record_id not in shown_ids]
+    job_standings = standings(job_index.folder, [*summaries, *hidden_runs])[: len(summaries)]
     if as_json:
         for job, standing in zip(jobs, job_standings, strict=True):
             fields = asdict(job.summary) | asdict(standing) | ({} if job.details is None else job.details.fields)

@@ -26,7 +26,7 @@ from ...protocol.job_kinds import pool_traits, traits
 from ...protocol.loss_curve import metric_text
 from ...protocol.units import base58, format_cyx
 from ...scheduler.buyer.log.job_log import JobLog
-from ...scheduler.buyer.log.phases import JobPhase
+from ...scheduler.buyer.log.phases import JobPhase, Outcome
 
 BAR_WIDTH = 40
 DIFFERENCES_SHOWN = 4
@@ -88,10 +88,13 @@ def list_lines(
             verdict = "-" if traits(summary.kind).counts_seconds else summary.verification.verdict
             facts = [display.with_names(summary.worker[:8]) or "-", verdict]
         if loss_heading:
-            loss = "-" if summary.validation_loss is None else metric_text(summary.validation_loss)
+            is_failed = summary.outcome is Outcome.FAILED  # Its last loss may be that of step 0.
+            loss = "-" if summary.validation_loss is None or is_failed else metric_text(summary.validation_loss)
             facts.append(f"{loss} best" if standing.is_best else loss)
         if display.shows_prices and traits(summary.kind).counts_seconds:
             description += ", not verified"
+        if summary.worse_than_start and not summary.reason:
+            description += " (worse than the start)"
         if summary.is_deleted:
             description = f"deleted: {description}"
         cells = (

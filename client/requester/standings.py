@@ -34,12 +34,19 @@ def standings(identity: Path, jobs: Sequence[JobSummary]) -> list[Standing]:
     results = [Standing() for _ in jobs]
     specs_by_model = defaultdict[object, dict[int, dict[str, Any]]](dict)
     losses_by_rows = defaultdict[str, dict[int, float]](dict)
-    for index, job in enumerate(jobs):
-        if (settings := _settings_of(identity, job)) is None:
+    all_settings = [_settings_of(identity, job) for job in jobs]
+    # A sweep's runs have the same rows, also in batches of different sizes. So has any run with the data of one.
+    sweeps_by_data = dict[str, str]()
+    for job, settings in zip(jobs, all_settings, strict=True):
+        if job.sweep and settings is not None and (data := settings.captured.get("validation data")):
+            sweeps_by_data.setdefault(data, job.sweep)
+    for index, (job, settings) in enumerate(zip(jobs, all_settings, strict=True)):
+        if settings is None:
             continue
-        spec = settings.spec
-        specs_by_model[job.sweep or (settings.kind, str(spec.get("model") or spec.get("job")))][index] = spec
-        rows = job.sweep or settings.captured.get("validation data")
+        model = settings.spec.get("model") or settings.spec.get("job") or job.sweep
+        specs_by_model[settings.kind, str(model)][index] = settings.spec
+        data = settings.captured.get("validation data", "")
+        rows = sweeps_by_data.get(data) or job.sweep or data
         if rows and (loss := ranked_loss(job.outcome, job.validation_loss)) is not None:
             losses_by_rows[rows][index] = loss
     for specs in specs_by_model.values():

@@ -35,7 +35,7 @@ class SweepRun:
     job_state: JobState
     outcome: Outcome | None
     reason: str
-    """Why the run has ended early, what it waits for, or why its files could not be saved."""
+    """Why the run has ended early, what it waits for, why its files could not be saved, or that it got worse."""
     fix: str
     cost_micro_cyx: int | None
     job_id: str
@@ -76,6 +76,8 @@ def sweep_of(identity: Path, summaries: Sequence[JobSummary], errors: Mapping[st
             fix = f"cyxnode job rerun {shlex.quote(summary.name)}"
             error = CyxError("the sweep's command ended before it had submitted this run", fix=fix)
         reason = summary.reason if summary.outcome else summary.waiting or summary.activity.detail
+        if not reason and summary.start_comparison is not None:
+            reason = summary.start_comparison.warning
         run = SweepRun(
             summary.name,
             settings,

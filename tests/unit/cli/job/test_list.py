@@ -8,6 +8,8 @@ from msgspec.structs import replace
 
 from cyxnode.client.record.entries import RunLink, RunSettings
 from cyxnode.client.record.store import RunRecord
+from cyxnode.client.requester.job_index import JobIndex
+from cyxnode.client.runs.sweep_table import sweep_of
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.protocol.loss_curve import LOSS_MAX
 from cyxnode.scheduler.buyer.log.job_log import last_number
@@ -18,7 +20,7 @@ from support.market.chronicles import NAMED, PLACED, STATES, write
 
 @pytest.fixture
 def add(home):
-    def add(name, state="settled", *, loss=None, rows="rows", sweep="", kind="train", **spec):
+    def add(name, state="settled", *, loss=None, initial_loss=None, rows="rows", sweep="", kind="train", **spec):
         link = ""
         if kind == "train":
             run = RunRecord.create(home / "requester", sweep=sweep)
@@ -30,6 +32,12 @@ def add(home):
             events = [replace(event, job=job) if event == NAMED else event for event in STATES[state][1:]]
             if loss is not None:
                 metrics = TrainingMetrics(batch_micro={"loss": 1}, validation_micro={"loss": round(loss * 1e6)})
+                if initial_loss is not None:
+                    metrics = replace(
+                        metrics,
+                        initial_validation_micro=round(initial_loss * 1e6),
+                        paid_validation_micro=round(loss * 1e6),
+                    )
                 events.append(Worked(progress_ppm=1, epoch=0, loss_micro=1, metrics=metrics))
             write(journal, (replace(PLACED, name=name, run=link, kind=kind), *events))
 
@@ -51,6 +59,28 @@ def test_the_list_names_the_failed_run_the_differences_and_the_best(command, add
     assert "best" not in other + wild + slow and "=" not in other
     jobs = listed(command)
     assert (jobs["good"]["is_best"], jobs["good"]["differing_settings"]) == (True, {"learning_rate": 3e-4})
+
+
+def test_a_rerun_competes_with_its_sweep_and_a_filter_hides_no_difference(command, add):
+    add("rates-1", loss=0.9, sweep="rates", learning_rate=1e-4)
+    add("rates-2", loss=0.5, sweep="rates", rows="the same rows in other batches", learning_rate=3e-4)
+    add("rates-3", "failed", loss=0.1, sweep="rates", learning_rate=1.0)
+    add("again", loss=0.7, learning_rate=2e-4)
+    add("once more", loss=0.8, learning_rate=4e-4)
+    assert [name for name, job in listed(command).items() if job["is_best"]] == ["rates-2"]
+    _, failed = command("job", "list", "--state", "failed").out.splitlines()
+    assert "learning_rate=1.0" in failed and " 0.1 " not in failed
+
+
+def test_a_run_that_got_worse_says_so_in_the_list_and_in_its_sweep_s_table(home, command, add):
+    add("rates-1", loss=0.5, initial_loss=1.6, sweep="rates", learning_rate=1e-4)
+    add("rates-2", loss=34.0, initial_loss=1.6, sweep="rates", learning_rate=10.0)
+    _, ruined, good = command("job", "list").out.splitlines()
+    assert ruined.endswith("(worse than the start)") and "worse" not in good
+    with closing(open_buyer_journal(home / "requester" / "journal")) as journal:
+        job_index = JobIndex(home / "requester", journal)
+        sweep = sweep_of(job_index.folder, list(map(job_index.summary, job_index.sweep("rates"))), {})
+    assert [run.reason.partition(":")[0] for run in sweep.runs] == ["", "the result is worse than the start"]
 
 
 def test_a_run_without_a_finite_loss_is_never_the_best(command, add):
