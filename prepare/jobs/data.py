@@ -55,7 +55,7 @@ from .definition import Job
 from .gpus import check_gpus, sharing_note
 from .preview import Preview
 from .recipe import flag, whole
-from .table_roles import with_default_inputs
+from .table_roles import naming_unused_columns, with_default_inputs
 
 _VALIDATION_FIX = "give validation=0 or a separate validation set"
 
@@ -185,7 +185,9 @@ def training_data(job: Job) -> TrainingData:
         recording, validation_set = _read_examples(job, share)
     preprocessing: Preprocessing | None
     if preprocesses and job.target is not None and recording.plan is None and is_scalar_table(recording.columns):
-        train, validation_set, preprocessing, table_notes = _preprocessed_table(job, recording.columns, validation_set)
+        with naming_unused_columns(recording.notes):
+            prepared_table = _preprocessed_table(job, recording.columns, validation_set)
+        train, validation_set, preprocessing, table_notes = prepared_table
     else:
         train, validation_set, table_notes = _selected_columns(job, recording.columns, validation_set)
         preprocessing = array_preprocessing(train) if preprocesses else None
@@ -323,7 +325,7 @@ def _read_examples(job: Job, share: float | None) -> tuple[EpochRecording, Colum
     before = random_state()
     columns = load_job_data(job, paired=False)
     used_rng = random_state() != before
-    if job.auto_preprocess and job.inputs is None and job.target in columns and is_scalar_table(columns):
+    if job.auto_preprocess and job.inputs is None and job.target and job.target in columns and is_scalar_table(columns):
         categorical = _column_names("categorical", job.categorical) or ()
         columns, notes = with_default_inputs(columns, job.target, categorical)
     if share and not columns.held_out and are_text_windows(columns):

@@ -53,6 +53,7 @@ from .quantization import with_quantization
 from .recipe import Recipe
 from .sentence_losses import with_sentence_loss
 from .shapes import check_padded_validation, with_few_shapes
+from .table_roles import naming_unused_columns
 from .verifiability import check_training
 
 
@@ -118,7 +119,13 @@ def prepare(job: Job, attach: Attach | None = None) -> PreparedJob:
     begin_phase("capturing the training step")
     step = CapturedStep(job.model, named_loss(job.loss), paired=False)
     layers = few_layers(job.model) if is_objective(job.loss) else nullcontext()
-    with layers, traceable(step), following_autocast(job.recipe.precision), preserve_state(step):
+    with (
+        layers,
+        traceable(step),
+        following_autocast(job.recipe.precision),
+        preserve_state(step),
+        naming_unused_columns(data.notes),
+    ):
         fit = build_step(job.model, job.loss, job.metrics, data.train, data.held_out)
     fit = replace(fit, step=step_with_images(job, fit.step, fit.train, fit.held_out))
     train = fit.train

@@ -6,13 +6,15 @@ the cells fit two roles: distinct whole numbers can be prices or customer number
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 
 import numpy as np
 
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array, as_numeric
+from ...protocol.errors import LocalError
 from ..datasets.notes import summarize_names
 from ..datasets.preprocessed import holds_dates
 from ..datasets.preprocessing import CATEGORIES_MAX, category_counts
@@ -20,6 +22,7 @@ from ..datasets.table_columns import number_formats_of
 from ..readers.identifiers import are_years, counts_rows, has_id_name
 
 FEW_CLASSES = 10
+_UNUSED = "not used"
 _EXACT_FLOAT_MAX = 1 << 24
 _CATEGORY_WORDS_MAX = 3  # on average
 _NAMES_SHOWN = 30  # for each reason
@@ -96,7 +99,22 @@ def unused_notes(reasons: Mapping[str, str]) -> list[str]:
     names_by_reason = dict[str, list[str]]()
     for name, reason in reasons.items():
         names_by_reason.setdefault(reason, []).append(repr(name))
-    return [f"not used ({reason}): {summarize_names(names, _NAMES_SHOWN)}" for reason, names in names_by_reason.items()]
+    return [
+        f"{_UNUSED} ({reason}): {summarize_names(names, _NAMES_SHOWN)}" for reason, names in names_by_reason.items()
+    ]
+
+
+@contextmanager
+def naming_unused_columns(notes: Sequence[str]) -> Iterator[None]:
+    """Add the notes on unused columns to a model's error, since its first layer may have counted on them."""
+    try:
+        yield
+    except LocalError as error:
+        listing = "; ".join(note for note in notes if note.startswith(_UNUSED))
+        if error.field != "model" or not listing:
+            raise
+        fix = f"{error.fix}; or name all its columns in inputs (--inputs), since these are {listing}"
+        raise LocalError(error.message, field=error.field, fix=fix) from None
 
 
 def as_classes(columns: Columns, names: Sequence[str]) -> Columns:

@@ -60,6 +60,7 @@ EXAMPLES = {
     "data": "other.jsonl",
     "columns": ["prompt=prompt", "rejected=answer"],
     "skip_invalid": True,
+    "target_markers": "class",
     "hold_out": True,
     "revision": "v2",
     "chat_template": "Chat:\n" + TEMPLATE,

@@ -18,7 +18,9 @@ WEIGHTS = {"weight": np.ones((2, 3), np.float32), "count": np.array(7)}
 
 
 def test_nodes_get_no_name_of_a_table_and_a_packed_job_keeps_them(tmp_path):
-    rows = "".join(f"{row},{('Ulmtown', 'Bonntown')[row % 2]},{('sick', 'well')[row % 3 == 0]}\n" for row in range(60))
+    rows = "".join(
+        f"{9 * row},{('Ulmtown', 'Bonntown')[row % 2]},{('sick', 'well')[row % 3 == 0]}\n" for row in range(60)
+    )
     (table := tmp_path / "a.csv").write_text("salary,town,health\n" + rows)
     request = prepare_request(Job(model=nn.Linear(3, 2), data=table, target="health", auto_preprocess=True))
     sent = b"".join(request.blobs.values()) + repr(request.flat()).encode()

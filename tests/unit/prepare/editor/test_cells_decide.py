@@ -7,17 +7,20 @@ from unittest.mock import Mock
 import numpy as np
 import pandas as pd
 import pytest
+from torch import nn
 
 from cyxnode.prepare.datasets.preprocessing import ColumnEncoding, Preprocessing
 from cyxnode.prepare.editor.describing import describe_data
 from cyxnode.prepare.jobs import table_cells
 from cyxnode.prepare.jobs.data import training_data
+from cyxnode.prepare.jobs.definition import Job
 from cyxnode.prepare.jobs.graph_job import graph_job
 from cyxnode.prepare.jobs.predictions import load_raw
 from cyxnode.prepare.readers import csv
 from cyxnode.prepare.readers.load import load
 from cyxnode.prepare.readers.role_guesses import guess_roles, layout_roles
 from cyxnode.prepare.readers.rows import cell_table
+from cyxnode.prepare.request import prepare_request
 from cyxnode.prepare.spec import GraphSpec
 from cyxnode.protocol.errors import LocalError
 from support.training.raw_tables import fitted, linear_graph
@@ -66,6 +69,13 @@ def test_the_editor_and_a_job_choose_the_same_inputs(tmp_path, name, cells, role
     default = prepared(path, report, auto_preprocess=True, target="sales")
     assert default.preprocessing == chosen.preprocessing and default.train == chosen.train
     assert [note for note in default.notes if "not used" in note] == [n for n in report.notes if "not used" in n]
+
+
+@pytest.mark.parametrize("target", [SALES + 0.5, REGIONS])
+def test_a_model_that_has_counted_on_an_id_is_told_why_it_gets_fewer_inputs(tmp_path, target):
+    path = saved(tmp_path, {"Invoice": ROWS, "noise": NOISE, "y": target})
+    with pytest.raises(LocalError, match=r"--inputs.*not used \(identifier\): 'Invoice'"):
+        prepare_request(Job(model=nn.Linear(2, 4), data=path, target="y", auto_preprocess=True))
 
 
 def test_a_counter_is_an_input_if_it_is_named_or_the_only_one(tmp_path):

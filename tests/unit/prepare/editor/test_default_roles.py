@@ -90,11 +90,15 @@ def test_abbreviated_numbers_are_multiplied(tmp_path, suffix, cells, numbers):
     assert any("is read as numbers, such as" in note for note in columns.notes)
 
 
-@pytest.mark.parametrize("cells", ["3M|10K|5K", "12|12B|14", "273.15 K|280.5 K", "1.5K|2.0L", "1.5K|5%"])
+@pytest.mark.parametrize("cells", ["3M|10K|5K", "12|12B|14", "1.5K|2.0L", "1.5K|5%"])
 def test_codes_and_other_units_are_not_multiplied(tmp_path, cells):
     with pytest.raises(LocalError, match="column 'code' has"):
         load(saved(tmp_path, {"code": cells.split("|")}))
     assert described(saved(tmp_path, {"code": cells.split("|") * 10})).roles[0] == "category"
+
+
+def test_two_temperatures_in_kelvin_are_not_multiplied(tmp_path):
+    assert load(saved(tmp_path, {"code": ["273.15 K", "280.5 K"]})).classes["code"] == ("273.15 K", "280.5 K")
 
 
 def test_a_prediction_reads_abbreviations_as_the_training_did(tmp_path):

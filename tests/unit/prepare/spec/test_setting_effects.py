@@ -109,7 +109,13 @@ def order_of_file(settings_json):
 
 
 @pytest.mark.parametrize(
-    "name", sorted(TrainSpec.settings().keys() - OUTPUTS - CHOSEN_BY_DATA.keys() - {"job", "loss", "skip_invalid"})
+    "name",
+    sorted(
+        TrainSpec.settings().keys()
+        - OUTPUTS
+        - CHOSEN_BY_DATA.keys()
+        - {"job", "loss", "skip_invalid", "target_markers"}
+    ),
 )
 def test_a_flag_changes_the_order_of_a_job_file_as_its_keyword_does(name):
     settings = context_of(name) | {name: "more.csv" if name == "data" else EXAMPLES[name]}
@@ -126,6 +132,16 @@ def test_skip_invalid_lets_a_table_with_a_missing_target_be_ordered():
     torch.manual_seed(0)
     assert order_of_call("train", torch.nn.Linear(2, 2), **FILE_SETTINGS | settings, skip_invalid=True) == order
     with pytest.raises(LocalError, match="is empty in 1 of 25 rows: line 26"):
+        order_of_call("train", torch.nn.Linear(2, 2), **FILE_SETTINGS | settings)
+
+
+def test_target_markers_lets_a_rare_marker_be_ordered_as_a_class():
+    Path("marked.csv").write_text("a,b,y\n" + "5,0,yes\n6,1,yes\n" * 12 + "5,1,NA\n")
+    settings = {"data": "marked.csv", "auto_preprocess": True}
+    order = order_of_file(json.dumps(settings | {"target_markers": "class"}))
+    torch.manual_seed(0)
+    assert order_of_call("train", torch.nn.Linear(2, 2), **FILE_SETTINGS | settings, target_markers="class") == order
+    with pytest.raises(LocalError, match="either 'NA' is a class"):
         order_of_call("train", torch.nn.Linear(2, 2), **FILE_SETTINGS | settings)
 
 
