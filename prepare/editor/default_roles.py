@@ -24,10 +24,13 @@ def default_target(columns: Columns, names: list[str]) -> str | None:
     reasons = {name: unused_reason(columns, name) for name in names if name in columns and name not in arrays}
     usable_names = [name for name in names if not reasons.get(name)]
     counters = [name for name in names if reasons.get(name) == "identifier" and name not in columns.classes]
-    named = [name for word in _TARGET_NAMES for name in usable_names + counters if name.strip().lower() == word]
+    usual_names = [name for word in _TARGET_NAMES for name in usable_names + counters if name.strip().lower() == word]
     last_names = usable_names if len(usable_names) > 1 else [name for name in names if name in usable_names + counters]
     return next(
-        iter(named + [name for name in reversed(last_names) if name not in columns or not holds_codes(columns, name)]),
+        iter(
+            usual_names
+            + [name for name in reversed(last_names) if name not in columns or not holds_codes(columns, name)]
+        ),
         None,
     )
 

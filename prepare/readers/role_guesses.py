@@ -71,7 +71,7 @@ def class_column(row: Mapping[str, Any]) -> str | None:
     """Return the only column beside a plain text if it looks like its class, which may be meant as an answer."""
     if len(row) != 2 or "text" not in layout_roles(row).values():
         return None
-    return _named([str(name) for name, cell in row.items() if not is_blank(cell)], _CLASS_WORDS)
+    return _column_named([str(name) for name, cell in row.items() if not is_blank(cell)], _CLASS_WORDS)
 
 
 def filled_cells(rows: Sequence[Mapping[str, Any]]) -> dict[str, list[Any]]:
@@ -122,7 +122,7 @@ def nested_column(rows: Sequence[Mapping[str, Any]]) -> str | None:
     has_plain_prompt = any(role == "prompt" and name not in nested for name, role in roles.items())
     for name in nested:
         is_context = roles[name] == "prompt" and has_plain_prompt  # such as the choices of a question
-        is_output = roles[name] == "answer" and _named([name], (*_OUTPUT_WORDS, "target", "label", "labels"))
+        is_output = roles[name] == "answer" and _column_named([name], (*_OUTPUT_WORDS, "target", "label", "labels"))
         if roles[name] != "messages" and not (is_context or is_output):
             return name
     return None
@@ -146,28 +146,28 @@ def _likely_roles(columns: Mapping[str, Sequence[Any]]) -> dict[str, str]:
     def free_names(kind: CellKind | None = None) -> list[str]:
         return [name for name in names if name not in roles and kind in (None, kinds[name])]
 
-    if len(names) > 2 and (system := _named(names, ["system"])):
+    if len(names) > 2 and (system := _column_named(names, ["system"])):
         roles[system] = "system"
     texts = free_names("texts") or free_names("categories") or free_names()
-    texts = [name for name in texts if not _named([name], _ANSWER_WORDS)] or texts
+    texts = [name for name in texts if not _column_named([name], _ANSWER_WORDS)] or texts
     length_min = min(_LONG_TEXT_CHARS, max(lengths[name] for name in texts) / 3)  # A shorter text is a name or a title.
-    prompt = _named(texts, _PROMPT_WORDS) or next(name for name in texts if lengths[name] > length_min)
+    prompt = _column_named(texts, _PROMPT_WORDS) or next(name for name in texts if lengths[name] > length_min)
     roles[prompt] = "prompt"
     for name in free_names("texts"):
-        if _named([name], _CONTEXT_WORDS) and len(free_names()) > 1:
+        if _column_named([name], _CONTEXT_WORDS) and len(free_names()) > 1:
             roles[name] = "prompt"
     later_texts = [name for name in free_names("texts") if names.index(name) > names.index(prompt)]
     sentences = [name for name in later_texts if word_count(columns[name]) > _CATEGORY_WORDS_MAX * len(columns[name])]
     answer = (
-        _named(free_names("texts"), _ANSWER_WORDS)
+        _column_named(free_names("texts"), _ANSWER_WORDS)
         or max(sentences, key=lengths.__getitem__, default=None)
-        or _named(free_names("categories") + free_names("numbers"), _ANSWER_WORDS)
+        or _column_named(free_names("categories") + free_names("numbers"), _ANSWER_WORDS)
         or (free_names("categories") or later_texts or free_names("texts") or free_names())[-1]
     )
     roles[answer] = "answer"
     return {name: roles[name] for name in columns if name in roles}
 
 
-def _named(names: Sequence[str], words: Sequence[str]) -> str | None:
+def _column_named(names: Sequence[str], words: Sequence[str]) -> str | None:
     """Return the first column whose name has the earliest of `words`."""
     return next((name for word in words for name in names if word in name_words(name)), None)
