@@ -7,7 +7,7 @@ columns are put in their training order.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -26,7 +26,8 @@ from ...scheduler.buyer.request import JobRequest, OrderSize
 from ...scheduler.buyer.terms import TERMS, JobTerms
 from ..capture.substitution import traceable
 from ..capture.use import capture_use
-from ..datasets.cell_values import null_category
+from ..datasets.cell_numbers import number_kind
+from ..datasets.cell_values import is_gap_marker, is_missing_number, null_category
 from ..datasets.encoding import are_pixels, column_like, inputs_like, match_channels
 from ..datasets.preprocessing import ColumnEncoding, Preprocessing, recorded_preprocessing
 from ..datasets.targets import select_columns, stack_columns
@@ -87,11 +88,12 @@ def read_predictions(
     preprocessing = None if weights is None else recorded_preprocessing(read_weights(weights))
     if preprocessing is None and job.auto_preprocess:
         preprocessing = training_data(job).preprocessing
+    train = None
     if preprocessing is not None:
         examples = preprocessed_inputs(job.model, load_raw(data or job.data, preprocessing), preprocessing)
         input_names = [column.name for column in preprocessing.columns]
     elif data is None:
-        columns = load_job_data(job)
+        columns = train = load_job_data(job)
         examples = model_inputs(job.model, columns)
         input_names = list(columns.inputs)
     else:
@@ -100,6 +102,8 @@ def read_predictions(
         columns = load_named(data, **options) if train is None else load_like(data, train, with_target=False, **options)
         examples = model_inputs(job.model, columns, train)
         input_names = list(train.inputs) if train else []
+    if weights is not None and train is not None:
+        _check_codes_are_declared(train, job.categorical)
     if on_ids is not None and (ids := read_ids(data or job.data, input_names, job.target)):
         assert len(ids.cells) == examples.columns.rows, "both readings find the same examples"
         on_ids(ids)
@@ -110,6 +114,25 @@ def read_predictions(
         used_names = decode_document(bytes(request.blobs[request.order.program])).names("fixed")
         check_file_is_trained(job, used_names, rebuilder, last_result)
     return request
+
+
+def _check_codes_are_declared(train: Columns, categorical: Collection[str]) -> None:
+    """Refuse an input such as 00417 or 2b, which stored weights may have learnt as a number or as a class."""
+    for name, classes in train.inputs.items():
+        kinds = {text: number_kind(text) for text in classes if not is_gap_marker(text)}
+        if name in categorical or not kinds or not all(kinds.values()):
+            continue
+        codes = [text for text, kind in kinds.items() if kind and (kind.is_padded or kind.is_well or kind.unit)]
+        if codes := codes or [text for text in classes if text not in kinds and not is_missing_number(text)]:
+            message = (
+                f"column {name!r} has {codes[0][:40]!r}, and the weights do not say if they know it as a class or as "
+                "a number"
+            )
+            fix = (
+                f"add categorical=[{name!r}] to the job file if it was trained with release 0.9 or later; "
+                "otherwise write the column as plain numbers"
+            )
+            raise train.refusal(message, fix)
 
 
 @dataclass(frozen=True, slots=True)
