@@ -5,13 +5,12 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from contextlib import suppress
-from itertools import islice
 from typing import Any
 
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..datasets.problem_groups import valid_unicode
-from ..readers.chat_records import read_records
+from ..readers.chat_records import first_records
 from ..readers.foreign_layouts import foreign_layout
 from ..readers.record import plain_value
 from ..readers.role_guesses import class_column, guess_roles, layout_roles
@@ -27,7 +26,7 @@ def table_head(content: Any, rules: RowRules) -> TableHead | None:
     """Return the first rows of an opened source, or None if they have no named columns."""
     rows = list[Mapping[str, Any]]()
     with suppress(LocalError, RecursionError):  # The check of the whole source reports them.
-        for record in islice(read_records(content, lambda error: None), HEAD_ROWS):
+        for record in first_records(content, HEAD_ROWS, lambda error: None):
             if isinstance(row := plain_value(record.value), Mapping):
                 rows.append({valid_unicode(str(name)): cell for name, cell in row.items()})
     names = dict.fromkeys(name for row in rows for name in row)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,6 @@ from ...protocol.errors import LocalError, LocatedError
 from ..datasets.notes import summarize_names
 from .arrow_records import arrow_records, ipc_records, parquet_records, with_class_names
 from .chat_exports import exported_conversation
-from .chat_forms import RECORD_COLUMNS
 from .data_file import (
     ARROW_SUFFIXES,
     CSV_SUFFIXES,
@@ -50,6 +50,14 @@ def read_records(source: Any, on_bad_line: OnBadLine = refuse_line) -> Iterator[
     return map(exported_conversation, _stored_records(source, on_bad_line))
 
 
+def first_records(source: Any, count: int, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatRecord]:
+    """Yield the first records of a source. Unlike `read_records`, this reads no table to its end for its totals."""
+    file = parse_file(source) if isinstance(source, str | Path) else None
+    if file is not None and file.path.is_file() and format_of(file) in (*CSV_SUFFIXES, *EXCEL_SUFFIXES):
+        return islice(table_records(file, on_bad_line, count), count)
+    return islice(read_records(source, on_bad_line), count)
+
+
 def learnt_records(source: Any, roles: Collection[str], on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
     """Yield the records that a language model learns. `roles` lists the columns to which the user has given one."""
     if not is_learnt_as_text(source, roles) or format_of(file := parse_file(source)) in DOCUMENT_SUFFIXES:
@@ -70,10 +78,9 @@ def is_learnt_as_text(source: Any, roles: Collection[str]) -> bool:
         return True
     if file.suffix != ".txt" or file.options.describes_content or set(roles) - {"text"}:
         return False
-    from .rows.reading import text_column_names  # It imports pyarrow.
-
     with suppress(LocalError):
-        return not layout_roles(dict.fromkeys(text_column_names(file, RECORD_COLUMNS), ()))
+        for record in first_records(source, 1, lambda error: None):
+            return not layout_roles(dict.fromkeys(record.value, ()))
     return True
 
 

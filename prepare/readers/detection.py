@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from .chat_forms import ANSWER_COLUMNS, MESSAGE_COLUMNS, RECORD_COLUMNS, has_messages
-from .chat_records import has_splits, is_column_lists, is_map_style, read_records
+from .chat_records import first_records, has_splits, is_column_lists, is_map_style
 from .data_file import JSON_SUFFIXES, RECORD_SUFFIXES, parse_file
 from .sources import is_instance
 from .split_files import split_files
@@ -66,7 +66,7 @@ def is_chats(source: Any, tokenizer: object) -> bool:
         return has_messages(first)
     elif not is_row_container(source):
         return False
-    record = next(read_records(source), None)
+    record = next(first_records(source, 1), None)
     if record is None:
         return tokenizer is not None
     row = record.value

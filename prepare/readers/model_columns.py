@@ -10,7 +10,7 @@ from typing import Any
 from ...executor.data.columns import Columns
 from ...protocol.errors import LocalError
 from ..datasets.notes import summarize_names
-from .chat_records import has_splits, read_records
+from .chat_records import first_records, has_splits
 from .data_file import RECORD_SUFFIXES, parse_file
 from .detection import has_text, is_chats, is_row_container
 from .load import is_indexed_dataset, load
@@ -32,7 +32,7 @@ def first_row(source: Any) -> Mapping[str, Any]:
             is_stream = is_instance(table, "datasets", "IterableDataset")
             is_table = is_row_container(table) and not (is_stream or is_indexed_dataset(table))
         try:
-            record = next(read_records(table), None) if is_table else None
+            record = next(first_records(table, 1), None) if is_table else None
         except LocalError:  # The table's own reader may accept it, and otherwise explains the fault.
             return {}
     return record.value if record is not None and isinstance(record.value, Mapping) else {}

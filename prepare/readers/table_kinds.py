@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from itertools import islice
 from pathlib import Path
 from typing import Any, Literal
 
 from ...protocol.errors import LocalError
-from .chat_records import read_records
+from .chat_records import first_records
 from .pictures import SUFFIXES as PICTURE_SUFFIXES
 from .record import plain_value
 from .role_guesses import are_categories, are_values, filled_cells, layout_roles, word_count
@@ -25,7 +24,7 @@ def source_kind(content: Any) -> TableKind:
     """Return what an opened source mostly holds. It is unclear for one that cannot be read as rows."""
     rows = list[Any]()
     with suppress(LocalError, RecursionError):  # The screen that reads the whole source reports them.
-        for record in islice(read_records(content, lambda error: None), SAMPLED_ROWS):
+        for record in first_records(content, SAMPLED_ROWS, lambda error: None):
             rows.append(plain_value(record.value))
     if not rows and isinstance(content, Path) and content.is_dir():
         return "images" if any(file.suffix.lower() in PICTURE_SUFFIXES for file in content.rglob("*")) else "unclear"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from ...executor.limits import EXAMPLES_MAX
 from ...protocol.errors import LocalError
 from .chat_forms import RECORD_COLUMNS
 from .data_file import DataFile
@@ -25,11 +26,13 @@ def text_sections(source: DataFile) -> Iterator[ChatRecord]:
             line += text.count("\n")
 
 
-def table_records(source: DataFile, on_bad_line: OnBadLine = refuse_line) -> Iterator[ChatRecord]:
+def table_records(
+    source: DataFile, on_bad_line: OnBadLine = refuse_line, rows_needed: int = EXAMPLES_MAX
+) -> Iterator[ChatRecord]:
     """Yield the examples of a table."""
     from .rows.reading import read_table  # It imports pyarrow.
 
-    with read_table(source, RECORD_COLUMNS, on_bad_line, is_text=True) as table:
+    with read_table(source, RECORD_COLUMNS, on_bad_line, is_text=True, rows_needed=rows_needed) as table:
         layout = table.layout
         names = [name or "Unnamed: 0" for name in layout.names]  # pandas writes its index without a name.
         for block in table.spool.blocks(layout.places):

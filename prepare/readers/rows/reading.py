@@ -5,7 +5,7 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 from typing import TypeVar
@@ -49,15 +49,22 @@ class Table:
 
 @contextmanager
 def read_table(
-    source: DataFile, expected_names: Collection[str], on_bad_line: Callable[[LocalError], None], *, is_text: bool
+    source: DataFile,
+    expected_names: Collection[str],
+    on_bad_line: Callable[[LocalError], None],
+    *,
+    is_text: bool,
+    rows_needed: int = EXAMPLES_MAX,
 ) -> Iterator[Table]:
     """Find a file's table, and read it into a temporary file. The source may be a pipe. Raises LocalError.
 
     `expected_names` lists the column names that the caller looks for. With `is_text`, cells are texts for a language
-    model: they may be long and are not trimmed, and a workbook's numbers are given as it shows them.
+    model: they may be long and are not trimmed, and a workbook's numbers are given as it shows them. The reading may
+    end once it has `rows_needed` examples, which may then include totals.
     """
     errors = list[LocalError]()
     sheet = text_table = None
+    is_cut_short = False
     with tempfile.TemporaryFile(dir=scratch.folder()) as file:
         with ExitStack() as stack:
             if source.suffix in EXCEL_SUFFIXES:
@@ -87,18 +94,13 @@ def read_table(
                 spool.append(block.lines, block.columns if is_text else list(map(cleaned, block.columns)))
                 if len(spool) > EXAMPLES_MAX:
                     raise LocalError("has too many lines", field=source.name, fix=f"at most {EXAMPLES_MAX} examples")
-        if not source.options.rows and not errors:
+                if is_cut_short := len(spool) > max(rows_needed, _SAMPLED_ROWS):
+                    break
+        if not source.options.rows and not errors and not is_cut_short:
             leave_out_totals(source, layout, spool, findings, merged_cells)
         notes = (*(sheet.notes if sheet else ()), *layout.notes, *findings.notes(spool.lines))
         notes += _merge_notes(layout, merged_cells)
         yield Table(layout, spool, sheet, notes, findings.quote_notes, errors[0] if errors else None)
-
-
-def text_column_names(source: DataFile, expected_names: Collection[str]) -> tuple[str, ...]:
-    """Return the names in the header of a table of texts, without reading its examples. Raises LocalError."""
-    without_examples = replace(source, options=replace(source.options, rows=(range(0),)))
-    with read_table(without_examples, expected_names, lambda error: None, is_text=True) as table:
-        return table.layout.names
 
 
 def _first_line(options: FileOptions, expected_names: Collection[str], is_text: bool, rows: list[Row]) -> int:

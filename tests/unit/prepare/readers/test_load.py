@@ -12,7 +12,10 @@ from torch.utils.data import DataLoader, Dataset, TensorDataset
 
 from cyxnode.executor.data.columns import Columns, blob, split
 from cyxnode.executor.data.tensors import type_name
+from cyxnode.prepare.readers.chat_records import read_records
+from cyxnode.prepare.readers.detection import is_chats
 from cyxnode.prepare.readers.load import load
+from cyxnode.prepare.readers.model_columns import first_row
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
 
@@ -151,3 +154,11 @@ def test_a_folder_of_arrays_is_not_taken_for_images(tmp_path, name):
     (tmp_path / name).touch()
     with pytest.raises(LocalError, match=r"NumPy files.*a\.np.*give one file"):
         load(tmp_path)
+
+
+def test_telling_what_a_table_holds_reads_only_its_head(tmp_path):
+    rows = "".join(f"What is {n} plus one?,It is {n + 1}.\n" for n in range(200_000))
+    (path := tmp_path / "a.csv").write_text(f"prompt,completion\n{rows}one,cell,too many\n")
+    assert is_chats(path, tokenizer=object()) and first_row(path)["completion"] == "It is 1."
+    with pytest.raises(LocalError, match="line 200002 has 3 cells"):
+        next(read_records(path))
