@@ -1,8 +1,4 @@
-"""Works on whole arrays of cells, so that Python handles only their distinct values or distinct shapes.
-
-Arrays pass between Arrow and NumPy as buffers. Arrow's own conversions import pandas, which takes about as long as
-reading a million rows.
-"""
+"""Works on whole arrays of cells, so that Python handles only their distinct values or distinct shapes."""
 
 from __future__ import annotations
 
@@ -17,6 +13,7 @@ from pyarrow import compute
 from ....executor.data.tensors import Array
 from ...datasets.cell_values import is_gap_marker, plain_digits, split_number, split_scale
 from ...datasets.number_formats import NumberFormat
+from ..arrow_buffers import as_arrow, bytes_of, offsets_of, strings_from
 
 _ZERO = ord("0")
 _ONE = ord("1")
@@ -30,7 +27,7 @@ def shapes_of(cells: Any) -> Any:
     A million amounts have a few dozen shapes, and a shape tells all that matters for a number's format: `2.050,70 €`
     becomes `1.010,10 €`.
     """
-    offsets, data = _bytes_of(cells)
+    offsets, data = offsets_of(cells), bytes_of(cells)
     is_digit = data - _ZERO < 10  # Smaller bytes wrap around.
     follows_digit = np.zeros(len(data) + 1, np.bool_)
     follows_digit[1:] = is_digit
@@ -38,7 +35,7 @@ def shapes_of(cells: Any) -> Any:
     is_inner = follows_digit[:-1] & follows_digit[1:]
     is_inner[:-1] &= is_digit[1:]
     is_replaced = is_inner | (data - _ONE < 9)
-    return _strings(offsets, data - (data - _ONE) * is_replaced.view(np.uint8))
+    return strings_from(data - (data - _ONE) * is_replaced.view(np.uint8), offsets)
 
 
 class DistinctCells:
@@ -71,7 +68,7 @@ def class_indices(cells: Any, indices: Mapping[str, int]) -> Array:
 
 def integer_lengths(cells: Any) -> set[int] | None:
     """Return the lengths of the cells if all are digits without leading zeros, and otherwise None."""
-    offsets, data = _bytes_of(cells)
+    offsets, data = offsets_of(cells), bytes_of(cells)
     lengths = np.diff(offsets)
     if not lengths.all() or not (data - _ZERO < 10).all() or ((data[offsets[:-1]] == _ZERO) & (lengths > 1)).any():
         return None
@@ -80,7 +77,7 @@ def integer_lengths(cells: Any) -> set[int] | None:
 
 def count_decimals(cells: Any) -> int | None:
     """Return how many cells are not empty, if all of these are numbers like -12.5, and otherwise None."""
-    offsets, data = _bytes_of(cells)
+    offsets, data = offsets_of(cells), bytes_of(cells)
     lengths = np.diff(offsets)
     starts = offsets[:-1][lengths > 0]
     ends = offsets[1:][lengths > 0]
@@ -96,13 +93,13 @@ def count_decimals(cells: Any) -> int | None:
 
 def plain_numbers(cells: Any, is_whole: bool) -> Array:
     """Return the numbers of cells that are written as Python writes them. An empty cell becomes NaN."""
-    offsets, data = _bytes_of(cells)
+    offsets, data = offsets_of(cells), bytes_of(cells)
     is_filled = offsets[1:] > offsets[:-1]
     if is_filled.all():
         return np.from_dlpack(cells.cast(pyarrow.int64() if is_whole else pyarrow.float64()))
     numbers = np.full(len(cells), 0 if is_whole else np.nan)
     if is_filled.any():
-        numbers[is_filled] = plain_numbers(_strings(offsets[np.append(True, is_filled)], data), is_whole)
+        numbers[is_filled] = plain_numbers(strings_from(data, offsets[np.append(True, is_filled)]), is_whole)
     return numbers
 
 
@@ -113,19 +110,18 @@ def displayed_numbers(cells: Any, number_format: NumberFormat, is_whole: bool) -
     """
     shapes = DistinctCells(shapes_of(cells))
     templates, factors = zip(*(_template(shape, number_format) for shape in shapes.texts), strict=True)
-    template_offsets = np.cumsum([0, *map(len, templates)], dtype=np.int32)
-    template_array = _strings(template_offsets, np.frombuffer(b"".join(templates), np.uint8))
-    _, pattern = _bytes_of(template_array.take(_arrow_array(shapes.indices)))
-    _, data = _bytes_of(cells)
+    template_array = strings_from(b"".join(templates), np.cumsum([0, *map(len, templates)]))
+    pattern = bytes_of(template_array.take(as_arrow(shapes.indices)))
+    data = bytes_of(cells)
     data = pattern + (data - pattern) * (pattern == _ONE).view(np.uint8)
     lengths = np.array([len(template.replace(b" ", b"")) for template in templates], np.int32).take(shapes.indices)
     if any(b" " in template for template in templates):
         data = data[pattern != _DROPPED]
     offsets = np.zeros(len(lengths) + 1, np.int32)
     np.cumsum(lengths, out=offsets[1:])
-    numbers = np.array(plain_numbers(_strings(offsets, data), is_whole))
+    numbers = np.array(plain_numbers(strings_from(data, offsets), is_whole))
     if len(other_rows := np.flatnonzero(lengths == 0)):  # These are gaps, "inf", or digits of other scripts.
-        others = DistinctCells(cells.take(_arrow_array(other_rows)))
+        others = DistinctCells(cells.take(as_arrow(other_rows)))
         texts = [_plain_text(text, number_format)[0] for text in others.texts]
         numbers[other_rows] = np.array(list(map(int if is_whole else float, texts))).take(others.indices)
     if any(factor != 1 for factor in factors):
@@ -162,20 +158,3 @@ def _plain_text(cell: str, number_format: NumberFormat) -> tuple[str, float]:
         if digits and (plain := plain_digits(digits, mark)):
             return plain.lstrip("-"), (-factor if plain[0] == "-" else factor) / (100 if unit == "%" else 1)
     return str(float(cell)), 1
-
-
-def _bytes_of(cells: Any) -> tuple[Array, Array]:
-    """Return where each cell begins, followed by the end of the last one, and the cells' bytes."""
-    _, offset_buffer, data_buffer = cells.buffers()
-    offsets = np.frombuffer(offset_buffer, np.int32, len(cells) + 1, 4 * cells.offset)
-    data = np.frombuffer(data_buffer or b"", np.uint8)[offsets[0] : offsets[-1]]
-    return offsets - offsets[0], data
-
-
-def _strings(offsets: Array, data: Array) -> Any:
-    return pyarrow.StringArray.from_buffers(len(offsets) - 1, pyarrow.py_buffer(offsets), pyarrow.py_buffer(data))
-
-
-def _arrow_array(numbers: Array) -> Any:
-    buffers = [None, pyarrow.py_buffer(numbers)]
-    return pyarrow.Array.from_buffers(pyarrow.from_numpy_dtype(numbers.dtype), len(numbers), buffers)

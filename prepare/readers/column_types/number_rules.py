@@ -168,7 +168,7 @@ class NumberRules:
             return mark
         separators = {kind.unclear_mark for kind in evidence.numbers} - {""}
         mark = trained_mark or ("." if separators == {"."} or self._has_thousands(separators) else "")
-        objection = self._objection(mark, cell) if mark else ""
+        objection = self._objection(mark) if mark else ""
         if mark and not objection:
             return mark
         raise self._two_readings_error(cell, objection)
@@ -194,7 +194,7 @@ class NumberRules:
             return None
         return self.evidence.first(lambda kind: kind.digit_count and not kind.is_zero)
 
-    def _objection(self, mark: str, cell: Cell) -> str:
+    def _objection(self, mark: str) -> str:
         """Return what speaks against a decimal mark that the column's cells do not show, or ""."""
         evidence = self.evidence
         if other_cell := evidence.first(lambda kind: kind.decimal_mark == _OTHER_MARK[mark]):

@@ -1,7 +1,4 @@
-"""Consecutive rows as Arrow columns, and the kernels that look at their cells without a loop over the rows.
-
-Arrays are made from buffers, since `pyarrow.array` and `to_numpy` import pandas, which takes as long as a million rows.
-"""
+"""Consecutive rows as Arrow columns, and the kernels that look at their cells without a loop over the rows."""
 
 from __future__ import annotations
 
@@ -9,7 +6,6 @@ import re
 import unicodedata
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
 import numpy as np
 import pyarrow
@@ -17,11 +13,10 @@ from numpy.typing import NDArray
 from pyarrow import compute
 
 from ....protocol.errors import LocalError
+from ..arrow_buffers import Mask, Strings, as_arrow, as_filter, as_mask, bytes_of, offsets_of, strings_of
 from ..layout.cells import Row
 from ..layout.table import ESCAPED_FORMULA
 
-Strings = Any  # An Arrow array of strings without nulls.
-Mask = NDArray[np.bool_]
 _FEW_TEXTS = 32
 _BLOCK_CELLS = 1 << 17
 _BLOCK_CHARS = 1 << 22
@@ -42,9 +37,7 @@ class Block:
         """Return some rows as they are written."""
         if not len(indices):
             return []
-        positions = pyarrow.Array.from_buffers(
-            pyarrow.int64(), len(indices), [None, pyarrow.py_buffer(indices.astype(np.int64))]
-        )
+        positions = as_arrow(indices)
         records = zip(*(column.take(positions).to_pylist() for column in self.columns), strict=True)
         rows = zip(self.lines[indices].tolist(), records, strict=True)
         return [self.odd_rows.get(line) or (line, list(cells), "") for line, cells in rows]
@@ -92,36 +85,6 @@ def _block_of(rows: Sequence[Row], width: int) -> Block:
     records = (cells if len(cells) == width else cells[:width] + [""] * (width - len(cells)) for _, cells, _ in rows)
     columns = [strings_of(cells) for cells in zip(*records, strict=True)]
     return Block(np.array([row[0] for row in rows], np.int64), columns, odd_rows)
-
-
-def strings_of(texts: Sequence[str]) -> Strings:
-    encoded = [text.encode(errors="replace") for text in texts]
-    return strings_from(b"".join(encoded), np.cumsum([0, *map(len, encoded)]))
-
-
-def strings_from(data: Any, offsets: NDArray[Any]) -> Strings:
-    """Return the cells that lie between these offsets in some UTF-8."""
-    buffers = [None, pyarrow.py_buffer(offsets.astype(np.int32, copy=False)), pyarrow.py_buffer(data)]
-    return pyarrow.Array.from_buffers(pyarrow.string(), len(offsets) - 1, buffers)
-
-
-def bytes_of(cells: Strings) -> NDArray[np.uint8]:
-    """Return the UTF-8 of all cells, without copying it."""
-    offsets = offsets_of(cells)
-    return np.frombuffer(cells.buffers()[2] or b"", np.uint8)[offsets[0] : offsets[-1]]
-
-
-def offsets_of(cells: Strings) -> NDArray[np.int32]:
-    return np.frombuffer(cells.buffers()[1], np.int32, len(cells) + 1, 4 * cells.offset)
-
-
-def as_mask(booleans: Any) -> Mask:
-    return np.from_dlpack(booleans.cast(pyarrow.uint8())).astype(bool)
-
-
-def as_filter(mask: Mask) -> Any:
-    bits = pyarrow.py_buffer(np.packbits(mask, bitorder="little"))
-    return pyarrow.Array.from_buffers(pyarrow.bool_(), len(mask), [None, bits])
 
 
 def trimmed(cells: Strings) -> Strings:

@@ -14,13 +14,14 @@ import numpy as np
 
 from ....protocol.errors import LocalError, LocatedError
 from ...datasets.class_checks import header_key, repeats_header
+from ..arrow_buffers import Mask
 from ..data_file import DataFile
 from ..file_options import SPACES, WIDE_SPACES
 from ..layout.cells import SHORT_TABLE_ROWS, Row, cell_at, filled_places, is_comment, is_value, keys_of, kind_of
 from ..layout.footer import TAIL_ROWS, footer_start
 from ..layout.table import Layout
 from ..record import OnBadLine
-from .blocks import Block, Mask, matching
+from .blocks import Block, matching
 from .findings import Findings, Reason
 from .total_labels import LABEL, is_label
 

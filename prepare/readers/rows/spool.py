@@ -8,8 +8,9 @@ from typing import IO
 import numpy as np
 from numpy.typing import NDArray
 
+from ..arrow_buffers import Strings, bytes_of, offsets_of, strings_from
 from ..layout.cells import Row
-from .blocks import Block, Strings, bytes_of, offsets_of, strings_from
+from .blocks import Block
 
 
 class Spool:
@@ -30,8 +31,7 @@ class Spool:
         """Add rows, before any are read."""
         positions = [self._file.tell(), self._file.tell() + self._file.write(lines.data)]
         for cells in columns:
-            offsets = offsets_of(cells)
-            self._file.write((offsets - offsets[0]).data)
+            self._file.write(offsets_of(cells).data)
             self._file.write(bytes_of(cells).data)
             positions.append(self._file.tell())
         self._positions.append(np.array(positions))

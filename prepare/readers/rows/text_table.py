@@ -22,12 +22,13 @@ from numpy.typing import NDArray
 from pyarrow import compute
 
 from ....executor.limits import CHAT_RECORD_MAX_CHARS, CSV_RECORD_MAX_CHARS
+from ..arrow_buffers import Strings, as_mask, strings_from
 from ..data_file import CSV_SUFFIXES, DataFile
 from ..decoding import open_text
 from ..file_options import SPACES, WIDE_SPACES
 from ..layout.cells import Row
 from ..layout.separator import find_separator, is_padded, sample_rows, split_at_spaces
-from .blocks import Block, Strings, as_mask, blocks_of, strings_from
+from .blocks import Block, blocks_of
 from .lines import Lines
 from .quotes import RecordSplitter
 
@@ -185,8 +186,5 @@ def _is_well_formed(data: bytes, separator: str) -> bool:
     """Return whether each quote that begins a cell also encloses it."""
     ends = rf"\x{ord(separator):02x}\r\n"
     cell = rf'"(?:[^"]|"")*"| *(?:[^" {ends}][^{ends}]*)?'
-    return bool(
-        compute.match_substring_regex(strings_from(data, np.array([0, len(data)])), rf"\A(?:(?:{cell})[{ends}])*\z")[
-            0
-        ].as_py()
-    )
+    text = strings_from(data, np.array([0, len(data)]))
+    return bool(compute.match_substring_regex(text, rf"\A(?:(?:{cell})[{ends}])*\z")[0].as_py())

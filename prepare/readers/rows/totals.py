@@ -19,10 +19,11 @@ from ....executor.data import scratch
 from ....protocol.errors import LocatedError
 from ...datasets.cell_numbers import possible_numbers
 from ...datasets.cell_values import plain_digits, split_number
+from ..arrow_buffers import Mask, Strings, as_filter, as_mask, bytes_of, offsets_of, strings_from
 from ..data_file import DataFile
 from ..layout.cells import NAME_WORDS_MAX, SHORT_TABLE_ROWS, Row, cell_at, filled_places
 from ..layout.table import Layout
-from .blocks import Block, Mask, Strings, are_blank, as_filter, as_mask, bytes_of, matching, offsets_of, strings_from
+from .blocks import Block, are_blank, matching
 from .findings import Findings
 from .merged_cells import MergedCells
 from .spool import Spool
@@ -73,7 +74,7 @@ def leave_out_totals(
         fix = f"add {as_total} to the file's name if it is a total, or {findings.rows_option(spool.lines)} if not"
         raise LocatedError(f"{layout.row_word} {line}", problem, field=source.name, fix=fix)
     if count > SHORT_TABLE_ROWS and layout.pattern.numbers and not rows_below:
-        for row in _doubtful_rows(last_rows, layout):
+        for row in _doubtful_rows(last_rows):
             if row not in marked_rows:
                 findings.add("doubtful", row)
 
@@ -83,7 +84,7 @@ def _is_summary(cells: Sequence[str], layout: Layout) -> bool:
     return any(map(is_bare_label, cells[:_LABEL_COLUMNS])) or len(filled_places(cells)) == 1 < len(layout.places)
 
 
-def _doubtful_rows(last_rows: Sequence[Row], layout: Layout) -> Iterator[Row]:
+def _doubtful_rows(last_rows: Sequence[Row]) -> Iterator[Row]:
     """Yield the last examples that a user may have meant as a total or a note, although they fit the table."""
     for row in reversed(last_rows[-_SUMMARY_ROWS_MAX:]):
         texts = [row[1][place] for place in filled_places(row[1])]
@@ -208,7 +209,7 @@ def _numbers(cells: Strings, decimal_mark: str, is_abbreviated: bool) -> Numbers
     table = np.zeros(256, np.uint8)
     table[list(f"{decimal_mark}(0123456789eE-".encode())] = list(b".-0123456789eE-")
     data = np.frombuffer(bytes_of(cells).tobytes().translate(table.tobytes()), np.uint8)
-    offsets = offsets_of(cells) - offsets_of(cells)[0]
+    offsets = offsets_of(cells)
     offsets -= np.flatnonzero(data == 0).searchsorted(offsets).astype(np.int32)
     texts = compute.ascii_trim(strings_from(data[data > 0], offsets), "eE")
     if (numbers := _cast(texts, ~are_blank(texts))) is None:
