@@ -4,48 +4,44 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
 
-from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from .chat_masks import PREFERENCE_KEYS
+from .data_file import reporting_read_errors
 from .record import ChatRecord, Struct, numbered
 
 BATCH_ROWS = 16
 
 
-@contextmanager
-def reporting_arrow_errors(path: Path) -> Iterator[Any]:
-    """Yield pyarrow, and turn its errors about a file into LocalError."""
-    import pyarrow as arrow
+def reporting_arrow_errors(path: Path) -> AbstractContextManager[None]:
+    """Turn pyarrow's errors about a file into LocalError."""
+    from pyarrow import ArrowException
 
-    try:
-        yield arrow
-    except FileNotFoundError:
-        raise LocalError("does not exist", field=str(path), fix="check the path") from None
-    except (arrow.ArrowException, OSError, UnicodeDecodeError, json.JSONDecodeError) as error:
-        raise LocalError(f"cannot be read: {cause_of(error)}", field=str(path), fix="write it again") from None
+    errors = (ArrowException, OSError, UnicodeDecodeError, json.JSONDecodeError, MemoryError)
+    return reporting_read_errors(path, errors, "write it again")
 
 
 def parquet_records(path: Path) -> Iterator[ChatRecord]:
     """Yield the rows of a Parquet file."""
-    with reporting_arrow_errors(path):
-        from pyarrow import parquet
+    from pyarrow import parquet
 
-        with parquet.ParquetFile(path) as file:
-            yield from arrow_records(file.iter_batches(BATCH_ROWS), features_of(file.schema_arrow))
+    with reporting_arrow_errors(path), parquet.ParquetFile(path) as file:
+        yield from arrow_records(file.iter_batches(BATCH_ROWS), features_of(file.schema_arrow))
 
 
 def ipc_batches(path: Path) -> Iterator[Any]:
     """Yield the batches of an Arrow file, in the file format of pandas or the stream format of `datasets`."""
-    with reporting_arrow_errors(path) as arrow, arrow.memory_map(str(path)) as file:
+    from pyarrow import ipc, memory_map
+
+    with reporting_arrow_errors(path), memory_map(str(path)) as file:
         if file.read_at(6, 0) == b"ARROW1":
-            reader = arrow.ipc.open_file(file)
+            reader = ipc.open_file(file)
             batches = map(reader.get_batch, range(reader.num_record_batches))
         else:
-            batches = arrow.ipc.open_stream(file)
+            batches = ipc.open_stream(file)
         for batch in batches:
             batch.validate(full=True)  # Otherwise Arrow trusts the offsets in the file.
             yield batch

@@ -6,14 +6,14 @@ import io
 import re
 import zipfile
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from importlib import import_module
 from pathlib import Path
 from typing import Any, BinaryIO
 
 from ...executor.limits import EXAMPLE_MAX_BYTES
-from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
+from .data_file import reporting_read_errors
 
 _MAGIC = re.compile(
     rb"(?P<gzip>\x1f\x8b)|(?P<bz2>BZh[1-9](?:1AY&SY|\x17rE8P))|(?P<lzma>\xfd7zXZ\0)"
@@ -58,15 +58,9 @@ def _decompressor(codec: str, file: BinaryIO, path: Path) -> Any:
     return archive.open(names[0])
 
 
-@contextmanager
-def reporting_damage(path: Path) -> Iterator[None]:
-    try:
-        yield
-    except LocalError:
-        raise
-    except Exception as error:  # Each codec has its own errors.
-        message = f"cannot be decompressed: {cause_of(error)}"
-        raise LocalError(message, field=str(path), fix="download or compress it again") from None
+def reporting_damage(path: Path) -> AbstractContextManager[None]:
+    # Each codec has its own errors.
+    return reporting_read_errors(path, (Exception,), "download or compress it again", "cannot be decompressed")
 
 
 class _BoundedStream(io.RawIOBase):

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from .file_options import OPTION_NAMES, FileOptions, parse_options
 
@@ -99,3 +102,18 @@ def data_suffix(filename: str) -> str:
     if suffix not in (*RECORD_SUFFIXES, *DATA_SUFFIXES, ".npz", ".npy", ".zip") or split_options(filename)[1]:
         return ""
     return suffix + filename.lower().rpartition(suffix)[2]
+
+
+@contextmanager
+def reporting_read_errors(
+    name: str | Path, errors: tuple[type[Exception], ...], fix: str, problem: str = "cannot be read"
+) -> Iterator[None]:
+    """Turn a missing file, and the `errors` that a library raises for a damaged one, into LocalError."""
+    try:
+        yield
+    except LocalError:
+        raise
+    except FileNotFoundError:
+        raise LocalError("does not exist", field=str(name), fix="check the path") from None
+    except errors as error:
+        raise LocalError(f"{problem}: {cause_of(error)}", field=str(name), fix=fix) from None

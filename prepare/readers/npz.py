@@ -12,7 +12,7 @@ import math
 import zipfile
 import zlib
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
 from tokenize import TokenError
@@ -23,15 +23,16 @@ import numpy as np
 from ...executor.data.columns import Columns
 from ...executor.data.tensors import Array
 from ...executor.limits import COLUMNS_MAX, DATASET_MAX_BYTES, EXAMPLE_MAX_BYTES, EXAMPLES_MAX, PIECE_MAX_BYTES
-from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ..datasets.notes import summarize_names
 from .arrays import columns_of
+from .data_file import reporting_read_errors
 from .parts import part_of
 
 _INPUTS = frozenset({"x", "images", "image", "data", "features", "inputs", "arr_0"})
 _TARGETS = frozenset({"y", "labels", "label", "target", "targets", "classes", "arr_1"})
 _LAYOUTS = "store x and y, or x_train, y_train, x_validation, y_validation"
+_DAMAGE_FIX = "write it with numpy.savez, without objects"
 _HEADER_MAX_BYTES = 10_000  # as in numpy
 _READ_ERRORS = (
     *(OSError, ValueError, EOFError, KeyError, zipfile.BadZipFile, zlib.error, NotImplementedError, RuntimeError),
@@ -45,7 +46,7 @@ An unterminated header causes TokenError, and invalid characters cause SystemErr
 
 def npz_pieces(path: Path) -> Iterator[Columns]:
     """Yield the arrays of an archive in pieces, with the validation split last."""
-    with _reporting_errors(path), ExitStack() as stack:
+    with reporting_read_errors(path, _READ_ERRORS, _DAMAGE_FIX), ExitStack() as stack:
         archive = stack.enter_context(zipfile.ZipFile(path))
         parts, notes = _find_splits([name.removesuffix(".npy") for name in archive.namelist()], str(path))
         for part, names in parts.items():
@@ -57,19 +58,8 @@ def npz_pieces(path: Path) -> Iterator[Columns]:
 
 def npy_pieces(path: Path) -> Iterator[Columns]:
     """Yield the array of an `.npy` file in pieces, as the column `x`."""
-    with _reporting_errors(path), path.open("rb") as file:
+    with reporting_read_errors(path, _READ_ERRORS, _DAMAGE_FIX), path.open("rb") as file:
         yield from _read_pieces({"x": _open("it", file)}, str(path), is_validation=False)
-
-
-@contextmanager
-def _reporting_errors(path: Path) -> Iterator[None]:
-    try:
-        yield
-    except FileNotFoundError:
-        raise LocalError("does not exist", field=str(path), fix="check the path") from None
-    except _READ_ERRORS as error:
-        fix = "write it with numpy.savez, without objects"
-        raise LocalError(f"cannot be read: {cause_of(error)}", field=str(path), fix=fix) from None
 
 
 def _find_splits(members: list[str], source: str) -> tuple[dict[str, dict[str, str]], tuple[str, ...]]:

@@ -7,14 +7,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import pyarrow
 from pyarrow import parquet
 
 from ...executor.data.columns import Columns
 from ...executor.limits import CLASS_NAME_MAX_CHARS, DATASET_MAX_BYTES, EXAMPLE_MAX_BYTES, EXAMPLES_MAX, PIECE_MAX_BYTES
-from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from .arrow import PAD_LISTS, ArrowSource, chosen_columns, class_labels, is_text
+from .arrow_records import reporting_arrow_errors
 from .reading import ReadOptions
 from .values import LEAVE_OUT
 
@@ -27,7 +26,7 @@ _BUFFER_BYTES = 64 * 1024  # The buffer per column. Without it, pyarrow reads a 
 
 def parquet_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
     """Yield the rows of a Parquet file in pieces of bounded size."""
-    try:
+    with reporting_arrow_errors(path):
         with parquet.ParquetFile(path) as file:
             schema = file.schema_arrow
             metadata = file.metadata
@@ -40,11 +39,6 @@ def parquet_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
                     yield from file.iter_batches(footer.rows_per_piece, [group], list(names), use_threads=False)
 
             yield from ArrowSource(str(path), schema, read, class_labels(schema)).pieces(reading)
-    except FileNotFoundError:
-        raise LocalError("does not exist", field=str(path), fix="check the path") from None
-    except (pyarrow.ArrowException, OSError, UnicodeDecodeError, MemoryError) as error:
-        reason = cause_of(error)
-        raise LocalError(f"cannot be read: {reason}", field=str(path), fix="write it again") from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,9 +77,8 @@ class _Footer:
                         delta_paths.add(path)
                     else:
                         dictionary_paths.add(path)
-                    if (
-                        path in delta_paths or path not in selected_names
-                    ):  # each row may repeat the longest value at no cost
+                    # Each row may repeat the longest value at no cost.
+                    if path in delta_paths or path not in selected_names:
                         rows = min(rows, max(1, EXAMPLE_MAX_BYTES // max(1, chunk.total_uncompressed_size)))
             if size > group.num_rows * ROW_MAX_BYTES:
                 message = f"has rows that take {size // group.num_rows >> 20} MiB each"
@@ -98,10 +91,8 @@ class _Footer:
             rows = min(rows, PIECE_MAX_BYTES * group.num_rows // max(1, size))
         if values > DATASET_MAX_BYTES:
             raise LocalError(f"has {values} values", field=source, fix=too_large)
-        flat = sorted(
-            (dictionary_paths - delta_paths) & selected_names
-        )  # pyarrow cannot read nested columns as dictionaries.
-        return cls(max(1, rows), flat)
+        # pyarrow cannot read nested columns as dictionaries.
+        return cls(max(1, rows), sorted((dictionary_paths - delta_paths) & selected_names))
 
 
 def _column_of(path: str, names: set[str]) -> str | None:

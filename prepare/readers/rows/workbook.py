@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import warnings
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING
@@ -13,11 +13,10 @@ from zipfile import ZipFile
 
 from ....common.hints import extra_command
 from ....executor.limits import COLUMNS_MAX
-from ....protocol.causes import cause_of
 from ....protocol.errors import LocalError, LocatedError
 from ...datasets.notes import summarize_names
 from ..archives import open_archive
-from ..data_file import SHEET_QUERY, DataFile
+from ..data_file import SHEET_QUERY, DataFile, reporting_read_errors
 from ..layout.cells import Row, cell_at
 from ..layout.sheets import SHEET_SAMPLE_ROWS, choose_sheet
 from .merged_cells import MERGES_MAX, Merges, vertical_merges
@@ -227,12 +226,8 @@ def _open_workbook(source: DataFile) -> Iterator[_Workbook]:
             yield _Workbook(source, reader.archive, entries, visible_titles, parts)
 
 
-@contextmanager
-def _reporting_damage(source: DataFile) -> Iterator[None]:
-    try:
-        yield
-    except FileNotFoundError:
-        raise LocalError("does not exist", field=source.name, fix="check the path") from None
-    except Exception as error:  # ZIP, XML and openpyxl's own validation each have their errors.
-        message = f"cannot be read as an Excel file: {cause_of(error)}"
-        raise LocalError(message, field=source.name, fix="save it again as .xlsx or CSV") from None
+def _reporting_damage(source: DataFile) -> AbstractContextManager[None]:
+    errors = (Exception,)  # ZIP, XML and openpyxl's own validation each have their errors.
+    return reporting_read_errors(
+        source.name, errors, "save it again as .xlsx or CSV", "cannot be read as an Excel file"
+    )
