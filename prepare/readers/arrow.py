@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import SpooledTemporaryFile
 from typing import Any
@@ -56,11 +56,11 @@ def chosen_columns(schema: Any, reading: ReadOptions, source: str) -> dict[str, 
 
 
 def class_labels(schema: Any) -> dict[str, Classes]:
-    """Return each column's class names from the metadata that Hugging Face writes."""
+    """Return the class names of the columns that hold class indices, from the metadata that Hugging Face writes."""
     return {
         name: tuple(map(str, feature["names"]))
         for name, feature in features_of(schema).items()
-        if isinstance(feature, dict) and isinstance(feature.get("names"), list)
+        if isinstance(feature, dict) and isinstance(feature.get("names"), list) and feature["names"]
     }
 
 
@@ -92,8 +92,6 @@ class ArrowSource:
     source: str
     schema: Any
     read: Read
-    # The class names of columns that already hold class indices.
-    labels: Mapping[str, Classes] = field(default_factory=dict)
     paths: bool = False
     """Whether an image may be given as a file path.
 
@@ -104,16 +102,17 @@ class ArrowSource:
     def pieces(self, reading: ReadOptions) -> Iterator[Columns]:
         """Yield the selected columns, batch by batch."""
         names = chosen_columns(self.schema, reading, self.source)
+        labels = class_labels(self.schema)
         kinds = {name: self.schema.field(name).type for name in names}
         text_names = {
             name: new_name
             for name, new_name in names.items()
             if _is_read_as_text(kinds[name])
-            or (new_name in reading.categorical and not kinds[name].num_fields and name not in self.labels)
+            or (new_name in reading.categorical and not kinds[name].num_fields and name not in labels)
         }
         text_types = self._text_types(text_names, reading, is_whole_table=len(text_names) == len(names))
         names = {name: new_name for name, new_name in names.items() if name not in text_names or new_name in text_types}
-        text_types.classes |= {names[name]: self.labels[name] for name in names if name in self.labels}
+        text_types.classes |= {names[name]: labels[name] for name in names if name in labels}
         readers = {name: self._image_reader(name, reading) for name in names if is_image(kinds[name])}
         size = next((reader.resized for reader in readers.values()), None)
         rows = min([ROWS_MAX, *(reader.rows_per_piece for reader in readers.values())])

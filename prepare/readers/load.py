@@ -44,11 +44,6 @@ from .text_formats import format_of
 _PATH_MAX_CHARS = 1_024  # The gateway hides its own paths in an error only if they are whole.
 _TABLE_SUFFIXES = (*CSV_SUFFIXES, *EXCEL_SUFFIXES, ".parquet", *ARROW_SUFFIXES, *JSON_SUFFIXES)
 _TABLE_CLASSES = (("pandas", "DataFrame"), ("pyarrow", "Table"), ("datasets", "Dataset"), ("datasets", "DatasetDict"))
-_FILE_READERS: dict[str, Callable[[DataFile, ReadOptions], Iterator[Columns]]] = {
-    ".npz": lambda file, _: npz_pieces(file.path),
-    ".npy": lambda file, _: npy_pieces(file.path),
-    ".txt": lambda file, reading: text_pieces(file, reading.window),
-}
 
 
 def load(source: Any, *, target: str | None = None, inputs: Sequence[str] | None = None, **options: Any) -> Columns:
@@ -187,13 +182,16 @@ def _path_pieces(source: str | Path, reading: ReadOptions) -> Iterator[Columns]:
 
 def _file_pieces(file: DataFile, reading: ReadOptions) -> Iterator[Columns]:
     suffix = format_of(file)
-    read = _FILE_READERS.get(suffix)
     if suffix in _TABLE_SUFFIXES:
-        from .table_files import table_reader
+        from .table_files import table_file_pieces
 
-        read = table_reader(suffix)
-    if read is None:
-        suffixes = ", ".join((*_TABLE_SUFFIXES, *_FILE_READERS, *DATA_SUFFIXES))
+        file_pieces = table_file_pieces(file, suffix, reading)
+    elif suffix in (".npz", ".npy"):
+        file_pieces = npz_pieces(file.path) if suffix == ".npz" else npy_pieces(file.path)
+    elif suffix == ".txt":
+        file_pieces = text_pieces(file, reading.window)
+    else:
+        suffixes = ", ".join((*_TABLE_SUFFIXES, ".npz", ".npy", ".txt", *DATA_SUFFIXES))
         fix = (
             "digits, a name from `cyxnode data ls`, ipfs://CID, OWNER/NAME on Hugging Face, a folder or its ZIP, "
             f"or a file that ends with {suffixes}"
@@ -201,7 +199,7 @@ def _file_pieces(file: DataFile, reading: ReadOptions) -> Iterator[Columns]:
         raise LocalError("is not a dataset", field=file.name[:_PATH_MAX_CHARS] or "data", fix=fix)
     return (
         replace(piece, notes=(*piece.notes, *notes)) if (notes := encoding_notes(file)) else piece
-        for piece in read(file, reading)
+        for piece in file_pieces
     )
 
 

@@ -12,7 +12,7 @@ from pyarrow import parquet
 from ...executor.data.columns import Columns
 from ...executor.limits import CLASS_NAME_MAX_CHARS, DATASET_MAX_BYTES, EXAMPLE_MAX_BYTES, EXAMPLES_MAX, PIECE_MAX_BYTES
 from ...protocol.errors import LocalError
-from .arrow import PAD_LISTS, ArrowSource, chosen_columns, class_labels, is_text
+from .arrow import PAD_LISTS, ArrowSource, chosen_columns, is_text
 from .arrow_records import reporting_arrow_errors
 from .reading import ReadOptions
 from .values import LEAVE_OUT
@@ -38,7 +38,7 @@ def parquet_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
                 for group in range(metadata.num_row_groups):
                     yield from file.iter_batches(footer.rows_per_piece, [group], list(names), use_threads=False)
 
-            yield from ArrowSource(str(path), schema, read, class_labels(schema)).pieces(reading)
+            yield from ArrowSource(str(path), schema, read).pieces(reading)
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
@@ -14,7 +14,7 @@ from ...executor.data.columns import Columns
 from ...executor.limits import COLUMNS_MAX
 from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError, LocatedError
-from .arrow import ArrowSource, chosen_columns, class_labels, spooled
+from .arrow import ArrowSource, chosen_columns, spooled
 from .arrow_records import ipc_batches
 from .csv import csv_pieces
 from .data_file import ARROW_SUFFIXES, JSON_SUFFIXES, DataFile
@@ -26,13 +26,13 @@ from .record import ChatRecord
 _JSON_BATCH_ROWS = 256
 
 
-def table_reader(suffix: str) -> Callable[[DataFile, ReadOptions], Iterator[Columns]]:
-    """Return the function that reads a table of the format with this suffix."""
+def table_file_pieces(file: DataFile, suffix: str, reading: ReadOptions) -> Iterator[Columns]:
+    """Yield a table in the format that `suffix` stands for."""
     if suffix == ".parquet":
-        return lambda file, reading: parquet_pieces(file.path, reading)
+        return parquet_pieces(file.path, reading)
     if suffix in ARROW_SUFFIXES:
-        return lambda file, reading: _ipc_pieces(file.path, reading)
-    return _json_pieces if suffix in JSON_SUFFIXES else csv_pieces
+        return _ipc_pieces(file.path, reading)
+    return _json_pieces(file, reading) if suffix in JSON_SUFFIXES else csv_pieces(file, reading)
 
 
 def _ipc_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
@@ -42,7 +42,7 @@ def _ipc_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
         return (batch.select(names) for batch in ipc_batches(path))
 
     if (first := next(ipc_batches(path), None)) is not None:
-        yield from ArrowSource(str(path), first.schema, read, class_labels(first.schema)).pieces(reading)
+        yield from ArrowSource(str(path), first.schema, read).pieces(reading)
 
 
 def _json_pieces(source: DataFile, reading: ReadOptions) -> Iterator[Columns]:

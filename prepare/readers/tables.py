@@ -73,7 +73,7 @@ def _arrow_pieces(table: Any, reading: ReadOptions) -> Iterator[Columns]:
     def read(names: Sequence[str]) -> Iterator[Any]:
         return iter(table.select(names).to_batches(rows))
 
-    return ArrowSource("data", table.schema, read, class_labels(table.schema)).pieces(reading)
+    return ArrowSource("data", table.schema, read).pieces(reading)
 
 
 def _hugging_face_pieces(dataset: Any, reading: ReadOptions) -> Iterator[Columns]:
@@ -86,14 +86,10 @@ def _hugging_face_pieces(dataset: Any, reading: ReadOptions) -> Iterator[Columns
     for train_piece in _split_pieces(train, reading):
         yield replace(train_piece, notes=(*train_piece.notes, *notes))
     if validation is not None and train_piece is not None:
-        text_names = [name for name in train_piece.classes if not _class_label(train.features.get(name))]
+        text_names = list(train_piece.classes.keys() - class_labels(train.features.arrow_schema).keys())
         formats = formats_for_later_files(train_piece, train_piece.keys() - train_piece.classes.keys())
         for piece in _split_pieces(validation, replace(reading, categorical=text_names, number_formats=formats)):
             yield replace(piece, held_out=piece.rows)
-
-
-def _class_label(feature: Any) -> tuple[str, ...]:
-    return tuple(getattr(feature, "names", None) or ())
 
 
 def _split_pieces(dataset: Any, reading: ReadOptions) -> Iterator[Columns]:
@@ -101,12 +97,9 @@ def _split_pieces(dataset: Any, reading: ReadOptions) -> Iterator[Columns]:
         return example_pieces(dataset)
     if not dataset.format["output_all_columns"] and set(dataset.format["columns"]) != set(dataset.column_names):
         dataset = dataset.select_columns([name for name in dataset.column_names if name in dataset.format["columns"]])
-    labels = {name: names for name, feature in dataset.features.items() if (names := _class_label(feature))}
     rows = _rows_per_piece(dataset.data.table.num_rows, dataset.data.table.nbytes)
 
     def read(names: Sequence[str]) -> Iterator[Any]:
         return iter(dataset.select_columns(list(names)).with_format("arrow").iter(rows))
 
-    return ArrowSource("data", dataset.features.arrow_schema, read, labels, paths=reading.follows_image_paths).pieces(
-        reading
-    )
+    return ArrowSource("data", dataset.features.arrow_schema, read, paths=reading.follows_image_paths).pieces(reading)

@@ -6,7 +6,6 @@ multidimensional uint8 and bool arrays are unchanged. Text becomes class indices
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Any
 
 import numpy as np
@@ -38,7 +37,10 @@ def column(values: Any, name: str, source: str) -> tuple[Array, Classes]:
         problem = f"column {name!r} is a single {type(values).__name__}"
         raise LocalError(problem, field=source, fix="give a value for each example")
     if array.dtype.kind in "OUST" and array.ndim == 1 and all(isinstance(value, str) for value in array):
-        return classes_of(array.tolist(), name, source)
+        texts = array.tolist()
+        labels = class_names(set(texts), name, source)
+        indices = {label: index for index, label in enumerate(labels)}
+        return np.array([indices[text] for text in texts], np.int64), labels
     return numbers(array, name, source), ()
 
 
@@ -73,14 +75,6 @@ def numbers(array: Array, name: str, source: str) -> Array:
         problem = f"{type(item).__name__} ({str(item)[:40]!a}) in row {index * len(array) // array.size + 1}"
         raise LocalError(f"column {name!r} holds {problem}", field=source, fix="store numbers or texts, all alike")
     raise LocalError(f"column {name!r} holds {array.dtype}", field=source, fix="store numbers or texts")
-
-
-def classes_of(texts: Iterable[str], name: str, source: str) -> tuple[Array, Classes]:
-    """Return each text's zero-based class index, and the class names."""
-    texts = list(texts)
-    labels = class_names(set(texts), name, source)
-    indices = {label: index for index, label in enumerate(labels)}
-    return np.array([indices[text] for text in texts], np.int64), labels
 
 
 def class_names(texts: set[str], name: str, source: str) -> Classes:
