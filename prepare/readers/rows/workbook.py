@@ -227,7 +227,6 @@ def _open_workbook(source: DataFile) -> Iterator[_Workbook]:
 
 
 def _reporting_damage(source: DataFile) -> AbstractContextManager[None]:
-    errors = (Exception,)  # ZIP, XML and openpyxl's own validation each have their errors.
-    return reporting_read_errors(
-        source.name, errors, "save it again as .xlsx or CSV", "cannot be read as an Excel file"
-    )
+    # ZIP, XML and openpyxl's own validation each have their errors.
+    problem = "cannot be read as an Excel file"
+    return reporting_read_errors(source.name, (Exception,), "save it again as .xlsx or CSV", problem)
