@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
@@ -16,12 +16,15 @@ from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError, LocatedError
 from .arrow import ArrowSource, chosen_columns, spooled
 from .arrow_records import ipc_batches
-from .csv import csv_pieces
+from .column_types.evidence import ColumnEvidence
+from .column_types.table_types import type_columns
+from .column_types.text_table import TextBatch, TextTable
 from .data_file import ARROW_SUFFIXES, JSON_SUFFIXES, DataFile
 from .json_records import json_records
 from .parquet import parquet_pieces
 from .reading import ReadOptions
 from .record import ChatRecord
+from .rows.cell_table import CellTable, read_cells
 
 _JSON_BATCH_ROWS = 256
 
@@ -32,7 +35,57 @@ def table_file_pieces(file: DataFile, suffix: str, reading: ReadOptions) -> Iter
         return parquet_pieces(file.path, reading)
     if suffix in ARROW_SUFFIXES:
         return _ipc_pieces(file.path, reading)
-    return _json_pieces(file, reading) if suffix in JSON_SUFFIXES else csv_pieces(file, reading)
+    return _json_pieces(file, reading) if suffix in JSON_SUFFIXES else _cell_pieces(file, reading)
+
+
+def _cell_pieces(file: DataFile, reading: ReadOptions) -> Iterator[Columns]:
+    """Yield the chosen columns of a CSV or Excel file. An index without a name, as pandas saves it, is left out."""
+    with read_cells(file, [*(reading.keep or ()), *filter(None, [reading.target_column])]) as cells:
+        chosen_names = reading.chosen_names(cells.names, file.name)
+        if chosen_names.pop("", None) is not None:
+            _check_index(file, cells)
+        table = _text_table(file, cells, {chosen_names.get(name, name): name for name in cells.names if name})
+        types = type_columns(table, list(chosen_names.values()), reading)
+        names = [name for name in chosen_names.values() if name in types]
+        for lines, columns in table.batches(names):
+            arrays = {name: types.values(name, columns[name]) for name in names}
+            yield types.piece(arrays, cells.notes, places=lines, in_lines=True)
+
+
+def _text_table(file: DataFile, cells: CellTable, file_names: Mapping[str, str]) -> TextTable:
+    """Describe a table for typing. `file_names` maps the name that each column gets to the one in the file."""
+
+    def batches(names: Sequence[str]) -> Iterator[TextBatch]:
+        for batch in cells.batches([file_names[name] for name in names]):
+            yield batch.lines, {name: batch.cells[file_names[name]] for name in names}
+
+    places = dict(zip(cells.names, cells.layout.places, strict=True))
+
+    def by_name(values: Mapping[int, Any]) -> dict[str, Any]:
+        return {name: values[places[column]] for name, column in file_names.items() if places[column] in values}
+
+    return TextTable(
+        file.name,
+        list(file_names),
+        batches,
+        place_word=cells.layout.row_word,
+        locale=file.options.locale,
+        option_names=("locale", "rows"),
+        has_semicolons=cells.layout.separator == ";",
+        is_workbook=cells.sheet is not None,
+        stored_decimals=by_name(cells.sheet.stored_decimals) if cells.sheet else {},
+        date_orders=by_name(cells.sheet.date_orders) if cells.sheet else {},
+    )
+
+
+def _check_index(file: DataFile, cells: CellTable) -> None:
+    """Raise LocalError if the column without a name turns out to hold more than the numbers of the rows."""
+    evidence = ColumnEvidence()
+    for batch in cells.batches([""]):
+        evidence.observe(batch.cells[""], batch.lines)
+        if evidence.first_text or evidence.first(lambda kind: not kind.is_whole):
+            message = "its first column has no name, and is not just the number of the row"
+            raise LocalError(message, field=file.name, fix="name it")
 
 
 def _ipc_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:

@@ -30,18 +30,16 @@ def table_records(
     source: DataFile, on_bad_line: OnBadLine = refuse_line, rows_needed: int = EXAMPLES_MAX
 ) -> Iterator[ChatRecord]:
     """Yield the examples of a table."""
-    from .rows.reading import read_table  # It imports pyarrow.
+    from .rows.cell_table import read_table  # It imports pyarrow.
 
     with read_table(source, RECORD_COLUMNS, on_bad_line, is_text=True, rows_needed=rows_needed) as table:
-        layout = table.layout
-        names = [name or "Unnamed: 0" for name in layout.names]  # pandas writes its index without a name.
-        for block in table.spool.blocks(layout.places):
-            columns = (block.columns[place].to_pylist() for place in layout.places)
-            for line, *cells in zip(block.lines.tolist(), *columns, strict=True):
+        names = [name or "Unnamed: 0" for name in table.names]  # pandas writes its index without a name.
+        for lines, columns in table.batches(table.names):
+            for line, *cells in zip(lines.tolist(), *(column.to_pylist() for column in columns.values()), strict=True):
                 yield ChatRecord(
                     dict(zip(names, cells, strict=True)),
                     line,
-                    in_lines=bool(layout.separator),
+                    in_lines=bool(table.layout.separator),
                     storage="csv",
                     notes=(table.quote_notes[line],) if line in table.quote_notes else (),
                     source_notes=table.notes,

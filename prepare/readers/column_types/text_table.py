@@ -33,7 +33,7 @@ class TextTable:
     may_repeat_header: bool = False  # Whether a row of the chosen columns may hold their names.
     has_semicolons: bool = False
     is_workbook: bool = False
-    stored_decimals: Mapping[str, tuple[int, str]] = field(default_factory=dict)  # See `CellTable`.
+    stored_decimals: Mapping[str, tuple[int, str]] = field(default_factory=dict)  # See `Sheet`.
     date_orders: Mapping[str, str] = field(default_factory=dict)
 
     def quote(self, cell: Cell) -> str:

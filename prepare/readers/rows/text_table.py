@@ -40,9 +40,7 @@ _AFTER_PADDING = "the text after the commas that fill up the line is left out"
 
 
 @contextmanager
-def open_text_table(
-    source: DataFile, is_text: bool, find_first_line: Callable[[list[Row]], int]
-) -> Iterator[TextTable]:
+def open_text_table(source: DataFile, is_text: bool, find_first_line: Callable[[list[Row]], int]) -> Iterator[TextRows]:
     """Open a CSV file, or one whose cells are separated by spaces. Raises LocalError.
 
     With `is_text`, cells may be long, and spaces after a separator are kept unless the header has such spaces too.
@@ -54,12 +52,12 @@ def open_text_table(
             csv.field_size_limit(CHAT_RECORD_MAX_CHARS)
         with open_text(source) as file:
             lines = Lines(file, source.name, 4 * CHAT_RECORD_MAX_CHARS if is_text else CSV_RECORD_MAX_CHARS)
-            yield TextTable(lines, source, is_text, find_first_line)
+            yield TextRows(lines, source, is_text, find_first_line)
     finally:
         csv.field_size_limit(previous_limit)
 
 
-class TextTable:
+class TextRows:
     """Gives the rows that are not blank: some from `rows`, and then the others from `blocks`."""
 
     def __init__(

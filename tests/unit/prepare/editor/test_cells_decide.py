@@ -16,7 +16,7 @@ from cyxnode.prepare.jobs.data import training_data
 from cyxnode.prepare.jobs.definition import Job
 from cyxnode.prepare.jobs.graph_job import graph_job
 from cyxnode.prepare.jobs.predictions import load_raw
-from cyxnode.prepare.readers import csv
+from cyxnode.prepare.readers import table_files
 from cyxnode.prepare.readers.load import load
 from cyxnode.prepare.readers.role_guesses import guess_roles, layout_roles
 from cyxnode.prepare.readers.rows import cell_table
@@ -229,7 +229,7 @@ def test_describing_and_predicting_read_a_table_twice_however_many_columns_it_ha
     path = saved(tmp_path, days | {"id": ROWS, "sales": SALES + 0.5})
     try_on = fitted(tmp_path, dataset_uri=path)[2]
     read_cells = Mock(wraps=cell_table.read_cells)
-    for module in (table_cells, csv):
+    for module in (table_cells, table_files):
         monkeypatch.setattr(module, "read_cells", read_cells)
     assert not describe_data(GraphSpec(dataset_uri=path)).problem and read_cells.call_count == 2
     assert try_on(path).count == 200 and read_cells.call_count == 4

@@ -8,7 +8,7 @@ import pytest
 
 from cyxnode.prepare.readers.chat_records import read_records
 from cyxnode.prepare.readers.data_file import parse_file
-from cyxnode.prepare.readers.rows import reading, text_table
+from cyxnode.prepare.readers.rows import cell_table, text_table
 from cyxnode.prepare.readers.rows.cell_table import read_cells
 from cyxnode.protocol.errors import LocalError
 from support.training.table_rows import read_rows
@@ -64,7 +64,7 @@ def saved(path, rows, separator=",", line_end="\n", encoding="utf-8", quoting=cs
 @pytest.fixture
 def small_blocks(monkeypatch):
     """Let pyarrow read all but the first rows, in many blocks."""
-    monkeypatch.setattr(reading, "_SAMPLED_ROWS", 8)
+    monkeypatch.setattr(cell_table, "_SAMPLED_ROWS", 8)
     monkeypatch.setattr(text_table, "_BLOCK_CHARS", 50)
     monkeypatch.setattr("cyxnode.prepare.readers.rows.lines._SAMPLED_LINES", 8)
 
@@ -101,7 +101,7 @@ def test_each_example_has_the_number_of_its_first_line(tmp_path, small_blocks, l
     (path := tmp_path / "table.csv").write_bytes(content.rstrip().encode())
     with read_cells(parse_file(path)) as table:
         batches = list(table.batches(table.names))
-    assert table.rows == 300
+    assert len(table.spool) == 300
     assert all(list(map(str, batch.lines)) == batch.cells["line"].to_pylist() for batch in batches)
     found_texts = {text for batch in batches for text in batch.cells["text"].to_pylist()}
     assert found_texts == {text.strip(' "') for text in texts}
