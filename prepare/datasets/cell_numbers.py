@@ -132,4 +132,6 @@ def _is_unit(unit: str, cell: str, digits: str) -> bool:
     if is_prefix:
         has_cents_or_groups = re.search(r"[.,' ]\d{2,3}$", digits) is not None
         return (has_cents_or_groups or (len(unit) > 1 and not cell.strip().isalnum())) and is_currency(unit)
+    if re.search(r"\d\s[A-Z]$", cell):  # 3.3 V is a measure, unlike 2G.
+        return True
     return is_flag(unit) or _MEASURE.fullmatch(unit) is not None or is_currency(unit)

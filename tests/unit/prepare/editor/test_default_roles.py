@@ -97,8 +97,19 @@ def test_codes_and_other_units_are_not_multiplied(tmp_path, cells):
     assert described(saved(tmp_path, {"code": cells.split("|") * 10})).roles[0] == "category"
 
 
-def test_two_temperatures_in_kelvin_are_not_multiplied(tmp_path):
-    assert load(saved(tmp_path, {"code": ["273.15 K", "280.5 K"]})).classes["code"] == ("273.15 K", "280.5 K")
+@pytest.mark.parametrize(
+    ("cells", "values"),
+    [
+        ("273.25 K|280.5 K", [273.25, 280.5]),
+        ("3 V|3.5 V|-12 V", [3, 3.5, -12]),
+        ("2,5 A|16 A", [2.5, 16]),
+        ("5 A|5 B|6 A|5 A|5 B|6 A", ["5 A", "5 B", "6 A"] * 2),
+    ],
+)
+def test_a_capital_after_a_space_is_a_unit_and_no_factor(tmp_path, cells, values):
+    columns = load(saved(tmp_path, {"code": cells.split("|")}))
+    names = columns.classes.get("code")
+    assert [names[cell] if names else cell for cell in columns["code"].tolist()] == values
 
 
 def test_a_prediction_reads_abbreviations_as_the_training_did(tmp_path):
