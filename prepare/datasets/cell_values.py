@@ -91,7 +91,7 @@ def split_number(text: str) -> tuple[str, str] | None:
     The unit is any text before or after the digits. The result is None if the cell does not have this form.
     """
     if not text.isascii():
-        text = re.sub("[\u200e\u200f\u061c]", "", unicodedata.normalize("NFKC", re.sub("[²³¹]", "^", text)))
+        text = re.sub("[\u200e\u200f\u061c]", "", unicodedata.normalize("NFKC", re.sub("[²³¹⁰-₉]", "^", text)))
         text = re.sub("[−–‒]", "-", text).replace("’", "'").replace("٫", ".").replace("٬", ",").replace("٪", "%")
     match = re.fullmatch(
         r"([-+(]?) *([^-+(\d]{0,8}?) *([-+(]?) *((?:\d(?:[\d.,' ]*\d)?|[.,]\d+)(?:[eE][-+]?\d+)?|-)(?:[.,]-{0,2})?"

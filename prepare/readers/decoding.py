@@ -19,8 +19,10 @@ _CODE_PAGES = (
     *("cp1250", "cp1251", "cp1252", "cp1253", "cp1254", "cp1255", "cp1256", "cp1257"),
     *("cp874", "cp932", "gb18030", "cp949", "big5hkscs"),
 )
+_WESTERN = "cp1252"  # It counts twice, since most files are in it, and a few names fit other code pages about as well.
 _CHUNK_BYTES = 1 << 20
 _SEPARATORS = re.compile(rb"[\r\n\t,;]")
+_LETTERS = re.compile(rb"[\xc0-\xff]|[\x80-\xff]{3}")
 _NON_ASCII_WORD = re.compile(r"\w{0,12}[^\x00-\x7f]\w{0,12}")
 
 
@@ -61,16 +63,26 @@ def _detected(source: DataFile) -> tuple[str, tuple[str, ...]]:
 
 @lru_cache(maxsize=64)
 def _detect(path: Path, version: tuple[int, int]) -> tuple[str, tuple[str, ...]]:
-    if not (sample := _sample(path)):
+    if (sample := _sample(path)) is None:
         return "utf-8", ()
-    from chardet import detect
+    from chardet import detect_all
 
-    encoding = detect(sample, include_encodings=[*_UNICODE, *_CODE_PAGES], compat_names=False)["encoding"] or "utf-8"
+    # A lone sign such as £ is a letter in other code pages, so it would only mislead.
+    words = sample if b"\0" in sample else b" ".join(filter(_LETTERS.search, sample.split(b"\n")))
+    guesses = detect_all(
+        words,
+        ignore_threshold=True,
+        include_encodings=[*_UNICODE, *_CODE_PAGES],
+        empty_input_encoding=_WESTERN,
+        compat_names=False,
+    )
+    best = max(guesses, key=lambda guess: guess["confidence"] * (2 if guess["encoding"] == _WESTERN else 1))
+    encoding = best["encoding"] or "utf-8"
     return encoding, tuple(dict.fromkeys(_NON_ASCII_WORD.findall(sample.decode(encoding, "replace"))))[:4]
 
 
-def _sample(path: Path) -> bytes:
-    """Return the first distinct cells or lines beyond ASCII, which may stand at a file's end, or nothing for UTF-8.
+def _sample(path: Path) -> bytes | None:
+    """Return the first distinct cells or lines beyond ASCII, which may stand at a file's end, or None for UTF-8.
 
     A file that begins as UTF-8 stays so, or one damaged byte would turn each `ö` of the others into `Ã¶`.
     """
@@ -82,8 +94,8 @@ def _sample(path: Path) -> bytes:
                 first_line = next(line for line in chunk.splitlines() if not line.isascii())
                 if first_line.decode(errors="ignore").encode() == first_line:
                     break
-                return b" ".join(cell for cell in dict.fromkeys(_SEPARATORS.split(chunk)) if not cell.isascii())
-    return b""
+                return b"\n".join(cell for cell in dict.fromkeys(_SEPARATORS.split(chunk)) if not cell.isascii())
+    return None
 
 
 def _undecodable(source: DataFile, encoding: str) -> LocalError:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import marshal
+import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 import pyarrow
 
+from ...executor.data import scratch
 from ...executor.data.columns import Columns
 from ...executor.limits import COLUMNS_MAX
 from ...protocol.causes import cause_of
@@ -99,7 +102,12 @@ def _ipc_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
 
 
 def _json_pieces(source: DataFile, reading: ReadOptions) -> Iterator[Columns]:
-    """Yield the rows of a JSON file. A first pass finds a type for each column that fits all of its values."""
+    """Yield the rows of a JSON file. They wait in a temporary file until each column has a type that fits them all."""
+    with tempfile.TemporaryFile(dir=scratch.folder()) as parsed_rows:
+        yield from _typed_json_pieces(source, reading, parsed_rows)
+
+
+def _typed_json_pieces(source: DataFile, reading: ReadOptions, parsed_rows: IO[bytes]) -> Iterator[Columns]:
     schemas = dict[str, Any]()
     errors = dict[str, LocalError]()
     first_places = dict[str, str]()
@@ -107,6 +115,7 @@ def _json_pieces(source: DataFile, reading: ReadOptions) -> Iterator[Columns]:
         for record in records:
             for note in (*record.notes, *record.source_notes):
                 first_places.setdefault(note, record.place)
+        marshal.dump(marshal.dumps([record.value for record in records]), parsed_rows)  # One block reads faster.
         for name in dict.fromkeys(name for record in records for name in record.value if name not in errors):
             try:
                 schema = pyarrow.table({name: [record.value.get(name) for record in records]}).schema
@@ -124,11 +133,21 @@ def _json_pieces(source: DataFile, reading: ReadOptions) -> Iterator[Columns]:
     schema = pyarrow.schema([schemas[name].field(0) for name in chosen_names])
     reading = replace(reading, keep=reading.keep and list(chosen_names.values()))
     readable_schema = pyarrow.schema(map(schema.field, chosen_columns(schema, reading, source.name)))
-    rows = ([record.value for record in records] for records in _json_batches(source))
     notes = [f"first in {place}: {note}" for note, place in first_places.items()]
-    with spooled(pyarrow.RecordBatch.from_pylist(values, readable_schema) for values in rows) as read:
+    with spooled(_arrow_batches(parsed_rows, readable_schema, source)) as read:
         for piece in ArrowSource(source.name, schema, read, options=source.options).pieces(reading):
             yield replace(piece, notes=(*piece.notes, *notes))
+
+
+def _arrow_batches(parsed_rows: IO[bytes], schema: Any, source: DataFile) -> Iterator[Any]:
+    end = parsed_rows.tell()
+    parsed_rows.seek(0)
+    while parsed_rows.tell() < end:
+        try:
+            yield pyarrow.RecordBatch.from_pylist(marshal.loads(marshal.load(parsed_rows)), schema)
+        except pyarrow.ArrowException as error:  # A huge integer does not fit a column that has fractions further down.
+            message = f"has values that do not fit their column's type: {cause_of(error)}"
+            raise LocalError(message, field=source.name, fix="give a column values of one type") from None
 
 
 def _json_batches(source: DataFile) -> Iterator[list[ChatRecord]]:

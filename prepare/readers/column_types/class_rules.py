@@ -73,7 +73,7 @@ def values_limit(rules: NumberRules) -> int:
     has_letters = any(is_flag(kind.unit) or kind.may_be_name for kind in evidence.numbers)
     has_labels = evidence.first_misfit or rules.unit_clash() or has_letters or _label_gaps(evidence)
     may_be_ticks = evidence.decimal_marks == {","} and evidence.first(lambda kind: kind.digit_count == 1)
-    return RECURRING_VALUES_MAX if has_labels or may_be_ticks else 0
+    return RECURRING_VALUES_MAX if has_labels or may_be_ticks or _are_grades(evidence) else 0
 
 
 def holds_classes(evidence: ColumnEvidence, values: ColumnValues) -> bool:
@@ -98,8 +98,9 @@ def are_codes(evidence: ColumnEvidence) -> bool:
     kinds = evidence.numbers
     if kinds and all(kind.is_well for kind in kinds):
         return True
-    has_only_digits = all(kind.is_digits for kind in kinds)
-    return has_only_digits and (evidence.padded_count > evidence.text_count or evidence.exceeds_int64)
+    if evidence.exceeds_int64:
+        return all(kind.digit_count and not kind.unit for kind in kinds)
+    return all(kind.is_digits for kind in kinds) and evidence.padded_count > evidence.text_count
 
 
 def _differ_as_integers(evidence: ColumnEvidence) -> bool:
@@ -136,7 +137,7 @@ def _are_recurring_labels(evidence: ColumnEvidence, counts: dict[str, int]) -> b
     """Return whether a few values occur twice each on average, and one is a label. A single one may be a typo."""
     if len(counts) > RECURRING_VALUES_MAX or sum(counts.values()) < 2 * len(counts):
         return False
-    if _label_gaps(evidence) or _are_ticked_options(counts):
+    if _label_gaps(evidence) or _are_grades(evidence) or _are_ticked_options(counts):
         return True
     return any(count > 1 and _is_label(text) for text, count in counts.items())
 
@@ -146,6 +147,12 @@ def _are_ticked_options(texts: Collection[str]) -> bool:
     pairs = [text.split(",") for text in texts if "," in text]
     are_options = all(pair == sorted(set(pair)) and all(option in texts for option in pair) for pair in pairs)
     return are_options and any(pair[-1] != "5" for pair in pairs)
+
+
+def _are_grades(evidence: ColumnEvidence) -> bool:
+    """Return whether a column has single digits, and some like `2-`. Accounts write a minus so after larger amounts."""
+    has_minus = any(cell.text.endswith("-") for cell in evidence.numbers.values())
+    return has_minus and all(kind.digit_count == 1 and not kind.unit for kind in evidence.numbers)
 
 
 def _is_label(text: str) -> bool:

@@ -56,8 +56,12 @@ class DistinctCells:
 
 
 def exceed_int64(cells: Any) -> bool:
-    """Return whether a cell has an integer of at least 9 * 10^18, which is about the limit of int64."""
-    return bool(compute.any(compute.match_substring_regex(cells, r"^[-+]?(9\d{18}|\d{20,})$")).as_py())
+    """Return whether a cell has an integer that does not fit in int64."""
+    try:
+        cells.filter(compute.match_substring_regex(cells, r"^[-+]?(9\d{18}|\d{20,})$")).cast(pyarrow.int64())
+    except pyarrow.ArrowInvalid:
+        return True
+    return False
 
 
 def class_indices(cells: Any, indices: Mapping[str, int]) -> Array:

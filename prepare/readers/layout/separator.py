@@ -135,6 +135,8 @@ def _is_punctuation(lines: Sequence[str], mark: str) -> bool:
     if mark == "\t" or pattern_of(rows).values or not all(map(str.strip, lines[:first_number])):
         return False
     cells = [cell.rstrip() for cell in next(csv.reader(lines[first_number - 1 : first_number], delimiter=mark))]
+    if any(not set(cells).isdisjoint(later) for number, later, _ in rows if number > first_number):
+        return True  # They are tags such as `Action|Drama`, and no names.
     has_known_name = any(cell.strip(' "').lower() in RECORD_COLUMNS for cell in cells)
     return not has_known_name and not all(_SHORT_NAME.fullmatch(cell) and cell[:1] != " " for cell in cells)
 

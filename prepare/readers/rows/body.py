@@ -129,7 +129,9 @@ class Body:
             return False
         if anywhere:
             return any(is_label(cells[place]) for place in places[:_LABEL_COLUMNS])
-        return places[0] in self._pattern.values and is_label(cells[places[0]])
+        label = cells[places[0]].strip()
+        is_code = " " not in label and any(map(str.isdigit, label))  # such as ALT-500, unlike "2024 Total"
+        return places[0] in self._pattern.values and is_label(label) and not is_code
 
     def _error(self, row: Row, is_last: bool) -> LocalError | None:
         """Return an error if a row's cells may be in the wrong columns, and otherwise note what is odd about it."""

@@ -14,6 +14,8 @@ TOWNS = [
     ("cp1250", "Győrújbarát Gödöllő Hűvösvölgy"),
     ("cp1254", "Gümüşhane Çankırı Düzce"),
     ("cp1257", "Šiauliai Kėdainiai Marijampolė Plungė Biržų"),
+    ("cp1252", "Genève Tromsø Málaga Forlì"),
+    ("cp1252", "m³ 20°C £5 Nº1 µg/m³ Coruña"),
     ("cp1252", "Zürich Köln Gießen"),
     ("cp1254", "Muğla Aydın Eskişehir"),
     ("cp1252", "Ísafjörður Þórshöfn"),
@@ -32,7 +34,7 @@ def text_of(source):
         return file.read()
 
 
-@pytest.mark.parametrize("towns", ["Genève Tromsø Málaga Forlì", "m³ 20°C £5 Nº1 µg/m³ Coruña"])
+@pytest.mark.parametrize("towns", ["Genève Tromsø", "José £2"])
 def test_the_note_shows_the_guessed_words_and_the_option_that_overrules_them(tmp_path, towns):
     text = "".join(f"{town};1\n" for town in towns.split())
     (path := tmp_path / "a.csv").write_bytes(text.encode("cp1252"))
@@ -60,3 +62,19 @@ def test_a_wrong_option_is_refused_with_the_line(tmp_path):
     (path := tmp_path / "a.csv").write_bytes("Bern\nZürich\n".encode("cp1252"))
     with pytest.raises(LocalError, match="line 2 is not in UTF-8"):
         text_of(f"{path}?encoding=utf8")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "item,price\napple,£1.50\npear,£2.25\nplum,£3.10\n",
+        "item,price\napple,¥34\npear,¥50\n",
+        "item,Price (£)\napple,1.50\n",
+        "size,area m²\n10½,20°\n9,±3\n",
+        "item;price\napple;1,50\N{NO-BREAK SPACE}€\n",
+        "item,price\ncafé,£1.50\npear,£2.25\n",
+    ],
+)
+def test_signs_alone_are_those_of_western_windows(tmp_path, text):
+    (path := tmp_path / "a.csv").write_bytes(text.encode("cp1252"))
+    assert text_of(path) == text
