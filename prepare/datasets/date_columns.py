@@ -17,7 +17,7 @@ from .cell_values import is_gap_marker
 from .class_checks import first_date
 from .date_values import days_of, english_date
 from .locales import date_words
-from .table_columns import date_order_of, shown_date_orders, takes_options
+from .table_columns import TableColumns, date_order_of
 
 _CYCLES = {1.0: "time of day", 7.0: "weekday", 365.2425: "time of year"}  # by their period in days
 _COVERED_SHARE = 0.9  # A model cannot learn a cycle of which it has seen only a part.
@@ -87,8 +87,8 @@ def date_format(columns: Columns, name: str, this_year: int | None = None) -> Da
             days_in(columns, name, encoding)  # This names the first cell that is unlike the others.
             return encoding
     encoding = encodings[_chosen_order(columns, name, encodings)]
-    if encoding.order == "ymd" and name in shown_date_orders(columns):  # A prediction may use that order.
-        encoding = msgspec.structs.replace(encoding, order=shown_date_orders(columns)[name])
+    if encoding.order == "ymd" and isinstance(columns, TableColumns):  # A prediction may use the order that is shown.
+        encoding = msgspec.structs.replace(encoding, order=columns.shown_date_orders.get(name, "ymd"))
     return _with_century(encoding, name, cells, this_year or date.today().year)
 
 
@@ -134,7 +134,8 @@ def _chosen_order(columns: Columns, name: str, encodings: Mapping[str, DateEncod
     choices = " or ".join(f"the {_ORDER_NAMES[order]}" for order in orders)
     dates = " or ".join(str(date(1970, 1, 1) + timedelta(encodings[order].days(cell))) for order in orders)
     message = f"column {name!r} is ambiguous, since {cell!r} may have {choices} first{place}: {dates}"
-    choice = "; or add ?locale=en_GB (day first) or ?locale=en_US to the file's name" if takes_options(columns) else ""
+    takes_options = isinstance(columns, TableColumns) and columns.takes_options
+    choice = "; or add ?locale=en_GB (day first) or ?locale=en_US to the file's name" if takes_options else ""
     raise columns.refusal(message, f"write its dates like 2024-01-31{choice}")
 
 

@@ -33,8 +33,11 @@ def split_distinct(
         return *split(columns, fraction), []
     origins = columns.places if origins is None else origins
     groups, notes = duplicate_groups(columns, fraction, target, inputs, None if columns.held_out else origins)
-    if columns.held_out:
-        return (*split(columns, fraction), notes) if groups is None else _without_shared(columns, groups)
+    if columns.held_out:  # The source's own validation split stays, and the training loses its inputs.
+        train, validation = split(columns, fraction)
+        if groups is None or validation is None:
+            return train, validation, notes
+        return _leave_out(train, validation, groups[: train.rows], groups[train.rows :], of_validation=False)
     groups = origins if groups is None else groups
     train_rows, validation_rows = split_rows(columns.rows, fraction, columns.source, groups=groups)
     return columns.take(train_rows), columns.take(validation_rows), notes
@@ -134,13 +137,6 @@ def _are_categories(columns: Columns, names: Sequence[str], groups: Array) -> bo
         if varied_count > (0 if (np.nan_to_num(values) % 1).any() else _CODE_COLUMNS_MAX):
             return False
     return True
-
-
-def _without_shared(columns: Columns, groups: Array) -> tuple[Columns, Columns | None, list[str]]:
-    """Keep the source's own validation split, and leave its inputs out of the training."""
-    train, validation = split(columns)
-    assert validation is not None, "the source has a validation split"
-    return _leave_out(train, validation, groups[: train.rows], groups[train.rows :], of_validation=False)
 
 
 def _leave_out(

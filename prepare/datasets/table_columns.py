@@ -45,16 +45,6 @@ def date_order_of(columns: Columns) -> str:
     return columns.date_order if isinstance(columns, TableColumns) else ""
 
 
-def shown_date_orders(columns: Columns) -> Mapping[str, str]:
-    """Return "dmy" or "mdy" for each column of dates that a workbook displays in that order."""
-    return columns.shown_date_orders if isinstance(columns, TableColumns) else {}
-
-
-def takes_options(columns: Columns) -> bool:
-    """Return whether advice may ask for a locale after the source's name."""
-    return isinstance(columns, TableColumns) and columns.takes_options
-
-
 def check_same_units(first: Columns, other: Columns) -> None:
     """Raise LocalError if two files of one dataset give a column different units."""
     for name, number_format in number_formats_of(other).items():

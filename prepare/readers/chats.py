@@ -29,7 +29,6 @@ from ..datasets.token_examples import TokenExamples
 from .audit import RecordAudit
 from .chat_examples import SKIPPED, Changes, Examples, RecordFormat, supervised_examples
 from .chat_forms import ConversationError
-from .chat_forms import Message as Message
 from .chat_keys import KeyCollector
 from .chat_masks import PREFERENCE_FIX
 from .chat_records import ChatRecord, is_learnt_as_text, learnt_records

@@ -9,7 +9,7 @@ import pytest
 
 from cyxnode.prepare.datasets.notes import DataWarning
 from cyxnode.prepare.readers import chats
-from cyxnode.prepare.readers.chats import Message
+from cyxnode.prepare.readers.chat_forms import Message
 from cyxnode.prepare.readers.load import ReadOptions, load, pieces
 from cyxnode.protocol.errors import LocalError
 
