@@ -22,11 +22,11 @@ from typing import Any
 
 from .audit_leaves import Leaf, leaves_of, replaced
 from .audit_text import OMITTED, TokenText, contains
-from .cells import decode_cell, looks_encoded
 from .chat_examples import REPEATED, Changes, Examples, RecordFormat
 from .chat_forms import RECORD_COLUMNS
 from .chat_masks import ConversationError
 from .chat_template import ChatEncoder, ChatTokenizer
+from .nested_cells import decode_cell, looks_encoded
 from .record import ChatRecord
 
 _UNUSED_COLUMNS = "columns that are not used"

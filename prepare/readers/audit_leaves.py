@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from .cells import decode_cell
+from .nested_cells import decode_cell
 
 Address = tuple[Any, ...]
 _NAMED_BY_USER = ("arguments", "properties")  # The keys of these objects are data, like their values.

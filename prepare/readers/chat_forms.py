@@ -11,9 +11,9 @@ from typing import Any
 
 from ...protocol.causes import shortened
 from ..datasets.class_checks import HEADER_FIX, repeats_header
-from .cells import decode_cell
 from .chat_masks import ConversationError as ConversationError
 from .chat_masks import check_record_marks, take_weight
+from .nested_cells import decode_cell
 
 Message = dict[str, Any]
 
@@ -68,7 +68,7 @@ def has_messages(record: Any) -> bool:
     return any(isinstance(value, list) and value and isinstance(value[0], Mapping | str) for value in values)
 
 
-def columns_of(record: Any) -> dict[str, Any]:
+def filled_columns(record: Any) -> dict[str, Any]:
     """Return a record's non-null columns under lowercase names. Raises ConversationError."""
     if isinstance(record, list) and record and isinstance(record[0], Mapping):
         record = {"messages": record}
@@ -82,13 +82,13 @@ def columns_of(record: Any) -> dict[str, Any]:
 
 def is_text(record: Any) -> bool:
     """Return whether a record is plain text. A `text` column next to a conversation is only a rendering of it."""
-    names = columns_of(record).keys()
+    names = filled_columns(record).keys()
     return "text" in names and names.isdisjoint(MESSAGE_COLUMNS) and not any(names >= {*pair} for pair in PAIR_COLUMNS)
 
 
 def parse_text(record: Any) -> str:
     """Return a plain-text record's text. Raises ConversationError."""
-    columns = columns_of(record)
+    columns = filled_columns(record)
     _refuse_other_tasks(columns)
     text = _cell_text(columns.pop("text"), "text")
     if others := [name for name, value in columns.items() if name in NOT_BESIDE_TEXT and value not in ("", [])]:
@@ -101,7 +101,7 @@ def parse_text(record: Any) -> str:
 
 def parse_conversation(record: Any) -> ChatTranscript:
     """Parse a record in any supported layout. Raises ConversationError."""
-    columns = columns_of(record)
+    columns = filled_columns(record)
     _refuse_other_tasks(columns)
     raw, is_completion = _take_messages(columns)
     system = next((columns.pop(name) for name in SYSTEM_COLUMNS if columns.get(name)), None)

@@ -174,7 +174,7 @@ def _path_pieces(source: str | Path, reading: ReadOptions) -> Iterator[Columns]:
     if (path / MANIFEST).is_file():
         return iter([Dataset(path).columns()])
     if files := split_files(source):
-        return _split_pieces(files, reading)
+        return _table_folder_pieces(files, reading)
     if str(source) and path.is_dir():
         return folder_pieces(path, reading.size)
     return _file_pieces(parse_file(source), reading)
@@ -203,7 +203,7 @@ def _file_pieces(file: DataFile, reading: ReadOptions) -> Iterator[Columns]:
     )
 
 
-def _split_pieces(files: SplitFiles, reading: ReadOptions) -> Iterator[Columns]:
+def _table_folder_pieces(files: SplitFiles, reading: ReadOptions) -> Iterator[Columns]:
     """Yield a folder's tables. A column's class names or numbers in one file are read alike in the later ones."""
     for number, file in enumerate(map(parse_file, (*files.train, *files.validation))):
         for piece in _file_pieces(file, reading):

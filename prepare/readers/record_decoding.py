@@ -21,8 +21,8 @@ import re
 from dataclasses import replace
 from typing import Any
 
-from .cells import decode_cell, looks_encoded
 from .chat_forms import ANSWER_COLUMNS, EXTRA_COLUMNS, MESSAGE_COLUMNS, PROMPT_COLUMNS, as_messages, begins_with_answer
+from .nested_cells import decode_cell, looks_encoded
 from .record import ChatRecord, plain_value
 from .table_artifacts import without_table_artifacts
 

@@ -13,7 +13,6 @@ from typing import Any, Literal
 
 import numpy as np
 
-from .cells import decode_cell
 from .chat_forms import (
     CONTEXT_COLUMNS,
     MESSAGE_COLUMNS,
@@ -25,6 +24,7 @@ from .chat_forms import (
     as_messages,
 )
 from .identifiers import counts_rows, has_id_name, name_words
+from .nested_cells import decode_cell
 from .record import is_blank
 
 CellKind = Literal["texts", "categories", "numbers", "ids"]

@@ -17,9 +17,9 @@ from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..datasets.class_checks import HEADER_FIX, repeats_header
 from ..datasets.notes import summarize_names
-from .cells import decode_cell
 from .chat_forms import EXTRA_COLUMNS, RECORD_COLUMNS, ConversationError, as_messages
 from .foreign_layouts import foreign_layout, has_speaker
+from .nested_cells import decode_cell
 from .record import ChatRecord, is_blank, plain_value
 from .role_guesses import class_column, guess_roles, layout_roles, nested_column
 from .table_kinds import VALUES_ADVICE, table_kind

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from ....protocol.errors import LocalError
 from ...readers.chat_examples import Changes, Examples
-from ...readers.chat_forms import ConversationError, columns_of
+from ...readers.chat_forms import ConversationError, filled_columns
 from ...readers.chat_records import ChatRecord
 from ...readers.chat_template import ChatEncoder
 from ...readers.prompting import Prompting
@@ -32,7 +32,7 @@ class ObjectiveChoice:
         self.prompting: Prompting | None = None  # This describes the source that was read last.
 
     def __call__(self, record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> Examples:
-        names = columns_of(record.value).keys()
+        names = filled_columns(record.value).keys()
         objective = next((candidate for candidate in OBJECTIVES.values() if candidate.columns & names), SFT)
         if self._objective is None:
             self._objective = objective

@@ -12,7 +12,6 @@ from torch.nn import functional
 
 from ...datasets.class_checks import NOT_AVAILABLE
 from ...jobs.class_loss import ITEMS
-from ...readers.cells import decode_cell
 from ...readers.chat_examples import Changes, Examples, add_encoding_notes, encode_conversation, truncate_examples
 from ...readers.chat_forms import (
     MESSAGE_COLUMNS,
@@ -22,12 +21,13 @@ from ...readers.chat_forms import (
     as_messages,
     begins_with_answer,
     check_messages,
-    columns_of,
+    filled_columns,
     parse_conversation,
 )
 from ...readers.chat_records import ChatRecord
 from ...readers.chat_rendering import common_prefix
 from ...readers.chat_template import IGNORED, ChatEncoder, Example
+from ...readers.nested_cells import decode_cell
 from ...spec.finetune import BETA, DPO_LEARNING_RATE
 from ..loss import ModelLoss
 from ..reference import as_policy, as_reference
@@ -83,7 +83,7 @@ class PreferenceLoss(ModelLoss):
 
 
 def _encode_pair(record: ChatRecord, encoder: ChatEncoder, changes: Changes) -> Examples:
-    columns = columns_of(record.value)
+    columns = filled_columns(record.value)
     has_prompt = any(columns.get(name) for name in _PROMPT_COLUMNS)
     shared, answers = _split(columns)
     conversations = [parse_conversation(shared | {"completion": answer}) for answer in answers]

@@ -32,8 +32,8 @@ from .blocks import Block, blocks_of, cleaned
 from .body import Body
 from .findings import Findings
 from .merged_cells import MergedCells
-from .spool import Spool
-from .text_table import open_text_table
+from .spool import RowSpool
+from .text_rows import open_text_rows
 from .totals import leave_out_totals
 from .workbook import Sheet, open_sheet
 
@@ -57,7 +57,7 @@ class CellTable:
     """The examples of a table that has been read, without what stood around them."""
 
     layout: Layout
-    spool: Spool
+    spool: RowSpool
     sheet: Sheet | None
     notes: tuple[str, ...]
     quote_notes: Mapping[int, str]  # For each line whose quotes are doubtful.
@@ -103,7 +103,7 @@ def read_table(
     end once it has `rows_needed` examples, which may then include totals.
     """
     errors = list[LocalError]()
-    sheet = text_table = None
+    sheet = text_rows = None
     is_cut_short = False
     with tempfile.TemporaryFile(dir=scratch.folder()) as file:
         with ExitStack() as stack:
@@ -112,8 +112,8 @@ def read_table(
                 rows, separator = sheet.rows, ""
             else:
                 find_first_line = partial(_first_line, source.options, expected_names, is_text)
-                text_table = stack.enter_context(open_text_table(source, is_text, find_first_line))
-                rows, separator = text_table.rows(), text_table.separator
+                text_rows = stack.enter_context(open_text_rows(source, is_text, find_first_line))
+                rows, separator = text_rows.rows(), text_rows.separator
             sample = _sample(_until_error(rows, errors), source.options)
             try:
                 layout = find_layout(sample, separator, source.options, expected_names, is_text)
@@ -122,12 +122,12 @@ def read_table(
             findings = Findings(layout, sample[: layout.head.first_example])
             merged_cells = MergedCells(sheet.merges if sheet else {})
             first_rows = sample[layout.head.first_example :]
-            if text_table:
-                later_blocks = () if errors else text_table.blocks(layout.width)
+            if text_rows:
+                later_blocks = () if errors else text_rows.blocks(layout.width)
                 blocks: Iterator[Block] = chain(blocks_of(first_rows, layout.width), later_blocks)
             else:
                 blocks = blocks_of(merged_cells.fill(chain(first_rows, rows)), layout.width)
-            spool = Spool(file, layout.width)
+            spool = RowSpool(file, layout.width)
             body = Body(source, layout, findings, on_bad_line)
             for block in filter(None, body.examples(_until_error(blocks, errors))):
                 spool.append(block.lines, block.columns if is_text else list(map(cleaned, block.columns)))

@@ -13,7 +13,7 @@ from ..layout.cells import Row
 from .blocks import Block
 
 
-class Spool:
+class RowSpool:
     """Blocks of rows in a file. Only their positions are in memory."""
 
     def __init__(self, file: IO[bytes], width: int) -> None:

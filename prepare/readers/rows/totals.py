@@ -26,7 +26,7 @@ from ..layout.table import Layout
 from .blocks import Block, are_blank, matching
 from .findings import Findings
 from .merged_cells import MergedCells
-from .spool import Spool
+from .spool import RowSpool
 from .sums import (
     BARE,
     FIRM_EVIDENCE,
@@ -51,7 +51,7 @@ _SCALES = (("k", "e3"), ("K", "e3"), ("M", "e6"), ("B", "e9"), ("bn", "e9"))
 
 
 def leave_out_totals(
-    source: DataFile, layout: Layout, spool: Spool, findings: Findings, merged_cells: MergedCells
+    source: DataFile, layout: Layout, spool: RowSpool, findings: Findings, merged_cells: MergedCells
 ) -> None:
     """Remove the marked totals from a spool. Raises LocalError if a row has the sums and is not marked as a total."""
     count = len(spool)
@@ -96,7 +96,7 @@ def _doubtful_rows(last_rows: Sequence[Row]) -> Iterator[Row]:
 
 
 class _Search:
-    def __init__(self, layout: Layout, spool: Spool, sample: Sequence[Row], merged_cells: MergedCells) -> None:
+    def __init__(self, layout: Layout, spool: RowSpool, sample: Sequence[Row], merged_cells: MergedCells) -> None:
         self._spool = spool
         self._layout = layout
         self._merged_cells = merged_cells

@@ -8,7 +8,7 @@ import pytest
 
 from cyxnode.prepare.readers.chat_records import read_records
 from cyxnode.prepare.readers.data_file import parse_file
-from cyxnode.prepare.readers.rows import cell_table, text_table
+from cyxnode.prepare.readers.rows import cell_table, text_rows
 from cyxnode.prepare.readers.rows.cell_table import read_cells
 from cyxnode.protocol.errors import LocalError
 from support.training.table_rows import read_rows
@@ -65,7 +65,7 @@ def saved(path, rows, separator=",", line_end="\n", encoding="utf-8", quoting=cs
 def small_blocks(monkeypatch):
     """Let pyarrow read all but the first rows, in many blocks."""
     monkeypatch.setattr(cell_table, "_SAMPLED_ROWS", 8)
-    monkeypatch.setattr(text_table, "_BLOCK_CHARS", 50)
+    monkeypatch.setattr(text_rows, "_BLOCK_CHARS", 50)
     monkeypatch.setattr("cyxnode.prepare.readers.rows.lines._SAMPLED_LINES", 8)
 
 
@@ -110,8 +110,8 @@ def test_each_example_has_the_number_of_its_first_line(tmp_path, small_blocks, l
 @pytest.mark.parametrize("row", ['n{},"a, ""b""",{}', "n{},,{}\n", 'n{},"one\ntwo",{}'])
 def test_python_splits_only_the_first_rows_of_a_regular_file(tmp_path, monkeypatch, row):
     calls = []
-    next_rows = text_table.RecordSplitter.next_rows
-    monkeypatch.setattr(text_table.RecordSplitter, "next_rows", lambda self: calls.append(1) or next_rows(self))
+    next_rows = text_rows.RecordSplitter.next_rows
+    monkeypatch.setattr(text_rows.RecordSplitter, "next_rows", lambda self: calls.append(1) or next_rows(self))
     (path := tmp_path / "table.csv").write_text("a,b,c\n" + "\n".join(row.format(n, n % 7) for n in range(5_000)))
     assert len(read_rows(path)[0]) == 5_001 and len(calls) < 1_000
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from cyxnode.prepare.readers.chat_records import read_records
 from cyxnode.prepare.readers.data_file import parse_file
 from cyxnode.prepare.readers.load import load
-from cyxnode.prepare.readers.rows import text_table
+from cyxnode.prepare.readers.rows import text_rows
 from cyxnode.protocol.errors import LocalError
 
 pytestmark = pytest.mark.filterwarnings("ignore::cyxnode.prepare.datasets.notes.DataWarning")
@@ -39,9 +39,9 @@ def split(tmp_path, text, name="table.csv"):
 
 def rows_of(path, is_text=True):
     """Return a file's rows. Python and pyarrow must give the same ones below the header."""
-    with text_table.open_text_table(parse_file(path), is_text, lambda rows: 0) as table:
+    with text_rows.open_text_rows(parse_file(path), is_text, lambda rows: 0) as table:
         rows = list(table.rows())
-    with text_table.open_text_table(parse_file(path), is_text, lambda rows: 0) as table:
+    with text_rows.open_text_rows(parse_file(path), is_text, lambda rows: 0) as table:
         header = next(table.rows())
         blocks = list(table.blocks(len(header[1])))
     assert [header, *(row for block in blocks for row in block.rows(np.arange(len(block))))] == rows
@@ -65,7 +65,7 @@ def test_stray_quotes_are_text_in_a_tsv_file_and_refused_in_a_csv_file(tmp_path,
 
 
 def test_an_open_quote_is_found_beyond_the_length_limit(tmp_path, monkeypatch):
-    monkeypatch.setattr(text_table, "CSV_RECORD_MAX_CHARS", 100)
+    monkeypatch.setattr(text_rows, "CSV_RECORD_MAX_CHARS", 100)
     assert load(write_table(tmp_path / "a.tsv", "\t", {10: '"open'}))["size"].tolist() == list(range(2, 102))
     with pytest.raises(LocalError, match="line 10 cannot be read: a quote opens a cell, and is not closed in time"):
         load(write_table(tmp_path / "a.csv", ",", {10: '"open'}))

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from cyxnode.prepare.readers.chat_records import read_records
-from cyxnode.prepare.readers.rows import sums, text_table
+from cyxnode.prepare.readers.rows import sums, text_rows
 from cyxnode.protocol.errors import LocalError
 from support.training.table_rows import read_rows
 
@@ -15,7 +15,7 @@ HEADER = ["area", "year", "people", "homes"]
 
 @pytest.fixture(autouse=True)
 def small_blocks(monkeypatch):
-    monkeypatch.setattr(text_table, "_BLOCK_CHARS", 5_000)
+    monkeypatch.setattr(text_rows, "_BLOCK_CHARS", 5_000)
     monkeypatch.setattr(sums, "_WINDOW_NUMBERS", 300)
 
 

@@ -40,7 +40,7 @@ _AFTER_PADDING = "the text after the commas that fill up the line is left out"
 
 
 @contextmanager
-def open_text_table(source: DataFile, is_text: bool, find_first_line: Callable[[list[Row]], int]) -> Iterator[TextRows]:
+def open_text_rows(source: DataFile, is_text: bool, find_first_line: Callable[[list[Row]], int]) -> Iterator[TextRows]:
     """Open a CSV file, or one whose cells are separated by spaces. Raises LocalError.
 
     With `is_text`, cells may be long, and spaces after a separator are kept unless the header has such spaces too.
