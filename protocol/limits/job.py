@@ -46,6 +46,7 @@ PRICE_POLL_S = 2.0  # the length of each of those waits
 PRICE_MARGIN_DIVISOR = (
     4  # the default offer is the highest live price plus a quarter, since nodes adjust their speed estimates
 )
+PRICE_RISE_MAX = 2  # the factor by which the default offer follows prices that have risen since the quote
 PRICE_SPREAD = 4  # the default offer is at most this multiple of the median live price
 JURORS_ASKED_MAX = 16  # jurors that a buyer probes to see whether they are online
 JURORS_ASKED_S = 10.0  # timeout for those probes

@@ -238,19 +238,21 @@ class JobSeller:
         return True
 
     async def _reprice(self, unsold: Unsold) -> bool:
-        """Raise the default budget and return whether to retry. This happens at most once, and before any payment."""
+        """Raise the default offer and return whether to retry. This happens at most once, and before any payment."""
         job = self.job
         if not job.is_resumable or self._is_repriced or job.has_paid_work:
             return False
-        with job.unless_stopped():
-            await self.pricing.refresh_prices(job.quote, unsold)
-        if (quote := self.pricing.repriced(job.quote, unsold)) is None:
+        if (quote := self.pricing.repriced(job.quote, unsold)) is not None:
+            cause = "the one node that announced a lower price did not do the job"
+            job.recorder.warn(f"{cause}, so the default budget rises to {format_cyx(quote.job_budget)} CYX")
+        else:
+            with job.unless_stopped():
+                quote = await self.pricing.with_risen_prices(job.quote, unsold)
+        if quote is None:
             return False
         self._is_repriced = True
         job.recorder.reprice(quote)
         job.save(quote=quote)
-        cause = "no node did the job at the price that it had announced"
-        job.recorder.warn(f"{cause}, so the default budget rises to {format_cyx(quote.job_budget)} CYX")
         return True
 
     # one auction ----------------------------------------------------------------------------------------------------

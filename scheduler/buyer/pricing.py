@@ -2,7 +2,7 @@
 
 For the default budget, a group counts every node that asks up to 100 times the reference rate. If a GPU fits the job,
 the budget leaves out CPUs that would take hours. If the budget followed from one cheap node that does not do the job,
-or from prices that have risen since, it is raised once.
+it is raised once.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from ...protocol.limits.job import (
     PRICE_MARGIN_DIVISOR,
     PRICE_POLL_S,
     PRICE_POLLS,
+    PRICE_RISE_MAX,
     PRICE_SPREAD,
 )
 from ...protocol.limits.trade import (
@@ -137,15 +138,26 @@ class Pricing:
             slowest_mflop_per_s=min(offer.throughput(request.order.precision) for offer in bidders),
         )
 
-    async def refresh_prices(self, quote: Quote, unsold: Unsold) -> None:
-        """Ask the nodes again whose offers fit a default budget that they have declined. Each job changes a price."""
-        offers = self.offers(quote.request) if quote.default_budget else {}
-        nodes = [
-            node
-            for node, offer in offers.items()
-            if unsold.reasons.get(node) in PRICE_REASONS and quote.request.price_at(offer) <= quote.price_limit
-        ]
-        await self.presence.exchange.ask_all(nodes)
+    async def with_risen_prices(self, quote: Quote, unsold: Unsold) -> Quote | None:
+        """Return a quote for the nodes' new prices, if all that fitted a default budget have declined it as too low.
+
+        Each job changes a node's speed estimate, and so its price. A node may also lie, so the job's budget stays.
+        """
+        request = quote.request
+
+        def cheap_nodes() -> list[NodeId]:
+            return [
+                node for node, offer in self.offers(request).items() if request.price_at(offer) <= quote.price_limit
+            ]
+
+        if not quote.default_budget or any(unsold.reasons.get(node) not in PRICE_REASONS for node in cheap_nodes()):
+            return None
+        await self.presence.exchange.ask_all(cheap_nodes())
+        new_quote = self.quoted(Quote(request, MicroCyx(0), jury=quote.jury))
+        limit = min(new_quote.price_limit, PRICE_RISE_MAX * quote.price_limit, quote.job_budget)
+        if cheap_nodes() or limit < max(new_quote.going_price, quote.price_limit + 1):
+            return None
+        return within_limits(replace(new_quote, price_limit=MicroCyx(limit), job_budget=quote.job_budget))
 
     def repriced(self, quote: Quote, unsold: Unsold) -> Quote | None:
         """Return a quote with a higher default budget, if a single cheap node set it and then did not take the job.
@@ -161,9 +173,7 @@ class Pricing:
         if not quote.default_budget or len(cheap_nodes) > 1 or PRICE_REASONS.isdisjoint(unsold.reasons.values()):
             return None
         new_quote = self.quoted(Quote(request, MicroCyx(0), jury=quote.jury), but=cheap_nodes)
-        if not cheap_nodes:  # Their prices have risen since the quote.
-            price_cap = PRICE_SPREAD * quote.price_limit
-        elif isinstance(request.order, SlotOrder):
+        if isinstance(request.order, SlotOrder):
             held_ms = request.held_ms(REFERENCE_MFLOP_PER_S, "cpu")
             rate = REFERENCE_MICRO_PER_S
             is_unable = any(unsold.reasons.get(node) in QUEUEING_REASONS | TEMPORARY_REASONS for node in cheap_nodes)
