@@ -56,22 +56,18 @@ def category_of(cell: object) -> str:
 def category_index(category: str, categories: Sequence[str]) -> int:
     """Return the index of a category, or of the only one that differs from it just in case, or else -1.
 
-    A marker such as NA that is no category of its own counts as an empty cell. A model that has learnt the numbers 501
-    and 0.15 as categories also finds them as a workbook shows them: 00501 and 15%.
+    pandas and Parquet make one gap of an empty cell and of a marker such as NA. So if a model knows only one of them,
+    it stands for the other. A number that it has learnt as a category is found in any spelling: 00501, 1e+05 or 15%.
     """
     if category in categories:
         return categories.index(category)
-    if is_missing(category):
-        return categories.index("") if "" in categories else -1
-    if match := re.fullmatch(r"0+(\d+)|(-?\d+(?:\.\d+)?)%", category):
-        category = match[1] or f"{float(match[2]) / 100:.15g}"
+    if is_missing(category) or category == "-":
+        gaps = [known for known in categories if is_missing(known) and "" in (known, category)]
+        return categories.index(min(gaps, key=len)) if gaps else -1
+    if match := re.fullmatch(r"([-+]?\d{1,15}(?:\.\d+)?(?:e[-+]\d\d)?)(%?)", category):
+        category = f"{float(match[1]) / (100 if match[2] else 1):.15g}"
     matches = [index for index, known in enumerate(categories) if known.casefold() == category.casefold()]
     return matches[0] if len(matches) == 1 else -1
-
-
-def null_category(categories: Sequence[str]) -> str:
-    """Return the category of None and NaN. pandas makes these of an empty cell, but also of a marker such as NA."""
-    return min(filter(is_missing, categories), key=len, default="")
 
 
 def unknown_notes(column: str, values: Sequence[str], categories: Sequence[str], limit: int = 5) -> list[str]:

@@ -11,7 +11,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from ..datasets.cell_values import category_index, category_of, null_category, number_of, unknown_notes
+from ..datasets.cell_values import category_index, category_of, number_of, unknown_notes
 from ..datasets.date_values import date_features, days_of
 
 
@@ -53,20 +53,16 @@ class Predictor:
     def _warn_of_unknown_categories(self, rows: list[Any]) -> None:
         for column in self.preprocessing["columns"]:
             if column["categories"]:
-                values = [self._category(row[column["name"]], column["categories"]) for row in rows]
+                values = [category_of(row[column["name"]]) for row in rows]
                 for note in unknown_notes(column["name"], values, column["categories"]):
                     warnings.warn(note, stacklevel=3)
-
-    def _category(self, cell: Any, categories: list[str]) -> str:
-        category = category_of(cell)
-        return category if category or isinstance(cell, str) else null_category(categories)
 
     def _encode_row(self, row: Mapping[str, Any]) -> Tensor:
         features: list[float] = []
         for column in self.preprocessing["columns"]:
             cell = row[column["name"]]
             if column["categories"]:
-                position = category_index(self._category(cell, column["categories"]), column["categories"])
+                position = category_index(category_of(cell), column["categories"])
                 features += [float(index == position) for index in range(len(column["categories"]))]
             elif "date" in column:
                 days = days_of(cell, **{key: value for key, value in column["date"].items() if key != "periods"})

@@ -26,13 +26,12 @@ from ...scheduler.buyer.request import JobRequest, OrderSize
 from ...scheduler.buyer.terms import TERMS, JobTerms
 from ..capture.substitution import traceable
 from ..capture.use import capture_use
-from ..datasets.cell_numbers import number_kind
-from ..datasets.cell_values import is_gap_marker, is_missing_number, null_category
+from ..datasets.cell_numbers import NumberKind, number_kind
+from ..datasets.cell_values import is_gap_marker, is_missing_number
 from ..datasets.encoding import are_pixels, column_like, inputs_like, match_channels
 from ..datasets.preprocessing import ColumnEncoding, Preprocessing, recorded_preprocessing
 from ..datasets.targets import select_columns, stack_columns
 from ..readers.data_file import CSV_SUFFIXES, EXCEL_SUFFIXES, parse_file
-from ..readers.sources import is_instance
 from ..spec.graph_request import SUFFIXES
 from .data import load_job_data, load_like, load_named, text_options, training_data, training_encoding
 from .fitting import tensors_of
@@ -122,7 +121,7 @@ def _check_codes_are_declared(train: Columns, categorical: Collection[str]) -> N
         kinds = {text: number_kind(text) for text in classes if not is_gap_marker(text)}
         if name in categorical or not kinds or not all(kinds.values()):
             continue
-        codes = [text for text, kind in kinds.items() if kind and (kind.is_padded or kind.is_well or kind.unit)]
+        codes = [text for text, kind in kinds.items() if kind and _was_read_as_number(kind)]
         if codes := codes or [text for text in classes if text not in kinds and not is_missing_number(text)]:
             message = (
                 f"column {name!r} has {codes[0][:40]!r}, and the weights do not say if they know it as a class or as "
@@ -133,6 +132,11 @@ def _check_codes_are_declared(train: Columns, categorical: Collection[str]) -> N
                 "otherwise write the column as plain numbers"
             )
             raise train.refusal(message, fix)
+
+
+def _was_read_as_number(kind: NumberKind) -> bool:
+    """Return whether a class is written like 00417, 1E5, 2b or 1,3. TOP 10 has always been a name."""
+    return kind.is_padded or kind.is_well or not (kind.is_plain or kind.may_be_name)
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,19 +172,10 @@ def load_raw(source: Any, preprocessing: Preprocessing) -> Columns:
     if image_shape and isinstance(source, str | Path) and parse_file(source).suffix in _TABLE_SUFFIXES:
         fix = "give images, or a ZIP of them"
         raise LocalError("is a table, and the model was trained on images", field=str(source), fix=fix)
-    if is_instance(source, "pandas", "DataFrame"):
-        source = _with_markers(source, preprocessing)
     formats = {column.name: column.number or None for column in preprocessing.columns if column.name not in categorical}
     size = image_shape and image_shape[1:]
     columns = load_named(source, keep=names, categorical=categorical, number_formats=formats, size=size)
     return columns if "x" in columns and not preprocessing.columns else select_columns(columns, None, names)
-
-
-def _with_markers(frame: Any, preprocessing: Preprocessing) -> Any:
-    """Undo that pandas has read a category such as NA as a missing value."""
-    markers = {column.name: null_category(column.categories) for column in preprocessing.columns}
-    names = [name for name, marker in markers.items() if marker and name in frame and frame[name].isna().any()]
-    return frame.assign(**{name: frame[name].astype("string").fillna(markers[name]) for name in names})
 
 
 def preprocessed_inputs(module: nn.Module, columns: Columns, preprocessing: Preprocessing) -> ModelInputs:

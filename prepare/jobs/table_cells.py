@@ -24,8 +24,11 @@ def table_rows(content: Any, expected_names: Collection[str] = ()) -> Iterator[d
     An index without a name, as pandas saves it, is the column "".
     """
     files = split_files(content) if isinstance(content, str | Path) else None
-    for source in (*files.train, *files.validation) if files else (content,):
-        yield from _rows(source, expected_names)
+    first_spellings = dict[str, str]()  # A folder's files may differ in the case of their names.
+    for number, source in enumerate((*files.train, *files.validation) if files else (content,)):
+        for row in _rows(source, expected_names):
+            first_spellings = first_spellings or {name.lower(): name for name in row}
+            yield {first_spellings.get(name.lower(), name): cell for name, cell in row.items()} if number else row
 
 
 def _rows(source: Any, expected_names: Collection[str]) -> Iterator[dict[str, str]]:

@@ -133,6 +133,7 @@ def code_names(columns: Columns, names: Sequence[str]) -> list[str]:
         name
         for name in names
         if holds_codes(columns, name)
+        and name not in number_formats_of(columns)  # A later file's 1,200 would not be found among 950 and 1200.
         and (columns[name].dtype.kind != "f" or np.nanmax(abs(columns[name])) < _EXACT_FLOAT_MAX)
     ]
 

@@ -13,7 +13,6 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from itertools import islice
 
 import numpy as np
 import pyarrow
@@ -107,7 +106,7 @@ class TextRows:
 
     def blocks(self, width: int) -> Iterator[Block]:
         """Yield the remaining rows. Raises LocalError."""
-        yield from blocks_of(islice(self.rows(), len(self._waiting_rows) if self._suits_arrow else None), width)
+        yield from blocks_of(self.rows(only_pending=self._suits_arrow), width)
         while text := self._lines.read_block(_BLOCK_CHARS * min(1 + width // _BLOCK_COLUMNS, _BLOCK_GROWTH_MAX)):
             if block := self._regular_block(text, width):
                 yield block.without(block.are_empty(range(width)))

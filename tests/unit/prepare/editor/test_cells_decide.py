@@ -133,6 +133,26 @@ def test_a_class_that_pandas_has_read_as_missing_is_found_again(tmp_path):
     assert predict.encode(pd.read_csv(path).iloc[3]).tolist() == [0, 0, 0, 1]
 
 
+@pytest.mark.parametrize("name", ["Region.parquet", "region.jsonl"])
+def test_a_class_that_pandas_has_saved_as_missing_is_found_again(tmp_path, name):
+    path = saved(tmp_path, {"region": REGIONS, "sales": SALES + 0.5})
+    preprocessing = fitted(tmp_path, dataset_uri=path)[0].preprocessing
+    frame = pd.read_csv(path).rename(columns={"region": name.partition(".")[0]})
+    frame.to_parquet(tmp_path / "Region.parquet")
+    frame.to_json(tmp_path / "region.jsonl", orient="records", lines=True)
+    expected, inputs = (preprocessing.inputs(load_raw(file, preprocessing)) for file in (path, tmp_path / name))
+    assert inputs.tolist() == expected.tolist()
+
+
+@pytest.mark.parametrize("codes", ["1e+05 2e+05 5", "+1 +44 +49", "7 8 -", "7.0 8.0 NA", "1,200 950 12,500"])
+def test_a_prediction_encodes_the_codes_of_its_training_file_as_the_training_did(tmp_path, codes):
+    path = saved(tmp_path, {"store_id": codes.split() * 60, "sales": SALES[:180] + 0.5})
+    model = nn.Sequential(nn.AdaptiveAvgPool1d(1), nn.Linear(1, 1))  # It takes any number of inputs.
+    data = training_data(Job(model=model, data=path, target="sales", auto_preprocess=True, loss="mse"))
+    inputs = data.preprocessing.inputs(load_raw(path, data.preprocessing))
+    assert np.unique(inputs, axis=0).tolist() == np.unique(data.train["x"], axis=0).tolist()
+
+
 def test_a_run_of_an_earlier_release_reads_every_marker_as_its_gap(tmp_path):
     old = Preprocessing(target=ColumnEncoding("y"), columns=(ColumnEncoding("town", ("", "Ulm", "na")),))
     path = saved(tmp_path, {"town": ["NA", "?", "", "#DIV/0!", "null", "ULM", "na"], "noise": NOISE[:7]})

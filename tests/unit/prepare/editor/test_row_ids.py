@@ -13,6 +13,7 @@ from safetensors.torch import save_file
 
 from cyxnode.prepare.editor import trying
 from cyxnode.prepare.jobs.predictions import read_predictions
+from cyxnode.prepare.jobs.row_ids import read_ids
 from cyxnode.protocol.errors import LocalError
 from support.training.raw_tables import fitted, linear_graph
 
@@ -103,12 +104,14 @@ def test_the_command_line_gets_the_ids_of_a_table(tmp_path, predict):
         ("1 2 2b", True),
         ("1 2 X", True),
         ("1E5 2E3", True),
+        ("1 3 1,3 2", True),
+        ("TOP_10 TOP_50", False),
         ("1 2 3", False),
         ("a b", False),
     ],
 )
 def test_weights_without_preprocessing_do_not_say_how_they_have_learnt_codes(tmp_path, values, has_two_readings, data):
-    cells = values.split() * 12
+    cells = [f'"{value.replace("_", " ")}"' for value in values.split()] * 12
     (tmp_path / "train.csv").write_text("kind,price\n" + "".join(f"{cell},{n % 7}.5\n" for n, cell in enumerate(cells)))
     save_file(torch.nn.Linear(1, 1).state_dict(), tmp_path / "weights")
     job = f"import torch\nmodel = torch.nn.Linear(1, 1)\ndata = {str(tmp_path / 'train.csv')!r}\ntarget = 'price'\n"
@@ -122,6 +125,12 @@ def test_weights_without_preprocessing_do_not_say_how_they_have_learnt_codes(tmp
             request(job)
         job += "categorical = ['kind']\n"
     assert request(job).order.batches == -(-len(cells) // 32)
+
+
+def test_the_files_of_a_folder_may_spell_the_id_s_name_differently(tmp_path):
+    (tmp_path / "a.csv").write_text("id,v\na,5\nb,2\nc,9\n")
+    (tmp_path / "b.csv").write_text("ID,V\nd,1\ne,4\n")
+    assert read_ids(tmp_path, ["v"], None).cells == list("abcde")
 
 
 def test_a_photo_is_not_called_a_dataset(tmp_path, predict):

@@ -247,13 +247,13 @@ def test_a_run_keeps_the_order_in_which_its_workbook_displays_dates(tmp_path, da
     assert load_raw(path, earlier_run)["share"][0] == np.float32(0.02)
 
 
-def test_a_json_table_is_read_twice(tmp_path, monkeypatch):
+def test_a_json_table_is_parsed_once(tmp_path, monkeypatch):
     rows = ({"town": f"town {row % 3}", "price": f"${row}"} for row in range(600))
     (path := tmp_path / "table.jsonl").write_text("\n".join(map(json.dumps, rows)))
     readings = []
     json_records = table_files.json_records
     monkeypatch.setattr(table_files, "json_records", lambda file: readings.append(file) or json_records(file))
-    assert (load(path)["price"].tolist(), len(readings)) == (list(range(600)), 2)
+    assert (load(path)["price"].tolist(), len(readings)) == (list(range(600)), 1)
 
 
 @pytest.mark.parametrize("depth", [33, 70])

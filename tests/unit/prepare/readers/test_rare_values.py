@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from cyxnode.prepare.readers import table_files
 from cyxnode.prepare.readers.chat_records import read_records
 from cyxnode.prepare.readers.load import load
 from cyxnode.protocol.errors import LocalError
@@ -67,13 +66,10 @@ def test_the_number_of_a_footnote_is_no_digit(tmp_path, mark):
         load(saved(tmp_path, ["n,value", "1,120", f"2,135{mark}", "3,99"]))
 
 
-def test_json_is_parsed_once(tmp_path, monkeypatch):
-    sources = []
-    parse = table_files.json_records
-    monkeypatch.setattr(table_files, "json_records", lambda source: sources.append(source) or parse(source))
+def test_a_late_fraction_makes_floats_of_a_json_column(tmp_path):
     rows = [{"a": n if n < 600 else 0.5, "b": "xy"[n % 2]} for n in range(700)]
     columns = load(saved(tmp_path, map(json.dumps, rows), "a.jsonl"))
-    assert columns["a"].tolist() == [row["a"] for row in rows] and len(sources) == 1
+    assert columns["a"].tolist() == [row["a"] for row in rows]
 
 
 def test_a_huge_integer_above_fractions_is_refused_in_one_line(tmp_path):
