@@ -326,13 +326,14 @@ class JobSession:
             return cached_summary
         await trio.lowlevel.checkpoint()  # a long listing must not starve other tasks
         job_log = read_job_log(self.service.party.journal, number)
-        return None if job_log is None else self.job_summary(job_log)
+        return None if job_log is None else self._new_summary(job_log)
 
     def job_summary(self, job_log: JobLog) -> JobSummary:
         """Summarise one job without asking anybody. For a detached job, a recent report of its worker counts."""
+        return self.statuses.get(job_log.number) or self._new_summary(job_log)
+
+    def _new_summary(self, job_log: JobLog) -> JobSummary:
         number = job_log.number
-        if (cached_summary := self.statuses.get(number)) is not None:
-            return cached_summary
         running = self._is_running(job_log)
         record = self.job_index.record(job_log) if is_share(job_log) else None
         now_ms = self.service.party.wire.clock.unix_ms()

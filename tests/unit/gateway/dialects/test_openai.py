@@ -11,6 +11,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from cyxnode.scheduler.buyer.log.job_log import read_job_logs
 from support.gateway.gateway_world import Gateway, opened
 
 if TYPE_CHECKING:
@@ -79,7 +80,7 @@ async def test_a_text_completion_has_16_tokens_unless_its_limit_is_lifted(tmp_pa
 async def test_a_conversation_names_no_process_that_job_cancel_would_interrupt(tmp_path, autojump_clock) -> None:
     async with client_of(tmp_path) as (client, gateway):
         await client.post("/chat/completions", body=REQUEST, cast_to=object)
-        submissions = [job_log.placed for job_log in gateway.context.session.job_index.latest(9)]
+        submissions = [job_log.placed for job_log in read_job_logs(gateway.context.session.job_index.journal, 9)]
         assert {(submission.kind, submission.process) for submission in submissions} == {("converse", 0)}
 
 

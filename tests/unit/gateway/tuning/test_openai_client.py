@@ -99,7 +99,7 @@ def test_events_use_the_words_of_the_command_line_and_thin_out_a_long_run(tmp_pa
     record.add_validation(12, {"loss": 1})
     assert [(event.type, event.message) for event in events_of("ftjob-0", 10_000, record)] == [
         ("message", "approved: 1 juror approved the claim: 4 of 8 units"),
-        ("message", "paid"),
+        ("message", "computed"),
         ("message", "step 0: valid_loss 2"),
         ("metrics", "step 10: train_loss 1.5"),
         ("metrics", "step 12: train_loss 1.5, valid_loss 1"),

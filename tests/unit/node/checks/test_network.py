@@ -124,7 +124,7 @@ async def test_the_wallet_check_covers_missing_funds_and_locked_stake(autojump_c
         key = KeyPair(b"k" * 32)
         rpc = DirectRpc(world.cluster)
         checks = chain_checks(world, key.node_id)
-        assert levels(await chain_checks(world).wallet()) == [WARNING]
+        assert levels(await chain_checks(world).wallet()) == [OK]  # A buyer needs no stake.
         assert levels(await checks.wallet()) == [FAILURE, FAILURE]
         await request_airdrop(rpc, key.node_id, 1_000_000)
         await request_tokens(rpc, key.node_id, 300 * MICRO)
