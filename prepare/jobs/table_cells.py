@@ -10,7 +10,6 @@ from ..datasets.problem_groups import valid_unicode
 from ..readers.chat_records import read_records
 from ..readers.data_file import CSV_SUFFIXES, DOCUMENT_SUFFIXES, EXCEL_SUFFIXES, RECORD_SUFFIXES, parse_file
 from ..readers.record import plain_value
-from ..readers.rows.cell_table import read_cells
 from ..readers.split_files import split_files
 from ..readers.text_formats import format_of
 
@@ -36,6 +35,8 @@ def _rows(source: Any, expected_names: Collection[str]) -> Iterator[dict[str, st
         file = parse_file(source)
         suffix = format_of(file)
         if suffix in (*CSV_SUFFIXES, *EXCEL_SUFFIXES):
+            from ..readers.rows.cell_table import read_cells  # It imports pyarrow.
+
             with read_cells(file, expected_names) as table:
                 for batch in table.batches(table.names):
                     for start in range(0, len(batch.lines), _CONVERTED_ROWS):

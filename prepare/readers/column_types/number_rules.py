@@ -132,7 +132,7 @@ class NumberRules:
         later_lines = [other.line for other in head if other.line > cell.line and number_kind(other.text)]
         earlier_lines = [other.line for other in tail if other.line < cell.line and number_kind(other.text)]
         if cell.line - head[0].line < tail[-1].line - cell.line:
-            return f"{later_lines[0]}-" if later_lines else ""
+            return f"{later_lines[0]}-{tail[-1].line}" if later_lines else ""
         return f"{head[0].line}-{earlier_lines[-1]}" if earlier_lines else ""
 
     def _units(self) -> tuple[str, ...]:

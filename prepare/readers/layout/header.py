@@ -41,7 +41,7 @@ _UNIT = re.compile(
     r"|(in )?(1[ ,.]?000 )?([%‰°$€£¥].{0,6}|[kcm]?[gml][²³23]?|EUR|USD|GBP|CHF|\w{1,4}/\w{1,3}[²³]?)"
 )
 _RULE = re.compile(r":?[-=]{3,}:?")  # as below the header of a Markdown table
-_YEAR = re.compile(r"(1[7-9]|20)\d\d")
+_YEAR = re.compile(r"(1[7-9]|20)\d\d( ?[*†‡]+| ?[(\[]?[a-z][)\]]?)?")  # with any mark of a footnote
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,8 +40,8 @@ class Layout:
         return "line" if self.separator else "row"
 
     def is_misshapen(self, cells: Sequence[str]) -> bool:
-        """Return whether a row has another width than the table. A workbook does not store empty cells at its end."""
-        return bool(self.separator) and len(cells) != self.width
+        """Return whether a row ends early, or has values beyond the table. A workbook stores no empty last cells."""
+        return bool(self.separator) and (len(cells) < self.width or any(map(str.strip, cells[self.width :])))
 
 
 def choose_head(rows: Sequence[Row], options: FileOptions, expected_names: Collection[str], is_text: bool) -> Head:

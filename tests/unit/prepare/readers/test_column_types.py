@@ -165,7 +165,7 @@ def test_a_cell_has_the_same_effect_in_a_later_batch(monkeypatch, first_cells, c
     assert results[0] == results[1]
 
 
-@pytest.mark.parametrize(("row", "option", "count"), [(2, "?rows=5-", 97), (97, "?rows=2-98", 97)])
+@pytest.mark.parametrize(("row", "option", "count"), [(2, "?rows=5-101", 97), (97, "?rows=2-98", 97)])
 def test_the_refusal_of_a_first_or_last_row_names_the_rows_without_it(tmp_path, row, option, count):
     path = beside_a_count(tmp_path, ["see 3" if number == row else number / 4 for number in range(100)])
     with pytest.raises(LocalError) as caught:

@@ -76,3 +76,16 @@ def test_a_huge_integer_above_fractions_is_refused_in_one_line(tmp_path):
     rows = [*[{"a": 2**60 + 1}] * 256, {"a": 0.5}]
     with pytest.raises(LocalError, match="do not fit their column's type"):
         load(saved(tmp_path, map(json.dumps, rows), "a.jsonl"))
+
+
+@pytest.mark.parametrize("place", [20, 70])
+def test_a_stray_line_takes_no_rows_with_it_from_a_statement_without_a_header(tmp_path, place):
+    lines = [f"{13 + n % 15}.09.2017;Shop {n % 9};-{n * 7 % 90},87;EUR;;" for n in range(73)]
+    assert load(saved(tmp_path, [*lines[:place], "A line of text;;", *lines[place:]])).rows == 73
+
+
+@pytest.mark.parametrize("last_year", ["2015**", "2015 p", "2015†", "2015 (e)", "2015"])
+def test_years_with_the_marks_of_footnotes_are_a_header(tmp_path, last_year):
+    lines = [f"{chr(65 + n) * 2},{n * 37 % 91}.5,{n * 53 % 83}.25,{n * 11 % 71}" for n in range(20)]
+    columns = load(saved(tmp_path, [f"STATE,2013,2014,{last_year}", *lines]))
+    assert (list(columns), columns.rows) == (["STATE", "2013", "2014", last_year], 20)
