@@ -21,14 +21,11 @@ import trio
 
 from ...common.text import plain
 from ...protocol.errors import CyxError, LocalError
-from ...protocol.units import format_cyx
 from ...scheduler.buyer.draft import RunCancelled, request_draft
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import Outcome
-from ...scheduler.buyer.terms import JobTerms
 from ...scheduler.wire.supervision import plain_nursery
 from ..limits import SWEEP_NAME_MAX_CHARS
-from ..record.entries import RunSettings
 from ..record.states import JobState
 from ..record.store import RunRecord
 from ..requester.adapter import AdapterPlan, prepare_adapter_folder
@@ -41,7 +38,7 @@ from .plan import RunPlan
 from .recording import Recording
 from .several import for_each
 from .sweep_quote import run_estimates, total_estimate, with_shares
-from .sweep_table import Sweep, sweep_of
+from .sweep_table import Sweep, store_shares, sweep_of
 
 T = TypeVar("T")
 
@@ -113,6 +110,7 @@ class SweepDriver:
         self.name = name
         self._report("sweep", f"{name} has the runs {run_names[0]} to {run_names[-1]}")
         for plan, record in zip(plans, records, strict=True):
+            store_shares(record, plan.request.terms)
             await Recording(SessionHost(session), record).begin(plan)
         async with plain_nursery() as nursery:
             previous_announced: trio.Event | None = None
@@ -172,8 +170,7 @@ class SweepDriver:
             ensure_writable(folder)
         measure = plan.measure and partial(self._call_alone, plan.measure)
         with_upload = plan.with_upload and partial(self._call_alone, plan.with_upload)
-        describe = plan.describe and partial(_with_own_limits, plan.describe, request.terms)
-        return replace(plan, request=request, measure=measure, with_upload=with_upload, describe=describe)
+        return replace(plan, request=request, measure=measure, with_upload=with_upload)
 
     def _call_alone(self, function: Callable[[Any], T], argument: Any) -> T:
         with self._model_lock:
@@ -218,11 +215,3 @@ class SweepDriver:
                 record.set_outcome(ending, str(error), error.fix)
         finally:
             announced.set()
-
-
-def _with_own_limits(describe: Callable[[], RunSettings], terms: JobTerms) -> RunSettings:
-    """Record a run's share of the sweep's limits, or each rerun of one run could spend all of them again."""
-    settings = describe()
-    limits = {"max_cost": terms.max_cost, "budget": terms.budget}
-    shares = {name: format_cyx(limit) for name, limit in limits.items() if limit}
-    return msgspec.structs.replace(settings, spec=settings.spec | shares, given=settings.given | shares)

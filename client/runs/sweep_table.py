@@ -15,12 +15,15 @@ from ...protocol.errors import CyxError, LocalError
 from ...protocol.loss_curve import metric_text
 from ...protocol.units import format_cyx
 from ...scheduler.buyer.log.phases import Outcome
+from ...scheduler.buyer.terms import JobTerms
 from ..record.differences import differing_settings, setting_text
 from ..record.run_view import NEVER_ANNOUNCED
 from ..record.states import JobState
 from ..record.store import RunRecord
 from ..requester.standings import ranked_loss
 from ..requester.summary import JobSummary
+
+_SHARES_DOCUMENT = "sweep_shares"
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +76,7 @@ def sweep_of(identity: Path, summaries: Sequence[JobSummary], errors: Mapping[st
     for summary, settings, run_files in zip(summaries, differing_settings(specs), files, strict=True):
         error = errors.get(summary.record_id)
         if summary.activity.detail == NEVER_ANNOUNCED:
-            fix = f"cyxnode job rerun {shlex.quote(summary.name)}"
+            fix = shlex.join(["cyxnode", "job", "rerun", summary.name, *_share_flags(identity, summary.record_id)])
             error = CyxError("the sweep's command ended before it had submitted this run", fix=fix)
         reason = summary.reason if summary.outcome else summary.waiting or summary.activity.detail
         if not reason and summary.start_comparison is not None:
@@ -93,6 +96,19 @@ def sweep_of(identity: Path, summaries: Sequence[JobSummary], errors: Mapping[st
         runs.append(run)
     runs.sort(key=lambda run: ((run.validation_loss or 0.0) if run.is_ranked else math.inf, len(run.name), run.name))
     return Sweep(summaries[0].sweep, tuple(runs), tuple(errors.values()))
+
+
+def store_shares(record: RunRecord, terms: JobTerms) -> None:
+    """Store a run's share of its sweep's limits. Its settings have the whole limits, as its user gave them."""
+    record.set_documents({_SHARES_DOCUMENT: {"max_cost": terms.max_cost, "budget": terms.budget}})
+
+
+def _share_flags(identity: Path, record_id: str) -> list[str]:
+    """Return the flags that keep a run within its share, when it is started after its sweep."""
+    shares = None
+    with suppress(LocalError), closing(RunRecord.open(identity, record_id)) as record:
+        shares = record.document(_SHARES_DOCUMENT, dict[str, int])
+    return [f"--{name.replace('_', '-')}={format_cyx(share)}" for name, share in (shares or {}).items() if share]
 
 
 def _stored(identity: Path, record_id: str) -> tuple[dict[str, Any], dict[str, str]]:

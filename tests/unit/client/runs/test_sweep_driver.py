@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 from msgspec import structs
 
 from cyxnode.client.record.entries import RunSettings
-from cyxnode.client.record.store import RunRecord
 from cyxnode.client.runs.plan import RunPlan
 from cyxnode.client.runs.sweep_driver import SweepDriver, sweep_names
 from cyxnode.client.runs.sweep_quote import run_estimates, shares, total_estimate
@@ -18,7 +17,6 @@ from cyxnode.executor.inprocess.hash_chain import validation_at
 from cyxnode.executor.inprocess.simulated import simulated_order
 from cyxnode.prepare.limits import SWEEP_RUNS_MAX
 from cyxnode.protocol.errors import LocalError
-from cyxnode.protocol.units import format_cyx
 from cyxnode.scheduler.buyer.draft import RunCancelled
 from cyxnode.scheduler.buyer.job_sale import JobSeller
 from cyxnode.scheduler.buyer.request import JobRequest
@@ -112,8 +110,6 @@ async def test_all_runs_together_stay_below_max_cost(autojump_clock, tmp_path):
         driver = SweepDriver(session)
         sweep = await driver.start([plan(count, max_cost=needed + 1_000) for count in steps])
         limits = [job_log.limits.max_cost for job_log in driver.job_logs()]
-        records = [RunRecord.open(session.folder, record.id) for record in session.job_index.sweep(sweep.name)]
-    assert [record.settings().spec["max_cost"] for record in records] == list(map(format_cyx, limits))
     assert {name for run in sweep.runs for name in run.settings} == {"max_steps"}
     assert set(outcomes(sweep).values()) == {"completed"}
     assert 0 < sum(run.cost_micro_cyx for run in sweep.runs) <= sum(limits) <= needed + 1_000
@@ -158,18 +154,22 @@ async def test_the_next_process_sells_the_runs_that_had_no_worker(autojump_clock
     assert list(outcomes(sweep).values()) == ["completed"] * 6 and len(scene.contracts) == 6
 
 
-async def test_the_runs_that_a_killed_process_had_not_stored_are_named(autojump_clock, tmp_path, monkeypatch):
+@pytest.mark.parametrize("max_cost", [0, 30_000_000])
+async def test_the_runs_that_a_killed_process_had_not_stored_are_named(autojump_clock, tmp_path, monkeypatch, max_cost):
     async def hang_in_second_run(seller, quote, prepare=JobSeller._prepare):
         if quote.request.terms.name == "lr-2":
             await trio.sleep_forever()
         await prepare(seller, quote)
 
     monkeypatch.setattr(JobSeller, "_prepare", hang_in_second_run)
+    plans = [plan(100 + n, max_cost=max_cost) for n in range(3)]
     async with open_session_world("group", tmp_path) as scene:
-        await start_until(await scene.start_process(), [plan(100 + n) for n in range(3)], lambda _: scene.contracts)
+        await start_until(await scene.start_process(), plans, lambda _: scene.contracts)
         sweep = await SweepDriver((await scene.start_process()).session, "lr").follow()
     assert outcomes(sweep) == {"lr-1": "completed", "lr-2": None, "lr-3": None}
-    assert [run.fix for run in sweep.runs[1:]] == ["cyxnode job rerun lr-2", "cyxnode job rerun lr-3"]
+    commands, _, limits = zip(*(run.fix.partition(" --max-cost=") for run in sweep.runs[1:]), strict=True)
+    assert commands == ("cyxnode job rerun lr-2", "cyxnode job rerun lr-3")
+    assert [float(limit or 0) for limit in limits] == pytest.approx([max_cost / 3e6] * 2, rel=0.1)
     assert (sweep.runs[-1].job_state, sweep.runs[-1].settings) == ("stopped", {"max_steps": 102})
 
 
