@@ -72,7 +72,7 @@ def test_a_file_can_be_dropped_beside_every_zone(studio, page):
 
 
 def test_the_guesses_about_a_table_in_a_text_file_can_be_overruled(studio, page):
-    lines = "".join(f"{n};{n % 7}.250;{900 + n * n}\n" for n in range(40))
+    lines = "".join(f"{2 * n};{n % 7}.250;{900 + n * n}\n" for n in range(40))
     page.goto(studio.link("/runs"))
     drop(page.get_by_role("heading", name="Runs", exact=True), "export.data", f"age;area;price\n{lines}")
     page.get_by_text("40 examples, with 2 columns").wait_for()

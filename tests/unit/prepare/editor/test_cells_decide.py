@@ -11,7 +11,6 @@ from torch import nn
 
 from cyxnode.prepare.datasets.preprocessing import ColumnEncoding, Preprocessing
 from cyxnode.prepare.editor.describing import describe_data
-from cyxnode.prepare.jobs import table_cells
 from cyxnode.prepare.jobs.data import training_data
 from cyxnode.prepare.jobs.definition import Job
 from cyxnode.prepare.jobs.graph_job import graph_job
@@ -249,7 +248,7 @@ def test_describing_and_predicting_read_a_table_twice_however_many_columns_it_ha
     path = saved(tmp_path, days | {"id": ROWS, "sales": SALES + 0.5})
     try_on = fitted(tmp_path, dataset_uri=path)[2]
     read_cells = Mock(wraps=cell_table.read_cells)
-    for module in (table_cells, table_files):
+    for module in (cell_table, table_files):
         monkeypatch.setattr(module, "read_cells", read_cells)
     assert not describe_data(GraphSpec(dataset_uri=path)).problem and read_cells.call_count == 2
     assert try_on(path).count == 200 and read_cells.call_count == 4

@@ -108,7 +108,7 @@ def test_pictures_get_the_size_and_colours_of_the_stored_training_data(tmp_path,
 def test_the_advice_of_refusals_works_in_a_job_file(tmp_path: Path) -> None:
     draw(tmp_path / "pets", "L", cat=(9, 5), dog=(6, 6))
     (tmp_path / "t.csv").write_text(
-        "code,a,load,kind\n" + "".join(f"r{n},{n},10 {('kg', 'lb')[n % 2]},{'xy'[n % 2]}\n" for n in range(8))
+        "code,a,load,kind\n" + "".join(f"r{n},{n},1{n % 6} {('kg', 'lb')[n % 2]},{'xy'[n % 2]}\n" for n in range(8))
     )
     job = tmp_path / "job.py"
     for features, data, lines in (
