@@ -209,6 +209,9 @@ class NumberRules:
         may_group = self.table.has_semicolons or not evidence.first(lambda kind: kind.digit_count > 4)
         if self.trained_format is None and may_group and (other_cell := self._integer_beside_final_zero()):
             return f"the column also has {self.table.quote(other_cell)}"
+        are_round = all(kind.ends_with_zero for kind in evidence.numbers if kind.unclear_mark)
+        if self.trained_format is None and self.table.has_semicolons and are_round:
+            return "all such cells end with a zero, and files with semicolons often separate thousands so"
         return self.find_objection("")
 
     def _mark_beside_stored_number(self, stored_cell: Cell, locale_mark: str) -> str:

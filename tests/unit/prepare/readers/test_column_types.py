@@ -74,7 +74,12 @@ def test_a_clean_table_is_read_as_written_whatever_its_separator_and_other_colum
     for delimiter in ",;\t|":
         names = ["count", *rng.sample(list(cells)[1:], rng.randrange(1, len(cells)))]
         table = {name: cells[name] for name in rng.sample(names, len(names))}
-        for source in (saved(tmp_path / "table.csv", table, delimiter), pyarrow.table(table)):
+        path = saved(tmp_path / "table.csv", table, delimiter)
+        if delimiter == ";" and "round" in table:  # 132.700 is how such files write thousands.
+            with pytest.raises(LocalError, match=r"column 'round' .*locale=en"):
+                load(path)
+            path = f"{path}?locale=en"
+        for source in (path, pyarrow.table(table)):
             columns = load(source)
             assert list(columns) == list(table)
             for name in columns.keys() & NUMBER_MAKERS:

@@ -89,3 +89,23 @@ def test_years_with_the_marks_of_footnotes_are_a_header(tmp_path, last_year):
     lines = [f"{chr(65 + n) * 2},{n * 37 % 91}.5,{n * 53 % 83}.25,{n * 11 % 71}" for n in range(20)]
     columns = load(saved(tmp_path, [f"STATE,2013,2014,{last_year}", *lines]))
     assert (list(columns), columns.rows) == (["STATE", "2013", "2014", last_year], 20)
+
+
+@pytest.mark.parametrize("cells", ["249.000 315.000 99.000", "1.200 3.500 12.750", "-4.000 8.250", "1.200 - 2.400"])
+def test_round_numbers_with_a_point_between_semicolons_have_two_readings(tmp_path, cells):
+    path = saved(tmp_path, ["n;price", *(f"{n % 2};{cell}" for n, cell in enumerate(cells.split()))])
+    with pytest.raises(LocalError, match=r"locale=en .*locale=de"):
+        load(path)
+    english, german = (load(f"{path}?locale={locale}")["price"][0] for locale in ("en", "de"))
+    first = float(cells.split()[0])
+    assert (english, german) == pytest.approx((first, 1_000 * first))
+
+
+@pytest.mark.parametrize(
+    ("separator", "cells"),
+    [(";", "1.734 1.650"), (";", "0.250 1.250"), (";", "1.25 2.500"), *((mark, "1.500 2.000") for mark in ",\t|")],
+)
+def test_other_decimals_are_read_as_they_are_written(tmp_path, separator, cells):
+    lines = [f"{n}{separator}{cell}" for n, cell in enumerate(["size", *cells.split()])]
+    columns = load(saved(tmp_path, ["n" + lines[0][1:], *lines[1:]]))
+    assert columns["size"].tolist() == pytest.approx(list(map(float, cells.split())))
