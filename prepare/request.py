@@ -235,8 +235,7 @@ def training_request(job: PreparedJob | CachedJob, terms: JobTerms, *, quiet: bo
     request = replace(checked_request(job.order, job.blobs, facts, terms), stops_on_dead_step=job.stops_on_dead_step)
     if not isinstance(job, CachedJob):
         request = request.with_terms(name=terms.name or type(job.model).__name__)
-        if job.preprocessing is not None:
-            request = replace(request, preprocessing=job.preprocessing.record().tobytes())
+        request = replace(request, preprocessing=job.table_record)
     if not quiet:
         print_notes(map(plain, job.notes))
     return request

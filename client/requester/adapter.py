@@ -201,10 +201,10 @@ def write_adapter_weights(weights: bytes | memoryview, folder: Path) -> None:
 
 def peft_weights(weights: bytes | memoryview, config: dict[str, Any]) -> bytes:
     """Return the LoRA tensors of a job's result as PEFT's weights file. Raises LocalError."""
-    from ...executor.data.tensors import BadTensors, read_tensors, write_tensors  # numpy takes 11 MB
+    from ...executor.data.tensors import BadTensors, read_saved_tensors, write_tensors  # numpy takes 11 MB
 
     try:
-        tensors = read_tensors(weights).items()
+        tensors = read_saved_tensors(weights)[0].items()
     except BadTensors as error:  # Unverified work can be any bytes.
         fix = "submit the job again with a jury, or to another node"
         raise LocalError(f"the worker delivered no valid weights: {error}", field="adapter", fix=fix) from None

@@ -59,14 +59,14 @@ def _unzip(content: memoryview) -> dict[str, bytes]:
 
 def _read_result(request: JobRequest, path: Path) -> bytes | memoryview:
     """Read a weights file, and check that it has the LoRA tensors that the job trains."""
-    from ...executor.data.tensors import read_tensors
+    from ...executor.data.tensors import read_saved_tensors
     from ...executor.program.document import decode_document
 
     assert isinstance(request.order, TrainOrder)
     fix = "give the weights file that this job produced"
     try:
         weights = read_or_map(path)
-        shapes = {name: tensor.shape for name, tensor in read_tensors(weights).items() if ".lora_" in name}
+        shapes = {name: tensor.shape for name, tensor in read_saved_tensors(weights)[0].items() if ".lora_" in name}
         document = decode_document(bytes(request.blobs[request.order.program]))
     except (OSError, ValueError, RemoteError) as error:
         raise LocalError(f"{path} cannot be read: {error}", field="weights", fix=fix) from None

@@ -10,7 +10,7 @@ import torch
 from torch import Tensor, nn
 
 from ...executor.data.columns import Columns
-from ...executor.data.tensors import Array, read_tensors
+from ...executor.data.tensors import Array, read_saved_tensors
 from ...executor.data.token_stream import TokenBatches
 from ...executor.program.check import LOSS_ITEMS, METRIC_ITEMS
 from ...prepare.capture.placeholders import is_shapes_only
@@ -42,7 +42,7 @@ def dataset_metrics(prepared: PreparedJob, weights: bytes | memoryview) -> dict[
 def _compute_metrics(prepared: PreparedJob, validation: Columns, weights: bytes | memoryview) -> dict[str, float]:
     metrics = dict[str, float]()
     module = prepared.model
-    with using_weights(module, read_tensors(weights)):
+    with using_weights(module, read_saved_tensors(weights)[0]):
         if PERPLEXITY in prepared.dataset_metrics:
             metrics[PERPLEXITY] = math.exp(mean_metrics(prepared.step, module, _validation_set(prepared))["loss"])
         if metric_functions := {

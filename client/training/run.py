@@ -15,12 +15,13 @@ from torch import Tensor, nn
 
 from ...common.files import move_durably, read_or_map
 from ...executor.data.columns import Columns
-from ...executor.data.tensors import read_tensors
+from ...executor.data.tensors import read_saved_tensors
 from ...executor.steps.frozen import shared_tensor
 from ...prepare.capture.placeholders import has_values
 from ...prepare.capture.step import LOSS_PREFIXES
 from ...prepare.datasets.encoding import encoding_of
 from ...prepare.datasets.homes import DATASET_HOME, datasets_in
+from ...prepare.datasets.input_record import INPUTS, input_record
 from ...prepare.datasets.notes import summarize_names
 from ...prepare.datasets.preprocessing import RECORD, Preprocessing
 from ...prepare.jobs.data import load_like, load_named
@@ -120,7 +121,9 @@ class Run:
         self._module = module
         LAST_JOBS[module] = result.job
         self._submitted_state = module.state_dict(keep_vars=True)
-        self._trained = read_tensors(result.weights)
+        self._trained = read_saved_tensors(result.weights)[0]
+        inputs = b"" if learnt is None or preprocessing is not None else input_record(learnt)
+        self._metadata = {INPUTS: inputs.decode()} if inputs else None
         module_tensor_ids = set(map(id, self._submitted_state.values()))
         self._loss_modules = loss_modules or {}
         self._unloaded_names = {name for name in self._trained if name.startswith(LOSS_PREFIXES)}
@@ -251,7 +254,7 @@ class Run:
         target = Path(folder)
         target.mkdir(parents=True, exist_ok=True)
         record = {} if self._preprocessing is None else {RECORD: shared_tensor(self._preprocessing.record())}
-        _save_tensors(self.state_dict() | record, target / "model.safetensors")
+        _save_tensors(self.state_dict() | record, target / "model.safetensors", self._metadata)
         if loss_names := [name for name in self._trained if name.startswith(LOSS_PREFIXES)]:
             loss_tensors = {name: shared_tensor(self._trained[name]).clone() for name in loss_names}
             _save_tensors(loss_tensors, target / "loss.safetensors")
@@ -269,12 +272,12 @@ class Run:
         return f"<Run {self.job} {self.outcome}{suffix}: {metrics_text}>"
 
 
-def _save_tensors(tensors: dict[str, Any], path: Path) -> None:
+def _save_tensors(tensors: dict[str, Any], path: Path, metadata: dict[str, str] | None = None) -> None:
     """Write a safetensors file durably, without a second copy of the tensors in memory."""
     from safetensors.torch import save_file
 
     with TemporaryDirectory(prefix=".saving-", dir=path.parent) as staging:
-        save_file(tensors, Path(staging, path.name))
+        save_file(tensors, Path(staging, path.name), metadata)
         if not has_content(path, read_or_map(Path(staging, path.name))):
             keep_previous(path)
         move_durably(Path(staging, path.name), path)

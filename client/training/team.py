@@ -28,7 +28,6 @@ from ...executor.steps.optimizer import table_of
 from ...executor.steps.optimizer_table import OptimizerTable, read_table
 from ...executor.steps.order import check_order, steps_of
 from ...prepare.capture.placeholders import stays_shapes_only
-from ...prepare.datasets.preprocessing import RECORD
 from ...prepare.jobs.job import PreparedJob
 from ...prepare.jobs.order import request_of
 from ...protocol.envelope.cid import cid_of
@@ -37,6 +36,7 @@ from ...protocol.order import TrainOrder
 from ...protocol.units import MicroCyx
 from ...scheduler.buyer.request import JobRequest
 from ...scheduler.buyer.terms import JobTerms
+from ..requester.attaching import as_delivered, with_preprocessing
 from ..requester.result import Result
 from .measuring import validation_means
 from .outer_step import OuterOptimizer
@@ -90,7 +90,9 @@ class Team:
         if not round_index:
             initial_weights = first_weights(document, self._prepared.blobs[self._prepared.order.first_state])
             self._outer = OuterOptimizer(initial_weights, sample_loss(self._prepared, self._program.training))
-        self._node_states = [split_result(document, result.weights) for result in results if result.weights]
+        self._node_states = [
+            split_result(document, as_delivered(result.weights)) for result in results if result.weights
+        ]
         node_weights = [weights for weights, _ in self._node_states]
         self._weights = node_weights[0] if self._nodes == 1 else self._outer.step(node_weights, last=is_last)
         return validation_means(self._prepared, self._weights)
@@ -110,8 +112,7 @@ class Team:
 
     def weights(self) -> bytes:
         """Return the latest combined weights as a safetensors file."""
-        preprocessing = self._prepared.preprocessing
-        return write_tensors({**self._weights, **({} if preprocessing is None else {RECORD: preprocessing.record()})})
+        return bytes(with_preprocessing(write_tensors(self._weights), self._prepared.table_record))
 
     def _encode_shard(self, node_index: int, epochs: range) -> bytes | memoryview:
         """Encode one node's data shard: one of every n examples, or of every n steps of the batch plan."""

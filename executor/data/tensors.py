@@ -44,6 +44,7 @@ FLOAT8 = "float8_e4m3fn"
 CHECKPOINT_TYPES = TYPES | {FLOAT8: np.dtype([(FLOAT8, "u1")])}
 """The dtypes allowed in a published model's files."""
 CHECKPOINT_TYPES_BY_CODE = TYPES_BY_CODE | {"F8_E4M3": FLOAT8}
+FORMAT_HEADER_MAX_BYTES = 100_000_000  # the limit of the safetensors format
 _RANK_MAX = 8
 _ELEMENTS_MAX = 1 << 40  # NumPy limits the product of the nonzero dimensions even of an empty tensor
 
@@ -83,7 +84,19 @@ def as_numeric(array: Array) -> Array:
 
 def read_tensors(blob: bytes | memoryview | mmap, header_max_bytes: int = WEIGHTS_HEADER_MAX_BYTES) -> dict[str, Array]:
     """Return the blob's tensors as views, by name. Raises BadTensors if it is invalid."""
-    header, base = _read_header(blob, header_max_bytes, TENSORS_MAX)
+    return _tensors_in(blob, *_read_header(blob, header_max_bytes, TENSORS_MAX))
+
+
+def read_saved_tensors(blob: bytes | memoryview | mmap) -> tuple[dict[str, Array], dict[str, str]]:
+    """Return the tensors and the metadata of a weights file on its owner's machine. Raises BadTensors."""
+    header, base = _read_header(blob, FORMAT_HEADER_MAX_BYTES, TENSORS_MAX + 1)
+    metadata = header.pop("__metadata__", {})
+    if not isinstance(metadata, dict) or not all(isinstance(text, str) for text in metadata.values()):
+        raise BadTensors("has metadata that is not a table of texts")
+    return _tensors_in(blob, header, base), metadata
+
+
+def _tensors_in(blob: bytes | memoryview | mmap, header: Mapping[str, Any], base: int) -> dict[str, Array]:
     tensors: dict[str, Array] = {}
     spans: list[tuple[int, int]] = []
     for name, entry in header.items():

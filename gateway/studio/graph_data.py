@@ -171,14 +171,14 @@ def _for_page(notes: list[str], runs: KeyRuns) -> list[str]:
 async def _trained_graph(training: Training) -> tuple[str, Path, TrainedPreprocessing]:
     """Return a run's graph, the path of its weights and their preprocessing. Raises LocalError."""
     # An idle gateway does not load NumPy.
-    from ...executor.data.tensors import BadTensors, read_tensors
+    from ...executor.data.tensors import BadTensors, read_saved_tensors
     from ...prepare.datasets.preprocessing import recorded_preprocessing
 
     definition = training.settings.spec.get("model_definition") if training.settings else None
     if definition:
         path = find_output(training, None).path.absolute()
         try:
-            weights = await trio.to_thread.run_sync(lambda: read_tensors(read_or_map(path)))
+            weights = await trio.to_thread.run_sync(lambda: read_saved_tensors(read_or_map(path))[0])
         except (OSError, BadTensors):
             raise LocalError("its result cannot be read", field="run_id", fix="restore the run's files") from None
         if preprocessing := recorded_preprocessing(weights):

@@ -24,6 +24,7 @@ from ..capture.step import TrainingStep as CapturedStep
 from ..capture.substitution import traceable
 from ..capture.untouched import preserve_state
 from ..datasets.eval_cases import EvalCase
+from ..datasets.input_record import input_record
 from ..datasets.preprocessing import Preprocessing
 from ..readers.chats import tokenizer_of
 from ..trainers.callbacks import library_callback
@@ -79,6 +80,11 @@ class PreparedJob:
     preprocessing: Preprocessing | None = None
     stops_on_dead_step: bool = False  # see `JobRequest`
     facts: OrderFacts | None = None  # These are set if the order has been checked already.
+
+    @property
+    def table_record(self) -> bytes:
+        """The JSON that joins the weights, to say how a table becomes the model's inputs. It may be empty."""
+        return input_record(self.train) if self.preprocessing is None else self.preprocessing.record().tobytes()
 
     @property
     def trained_keys(self) -> bytes | None:

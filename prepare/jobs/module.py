@@ -13,7 +13,7 @@ import torch
 from torch import Tensor, nn
 
 from ...common.files import read_or_map
-from ...executor.data.tensors import Array, BadTensors, read_tensors
+from ...executor.data.tensors import Array, BadTensors, read_saved_tensors
 from ...executor.steps.frozen import shared_tensor
 from ...protocol.causes import cause_of, headline_of, shortened
 from ...protocol.errors import LocalError
@@ -59,9 +59,14 @@ def using_weights(model: nn.Module, weights: Mapping[str, Array]) -> Iterator[No
 
 
 def read_weights(path: Path) -> dict[str, Array]:
-    """Read a job's result file. Raises LocalError."""
+    """Read the tensors of a job's result file. Raises LocalError."""
+    return read_weights_file(path)[0]
+
+
+def read_weights_file(path: Path) -> tuple[dict[str, Array], dict[str, str]]:
+    """Read the tensors and the metadata of a job's result file. Raises LocalError."""
     try:
-        return read_tensors(read_or_map(path))
+        return read_saved_tensors(read_or_map(path))
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}", field="weights", fix="correct the path") from None
     except BadTensors as error:

@@ -35,6 +35,7 @@ class TextTable:
     is_workbook: bool = False
     stored_decimals: Mapping[str, tuple[int, str]] = field(default_factory=dict)  # See `Sheet`.
     date_orders: Mapping[str, str] = field(default_factory=dict)
+    number_styles: Mapping[str, str] = field(default_factory=dict)
 
     def quote(self, cell: Cell) -> str:
         """Return a cell with its place, such as "'1,75' in line 12"."""

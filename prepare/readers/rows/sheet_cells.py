@@ -60,7 +60,7 @@ class SheetCells:
         self._as_shown = as_shown
         self.stored_decimals = dict[int, tuple[int, str]]()  # For a column, its first number such as 1.061.
         self.date_orders = dict[int, str]()  # For a column, the order in which it shows its dates.
-        self.duration_places = set[int]()
+        self.number_styles = dict[int, str]()  # For a column, "duration", "percent" or "padded".
 
     def rows(self, sheet_xml: IO[bytes]) -> Iterator[SheetRow]:
         """Yield the rows that have content. Empty cells may reach to the sheet's edges, so they must cost little."""
@@ -128,6 +128,8 @@ class SheetCells:
             except (OverflowError, ValueError):  # Excel shows no date either.
                 return ""
         is_padded = kind == "padded" and value.lstrip("-").isdecimal()
+        if is_padded or kind == "percent":
+            self.number_styles.setdefault(place, kind)
         if (self._as_shown or is_padded) and (match := _PLAIN_FORMAT.fullmatch(number_format)):
             number = Decimal(value) * (100 if match[3] else 1)
             width = len(match[0]) - len(match[3]) + (number < 0)
@@ -139,7 +141,7 @@ class SheetCells:
         if self._as_shown:
             minutes, seconds = divmod(round(abs(days) * 86_400), 60)
             return f"{'-' * (days < 0)}{minutes // 60}:{minutes % 60:02}:{seconds:02}"
-        self.duration_places.add(place)
+        self.number_styles[place] = "duration"
         return f"{days * 24:.12g}"
 
 

@@ -39,13 +39,14 @@ class Sheets:
 
 @dataclass(frozen=True, slots=True)
 class Sheet:
-    """The sheet with the table. The last three fields are complete once all rows have been read."""
+    """The sheet with the table. The last four fields are complete once all rows have been read."""
 
     rows: Iterator[Row]
     merges: Merges
     notes: list[str]
     stored_decimals: Mapping[int, tuple[int, str]]  # For a column, the row and text of its first number such as 1.061.
     date_orders: Mapping[int, str]  # For a column of dates, "dmy" or "mdy" if the sheet shows them so.
+    number_styles: Mapping[int, str]  # For a column, "duration", "percent" or "padded" if a number is shown so.
 
 
 def list_sheets(source: DataFile) -> Sheets:
@@ -79,11 +80,11 @@ def open_sheet(source: DataFile, *, is_text: bool) -> Iterator[Sheet]:
                 yield from _visible_rows(stored_rows, sheet_merges)
             else:
                 yield from ((row.number, row.cells, "") for row in stored_rows)
-            if cells.duration_places:
-                letters = summarize_names([_letters(place) for place in sorted(cells.duration_places)])
+            if places := sorted(place for place, style in cells.number_styles.items() if style == "duration"):
+                letters = summarize_names(list(map(_letters, places)))
                 notes.append(f"the durations in column {letters} are read as numbers of hours")
 
-        yield Sheet(rows(), sheet_merges, notes, cells.stored_decimals, cells.date_orders)
+        yield Sheet(rows(), sheet_merges, notes, cells.stored_decimals, cells.date_orders, cells.number_styles)
 
 
 def _checked_rows(rows: Iterator[SheetRow], title: str, source: DataFile) -> Iterator[SheetRow]:
