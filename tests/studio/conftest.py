@@ -1,4 +1,4 @@
-"""The network and browser that all long browser tests share. tests/conftest.py sends them to the same process."""
+"""The network and browser that the long browser tests share. `distribution_unit` sends them to the same process."""
 
 import pytest
 

@@ -25,11 +25,15 @@ import pytest
 TABLE = Path("tests/durations.tsv")  # relative to the root of the repository
 LISTED_MIN_S = 20  # Shorter files fill the end of a run in any order.
 STUDIO_FOLDER = "tests/studio"
+# These long files start networks of their own. With them, the studio's tests would outlast all others.
+SEPARATE_STUDIO_FILES = ("test_first_screen.py", "test_shared_pc.py", "test_views_agree.py")
 
 
 def distribution_unit(test_id):
-    """Return what one process runs as a whole: the test's file, or all of the studio's tests, which share a network."""
-    return STUDIO_FOLDER if test_id.startswith(f"{STUDIO_FOLDER}/") else test_id.partition("::")[0]
+    """Return what one process runs as a whole: the test's file, or all the studio's tests that share a network."""
+    file = test_id.partition("::")[0]
+    folder, _, name = file.rpartition("/")
+    return folder if folder == STUDIO_FOLDER and name not in SEPARATE_STUDIO_FILES else file
 
 
 def pytest_addoption(parser):
