@@ -14,6 +14,7 @@ from .data_file import reporting_read_errors
 from .record import ChatRecord, Struct, numbered
 
 BATCH_ROWS = 16
+BUFFER_BYTES = 64 * 1024  # The buffer per column of Parquet. Without it, pyarrow reads a whole column chunk at once.
 
 
 def reporting_arrow_errors(path: Path) -> AbstractContextManager[None]:
@@ -28,7 +29,7 @@ def parquet_records(path: Path) -> Iterator[ChatRecord]:
     """Yield the rows of a Parquet file."""
     from pyarrow import parquet
 
-    with reporting_arrow_errors(path), parquet.ParquetFile(path) as file:
+    with reporting_arrow_errors(path), parquet.ParquetFile(path, buffer_size=BUFFER_BYTES, pre_buffer=False) as file:
         yield from arrow_records(file.iter_batches(BATCH_ROWS), features_of(file.schema_arrow))
 
 

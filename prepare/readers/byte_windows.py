@@ -24,15 +24,11 @@ _OVERLAP = 8  # windows begin every window / _OVERLAP tokens
 
 def text_pieces(source: DataFile, window: int = WINDOW) -> Iterator[Columns]:
     """Yield `x` and `y` as int64 arrays of shape (count, window)."""
-    too_large = LocalError("is too large", field=source.name, fix=f"at most {TEXT_MAX_BYTES >> 10} KiB of text")
-    # Guessing the encoding reads the whole file. UTF-16 takes up to twice the bytes of UTF-8, and a byte order mark.
-    if source.path.is_file() and source.path.stat().st_size > 2 * (TEXT_MAX_BYTES + 1):
-        raise too_large
     with open_text(source) as file:
         text = file.read(TEXT_MAX_BYTES + 1)
     data = text.encode()
     if len(data) > TEXT_MAX_BYTES:
-        raise too_large
+        raise LocalError("is too large", field=source.name, fix=f"at most {TEXT_MAX_BYTES >> 10} KiB of text")
     if len(data) < max(1, window):
         raise LocalError(
             f"has {len(data)} bytes", field=source.name, fix=f"at least {window} are needed for one example"

@@ -180,10 +180,10 @@ def _folder_records(folder: Path, files: SplitFiles, on_bad_line: OnBadLine) -> 
 
 def _file_records(file: DataFile, suffix: str, on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
     if read := _FILE_READERS.get(suffix):
-        records = read(file, on_bad_line)
         notes = encoding_notes(file)
         return (
-            (replace(record, source_notes=(*record.source_notes, *notes)) for record in records) if notes else records
+            replace(record, source_notes=(*record.source_notes, *notes)) if notes else record
+            for record in read(file, on_bad_line)
         )
     fix = f"give a file that ends with {', '.join(_FILE_READERS)}"
     raise LocalError(

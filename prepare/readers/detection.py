@@ -9,7 +9,7 @@ from typing import Any
 
 from .chat_forms import ANSWER_COLUMNS, MESSAGE_COLUMNS, RECORD_COLUMNS, has_messages
 from .chat_records import first_records, has_splits, is_column_lists, is_map_style
-from .data_file import JSON_SUFFIXES, RECORD_SUFFIXES, parse_file
+from .data_file import CSV_SUFFIXES, EXCEL_SUFFIXES, JSON_SUFFIXES, RECORD_SUFFIXES, parse_file
 from .sources import is_instance
 from .split_files import split_files
 from .text_formats import format_of
@@ -56,7 +56,8 @@ def is_chats(source: Any, tokenizer: object) -> bool:
         suffix = format_of(file)
         if suffix not in (JSON_SUFFIXES if tokenizer is None else RECORD_SUFFIXES) or file.path.is_dir():
             return False
-        if not file.path.is_file():  # A pipe can be read only once.
+        # A pipe can be read only once, and the cells of these tables cannot hold lists of tokens.
+        if not file.path.is_file() or suffix in (*CSV_SUFFIXES, *EXCEL_SUFFIXES):
             return True
     elif tokenizer is None:
         dataset: Any = next(iter(source.values()), None) if has_splits(source) else source

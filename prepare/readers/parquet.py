@@ -13,7 +13,7 @@ from ...executor.data.columns import Columns
 from ...executor.limits import CLASS_NAME_MAX_CHARS, DATASET_MAX_BYTES, EXAMPLE_MAX_BYTES, EXAMPLES_MAX, PIECE_MAX_BYTES
 from ...protocol.errors import LocalError
 from .arrow import PAD_LISTS, ArrowSource, chosen_columns, is_text
-from .arrow_records import reporting_arrow_errors
+from .arrow_records import BUFFER_BYTES, reporting_arrow_errors
 from .reading import ReadOptions
 from .values import LEAVE_OUT
 
@@ -21,7 +21,6 @@ _ROWS_MAX = 65_536  # The maximum number of rows per piece.
 ROW_MAX_BYTES = 64 * 1024**2  # decoding takes several times as much
 _RATIO_MAX = 100  # A column chunk with a higher compression ratio may be a decompression bomb.
 _VALUE_BYTES = 8  # The size of a decoded number.
-_BUFFER_BYTES = 64 * 1024  # The buffer per column. Without it, pyarrow reads a whole column chunk at once.
 
 
 def parquet_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
@@ -31,7 +30,7 @@ def parquet_pieces(path: Path, reading: ReadOptions) -> Iterator[Columns]:
             schema = file.schema_arrow
             metadata = file.metadata
         footer = _Footer.of(metadata, schema, list(chosen_columns(schema, reading, str(path))), str(path))
-        options = {"read_dictionary": footer.dictionaries, "buffer_size": _BUFFER_BYTES, "pre_buffer": False}
+        options = {"read_dictionary": footer.dictionaries, "buffer_size": BUFFER_BYTES, "pre_buffer": False}
         with parquet.ParquetFile(path, metadata=metadata, **options) as file:
 
             def read(names: Sequence[str]) -> Iterator[Any]:

@@ -7,6 +7,7 @@ import os
 import re
 import sys
 from collections.abc import Iterator
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -66,7 +67,8 @@ def source_label(source: object) -> str:
 def source_hash(source: object) -> str | None:
     """Return a text that changes whenever the source's content does. Raises LocalError if it cannot be read.
 
-    The result is None for Python objects, pipes and the built-in dataset.
+    The result is None for Python objects, pipes and the built-in dataset. A file is read again only if its status has
+    changed.
     """
     if not isinstance(source, str | Path) or source == "digits":
         return None
@@ -83,7 +85,18 @@ def source_hash(source: object) -> str | None:
         raise LocalError(f"cannot be read: {error.strerror}", field=str(path), fix="check the path") from None
 
 
+def forget_hashes() -> None:
+    """Make `source_hash` read each file again. On Windows and FAT, a file can change and keep its status."""
+    _version_digest.cache_clear()
+
+
 def _file_digest(path: Path) -> str:
+    status = path.stat()
+    return _version_digest(path.absolute(), (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
+
+
+@lru_cache(maxsize=4_096)
+def _version_digest(path: Path, version: tuple[int, ...]) -> str:
     with path.open("rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest()
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from ....common.phases import begin_phase
+from ....prepare.readers.sources import forget_hashes
 from ....prepare.spec import FinetuneSpec
 from ....prepare.spec.late_settings import ADAPTER_SETTINGS, OPTIMIZATION_SETTINGS, shaping_settings
 from ....protocol.errors import LocalError
@@ -48,6 +49,7 @@ class Captures:
     def __init__(
         self, home: Path | None = None, *, needs_model: bool = False, before_capture: Callable[[], None] = lambda: None
     ) -> None:
+        forget_hashes()  # A hit must rest on the content that the files have now.
         self._store = None if home is None else CaptureStore(home)
         self._needs_model = needs_model
         self._before_capture = cache(before_capture)

@@ -38,8 +38,9 @@ def text_of(source):
 def test_the_note_shows_the_guessed_words_and_the_option_that_overrules_them(tmp_path, towns):
     text = "".join(f"{town};1\n" for town in towns.split())
     (path := tmp_path / "a.csv").write_bytes(text.encode("cp1252"))
+    first_word = text_of(path).partition(";")[0]
     (note,) = encoding_notes(parse_file(path))
-    assert repr(text_of(path).partition(";")[0]) in note and "?encoding=cp1252" in note
+    assert repr(first_word) in note and "?encoding=cp1252" in note
     assert text_of(f"{path}?encoding=cp1252") == text and not encoding_notes(parse_file(f"{path}?encoding=cp1252"))
 
 
@@ -48,7 +49,7 @@ def test_the_note_shows_the_guessed_words_and_the_option_that_overrules_them(tmp
 def test_unicode_is_read_without_a_note(tmp_path, encoding, town):
     text = "town,count\r\n" + f"{town},12\r\n" * 9
     (path := tmp_path / "a.csv").write_bytes(text.encode(encoding))
-    assert (text_of(path), encoding_notes(parse_file(path))) == (text, ())
+    assert (text_of(path), encoding_notes(parse_file(path))) == (text, [])
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "cp1252"])
@@ -56,6 +57,17 @@ def test_the_only_accent_may_stand_at_the_end_of_a_large_file(tmp_path, encoding
     text = "Bern,1\n" * 400_000 + "Zürich,2\n"
     (path := tmp_path / "a.csv").write_bytes(text.encode(encoding))
     assert text_of(path)[-16:] == "Bern,1\nZürich,2\n"
+
+
+@pytest.mark.parametrize(
+    ("name", "head", "line"), [("a.csv", "text,n\n", "{},1\n"), ("a.jsonl", "", '{{"text": "{}"}}\n')]
+)
+def test_a_code_page_that_shows_only_at_the_end_gets_its_note(tmp_path, name, head, line):
+    (path := tmp_path / name).write_bytes(
+        (head + line.format("Bern " * 200) * 3_000 + line.format("Zürich")).encode("cp1252")
+    )
+    *_, last = read_records(path)
+    assert last.value["text"] == "Zürich" and "which gives 'Zürich'" in last.source_notes[-1]
 
 
 def test_a_wrong_option_is_refused_with_the_line(tmp_path):
