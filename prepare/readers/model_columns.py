@@ -11,7 +11,7 @@ from ...executor.data.columns import Columns
 from ...protocol.errors import LocalError
 from ..datasets.notes import summarize_names
 from .chat_records import first_records, has_splits
-from .data_file import RECORD_SUFFIXES, parse_file
+from .data_file import CSV_SUFFIXES, EXCEL_SUFFIXES, RECORD_SUFFIXES, name_suffix, parse_file, split_options
 from .detection import has_text, is_chats, is_row_container
 from .load import is_indexed_dataset, load
 from .opening import opened
@@ -45,6 +45,9 @@ def model_columns(
 
     `parameters` are those of the model's `forward`.
     """
+    suffix = name_suffix(split_options(source)[0]) if isinstance(source, str | Path) else ""
+    if tokenizer is not None and suffix in (*CSV_SUFFIXES, *EXCEL_SUFFIXES):  # Their cells are texts to tokenize.
+        return source, []
     row = first_row(source)
     if main_input not in row or (tokenizer is not None and is_chats(source, tokenizer)):
         return source, []

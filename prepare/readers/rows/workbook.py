@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import re
+import tempfile
 import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 from zipfile import ZipFile
 
 from ....common.hints import extra_command
+from ....executor.data import scratch
 from ....executor.limits import COLUMNS_MAX
 from ....protocol.errors import LocalError, LocatedError
 from ...datasets.notes import summarize_names
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
     from .sheet_cells import SheetCells, SheetRow, WorkbookParts
 
 _ROWS_MAX = 1_048_576  # Excel's own limit
+_CHUNK_BYTES = 1 << 20
 _OLD_FORMAT = b"\xd0\xcf\x11\xe0"
 _AWAITS_CALCULATION = re.compile(rb"fullCalcOnLoad=[\"'](1|true)")
 
@@ -60,14 +63,15 @@ def list_sheets(source: DataFile) -> Sheets:
 @contextmanager
 def open_sheet(source: DataFile, *, is_text: bool) -> Iterator[Sheet]:
     """Open the sheet with the table. With `is_text`, numbers are rounded as it shows them. Raises LocalError."""
-    with _open_workbook(source) as workbook:
+    with _open_workbook(source) as workbook, tempfile.TemporaryFile(dir=scratch.folder()) as sheet_xml:
         title = workbook.choose(is_text=is_text)
         notes = []
         others = [repr(other) for other in workbook.entries if other != title]
         if others and source.options.sheet is None:
             choice = f"to read another, add {SHEET_QUERY}NAME to the file's name"
             notes.append(f"the sheet {title!r} is read; left out: {summarize_names(others, 12)}; {choice}")
-        with _reporting_damage(source), workbook.archive.open(workbook.entries[title]) as sheet_xml:
+        workbook.unpack(title, sheet_xml)  # It is read twice, since merged cells are listed after the rows.
+        with _reporting_damage(source):
             merges = vertical_merges(sheet_xml)
         if merges is None:
             notes.append(f"over {MERGES_MAX:,} cells are merged, so each value is read in its first row only")
@@ -75,7 +79,8 @@ def open_sheet(source: DataFile, *, is_text: bool) -> Iterator[Sheet]:
         cells = workbook.cells(as_shown=is_text)
 
         def rows() -> Iterator[Row]:
-            stored_rows = _checked_rows(workbook.rows(title, cells), title, source)
+            sheet_xml.seek(0)
+            stored_rows = _checked_rows(workbook.rows(sheet_xml, cells), title, source)
             if source.options.hidden == "exclude":
                 yield from _visible_rows(stored_rows, sheet_merges)
             else:
@@ -154,12 +159,22 @@ class _Workbook:
 
         return SheetCells(self.parts, as_shown=as_shown)
 
-    def rows(self, title: str, cells: SheetCells) -> Iterator[SheetRow]:
+    def unpack(self, title: str, file: IO[bytes]) -> None:
         with _reporting_damage(self.source), self.archive.open(self.entries[title]) as sheet_xml:
+            while chunk := sheet_xml.read(_CHUNK_BYTES):
+                try:
+                    file.write(chunk)
+                    file.flush()
+                except OSError as error:
+                    raise scratch.no_space_error(error, self.archive.getinfo(self.entries[title]).file_size) from None
+        file.seek(0)
+
+    def rows(self, sheet_xml: IO[bytes], cells: SheetCells) -> Iterator[SheetRow]:
+        with _reporting_damage(self.source):
             yield from cells.rows(sheet_xml)
 
     def is_offered(self, title: str) -> bool:
-        return title in self.visible_titles and any(self.rows(title, self.cells(as_shown=False)))
+        return title in self.visible_titles and bool(self._sample(title, 1))
 
     def choose(self, *, is_text: bool) -> str:
         """Return the title of the sheet that the options name, or else of the visible one with the table."""
@@ -176,9 +191,10 @@ class _Workbook:
         titles = summarize_names(list(map(repr, self.entries)), 12)
         raise LocalError(f"has no sheet {name[:60]!r}", field=self.source.name, fix=f"it has {titles}")
 
-    def _sample(self, title: str) -> list[Row]:
-        rows = islice(self.rows(title, self.cells(as_shown=False)), SHEET_SAMPLE_ROWS)
-        return [(row.number, row.cells[:COLUMNS_MAX], "") for row in rows]
+    def _sample(self, title: str, count: int = SHEET_SAMPLE_ROWS) -> list[Row]:
+        with _reporting_damage(self.source), self.archive.open(self.entries[title]) as sheet_xml:
+            rows = islice(self.cells(as_shown=False).rows(sheet_xml), count)
+            return [(row.number, row.cells[:COLUMNS_MAX], "") for row in rows]
 
 
 @contextmanager
