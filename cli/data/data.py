@@ -61,7 +61,13 @@ def add(
     column_names = _split_names(columns)
     categorical_names = _split_names(categorical)
     reading = ReadOptions(
-        column_names, categorical=categorical_names or (), window=window, size=size, tokenizer=tokenizer, length=length
+        column_names,
+        categorical=categorical_names or (),
+        window=window,
+        size=size,
+        tokenizer=tokenizer,
+        length=length,
+        keeps_digits=True,
     )
     dataset_name = name or store.name_for(source)
     dataset = store.keep(home, dataset_name, pieces(source, reading))

@@ -161,11 +161,11 @@ class Spool:
         widest = []
         for name, (dtype, shape), (new_dtype, new_shape) in zip(first, self._widest or layout, layout, strict=True):
             message = f"column {name!r} starts as {dtype} {list(shape)} and continues as {new_dtype} {list(new_shape)}"
-            if dtype != new_dtype and {dtype, new_dtype} != {"int64", "float32"}:
+            if dtype != new_dtype and {dtype, new_dtype} not in ({"int64", "float32"}, {"int64", "float64"}):
                 raise first.refusal(message, "give all examples the same type")
             if len(shape) != len(new_shape) or (shape != new_shape and not self._may_be_ragged):
                 raise first.refusal(message, "pad all examples to one shape, or give a DataLoader that pads each batch")
-            widest.append((dtype if dtype == new_dtype else "float32", tuple(map(max, shape, new_shape))))
+            widest.append((new_dtype if dtype == "int64" else dtype, tuple(map(max, shape, new_shape))))
         self._widest = tuple(widest)
 
     def columns(self) -> Columns:

@@ -17,6 +17,13 @@ class TableColumns(Columns):
     date_order: str = ""  # The order of day, month and year for dates that do not show theirs, by the locale.
     shown_date_orders: Mapping[str, str] = field(default_factory=dict)  # How a workbook displays its columns of dates.
     takes_options: bool = False  # Whether the user can give a locale after the source's name.
+    first_name: str | None = None  # The source's first column, or "" if that is not among these.
+
+
+def is_first_column(columns: Columns, name: str) -> bool:
+    """Return whether a column stands first in its source, counting those that were not read."""
+    first_name = columns.first_name if isinstance(columns, TableColumns) else None
+    return name == (next(iter(columns)) if first_name is None else first_name)
 
 
 def number_formats_of(columns: Columns) -> Mapping[str, NumberFormat]:

@@ -123,6 +123,7 @@ def _with_truth_values(columns: Columns, rows: Sequence[Mapping[str, str]], spec
 def _read(content: Any, spec: GraphSpec, report: GraphData, options: ReadOptions) -> Columns:
     """Read a source. Images that are large or differ in size are resized, unless the user has given a size."""
     options = replace(options, categorical=spec.categorical or (), target_column=spec.value("target"))
+    options = replace(options, skips_empty_rows=True, keeps_digits=bool(report.columns))
     columns = join(pieces(content, replace(options, size=spec.size or _IMAGE_SIDE)), source_label(content))
     if spec.size or columns.size is None:
         return columns

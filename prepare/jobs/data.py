@@ -108,6 +108,7 @@ def load_like(source: Any, train: Columns, *, with_target: bool, **options: Any)
         categorical=categorical,
         target_column=train.target,
         number_formats=formats,
+        skips_empty_rows=with_target,
         **options,
     )
 
@@ -123,15 +124,9 @@ def training_encoding(job: Job) -> Columns | None:
     is_gone = isinstance(source, str | Path) and not is_indirect(source) and not Path(split_options(source)[0]).exists()
     if isinstance(source, DataLoader | Iterator) or is_gone:
         return None
-    first = next(
-        pieces(
-            source,
-            ReadOptions(
-                _column_names("inputs", job.inputs), size=job.size, categorical=job.categorical, **text_options(job)
-            ),
-        ),
-        None,
-    )
+    names = _column_names("inputs", job.inputs)
+    reading = ReadOptions(names, size=job.size, categorical=job.categorical, skips_empty_rows=True, **text_options(job))
+    first = next(pieces(source, reading), None)
     return first and with_pixels(first)
 
 
@@ -142,7 +137,7 @@ def load_job_data(job: Job, *, paired: bool = True) -> Columns:
     categorical = _column_names("categorical", job.categorical) or ()
     options: dict[str, Any] = {"size": job.size, "categorical": categorical, "keep": keep, "target_column": job.target}
     read = load_raw_table if job.auto_preprocess else load
-    columns = read(resolve_source(job.data), **options, **text_options(job))
+    columns = read(resolve_source(job.data), skips_empty_rows=True, **options, **text_options(job))
     if job.size is not None and columns.size != height_and_width(job.size):
         fix = "resize in your Dataset, or give a folder or a table of images; for a stored dataset, data add --size"
         raise LocalError("is given, but the data has no image files to resize", field="size", fix=fix)
@@ -240,7 +235,8 @@ def _preprocessed_table(
     if validation_fraction(job.validation) is None:
         options = {"keep": list(columns), "categorical": list(columns.classes), "target_column": job.target}
         formats = formats_for_later_files(columns, columns.keys() - columns.classes.keys())
-        validation_set = load_raw_table(resolve_source(job.validation), number_formats=formats, **options)
+        source = resolve_source(job.validation)
+        validation_set = load_raw_table(source, number_formats=formats, skips_empty_rows=True, **options)
         check_one_split(validation_set.source, validation_set.held_out)
     parts = [columns] if validation_set is None else [columns, validation_set]
     categorical = _column_names("categorical", job.categorical) or ()

@@ -28,6 +28,7 @@ from ..capture.substitution import traceable
 from ..capture.use import capture_use
 from ..datasets.cell_numbers import NumberKind, number_kind
 from ..datasets.cell_values import is_gap_marker, is_missing_number
+from ..datasets.empty_rows import lacks_empty_rows
 from ..datasets.encoding import are_pixels, column_like, inputs_like, match_channels
 from ..datasets.preprocessing import ColumnEncoding, Preprocessing, recorded_preprocessing
 from ..datasets.targets import select_columns, stack_columns
@@ -93,7 +94,10 @@ def read_predictions(
         input_names = [column.name for column in preprocessing.columns]
     elif data is None:
         columns = train = load_job_data(job)
-        examples = model_inputs(job.model, columns)
+        if lacks_empty_rows(train):  # The outputs must stay in line with the file's rows.
+            examples = model_inputs(job.model, load_like(job.data, train, with_target=False), train)
+        else:
+            examples = model_inputs(job.model, columns)
         input_names = list(columns.inputs)
     else:
         train = training_encoding(job)
@@ -146,7 +150,7 @@ class ModelInputs:
     columns: Columns
     # The conversion applied to `x`, or None if the columns are passed by keyword.
     conversion: Callable[[Tensor], Tensor] | None
-    target: ColumnEncoding | None = None  # A scaled target, whose unit the outputs get back.
+    target: ColumnEncoding | None = None  # A scaled target, whose unit the outputs get back, in float64.
 
     def use(self, module: nn.Module, batch: Mapping[str, Tensor]) -> Tensor:
         """Run the module on a batch. The module's exceptions propagate unchanged."""
@@ -161,7 +165,8 @@ class ModelInputs:
         )
 
     def _result(self, output: Any) -> Tensor:
-        return _tensor(output) if self.target is None else _tensor(output) * self.target.scale + self.target.mean
+        tensor = _tensor(output)
+        return tensor if self.target is None else tensor.double() * self.target.scale + self.target.mean
 
 
 def load_raw(source: Any, preprocessing: Preprocessing) -> Columns:
@@ -174,7 +179,8 @@ def load_raw(source: Any, preprocessing: Preprocessing) -> Columns:
         raise LocalError("is a table, and the model was trained on images", field=str(source), fix=fix)
     formats = {column.name: column.number or None for column in preprocessing.columns if column.name not in categorical}
     size = image_shape and image_shape[1:]
-    columns = load_named(source, keep=names, categorical=categorical, number_formats=formats, size=size)
+    options = {"categorical": categorical, "number_formats": formats, "keeps_digits": bool(preprocessing.columns)}
+    columns = load_named(source, keep=names, size=size, **options)
     return columns if "x" in columns and not preprocessing.columns else select_columns(columns, None, names)
 
 

@@ -18,12 +18,11 @@ from ...protocol.errors import LocalError
 from ..datasets.notes import summarize_names
 from ..datasets.preprocessed import holds_dates
 from ..datasets.preprocessing import CATEGORIES_MAX, category_counts
-from ..datasets.table_columns import number_formats_of
+from ..datasets.table_columns import is_first_column, number_formats_of
 from ..readers.identifiers import are_years, counts_rows, has_id_name
 
 FEW_CLASSES = 10
 _UNUSED = "not used"
-_EXACT_FLOAT_MAX = 1 << 24
 _CATEGORY_WORDS_MAX = 3  # on average
 _NAMES_SHOWN = 30  # for each reason
 
@@ -70,7 +69,7 @@ def unused_reason(columns: Columns, name: str) -> str:
     if (whole := whole_numbers(columns, name)) is None:
         return ""
     are_rare_codes = holds_codes(columns, name) and not _recur(distinct_count, len(whole))
-    return "identifier" if are_rare_codes or counts_rows(whole) else ""
+    return "identifier" if are_rare_codes or counts_rows(whole, name, is_first_column(columns, name)) else ""
 
 
 def _unused_texts_reason(columns: Columns, name: str) -> str:
@@ -128,13 +127,13 @@ def as_classes(columns: Columns, names: Sequence[str]) -> Columns:
 
 
 def code_names(columns: Columns, names: Sequence[str]) -> list[str]:
-    """Return those of the inputs whose numbers are categories. Large codes beside gaps have lost digits in float32."""
+    """Return those of the inputs whose numbers are categories. Large codes beside gaps have lost digits as floats."""
     return [
         name
         for name in names
         if holds_codes(columns, name)
         and name not in number_formats_of(columns)  # A later file's 1,200 would not be found among 950 and 1200.
-        and (columns[name].dtype.kind != "f" or np.nanmax(abs(columns[name])) < _EXACT_FLOAT_MAX)
+        and (columns[name].dtype.kind != "f" or np.spacing(np.nanmax(abs(columns[name]))) <= 1)
     ]
 
 

@@ -20,14 +20,16 @@ from ..datasets.class_checks import NOT_AVAILABLE, date_note
 from .values import Classes, column
 
 
-def columns_of(values: Any, source: str = "data", categorical: Collection[str] = ()) -> Columns:
+def columns_of(
+    values: Any, source: str = "data", categorical: Collection[str] = (), keeps_digits: bool = False
+) -> Columns:
     """Convert an array, a tuple of arrays or a dict of arrays to `Columns`."""
     by_name = {str(name): value for name, value in values.items()} if isinstance(values, Mapping) else None
     parts = by_name if by_name is not None else _numbered(values if isinstance(values, tuple | list) else (values,))
     arrays: dict[str, Array] = {}
     classes: dict[str, Classes] = {}
     for name, value in parts.items():
-        arrays[name], labels = column(value, name, source)
+        arrays[name], labels = column(value, name, source, keeps_digits)
         if labels:
             classes[name] = labels
     notes = [note for name, labels in classes.items() if name not in categorical for note in date_note(name, labels)]

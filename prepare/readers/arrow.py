@@ -125,8 +125,9 @@ class ArrowSource:
                 elif name in readers:
                     arrays[new_name] = readers[name].read(self._files(part.column(name)))
                 else:
-                    arrays[new_name] = self._numbers(part.column(name), name, row)
-            yield text_types.piece(arrays, [note for reader in readers.values() for note in reader.notes], size=size)
+                    arrays[new_name] = self._numbers(part.column(name), name, row, reading.keeps_digits)
+            notes = [note for reader in readers.values() for note in reader.notes]
+            yield text_types.piece(arrays, notes, size=size, first_name=names.get(self.schema.names[0], ""))
             row += len(part)
 
     def _parts(self, names: Sequence[str], rows: int) -> Iterator[Any]:
@@ -182,7 +183,7 @@ class ArrowSource:
                 raise LocalError("has a row without the bytes of its image", field=self.source, fix=fix)
             yield data if isinstance(data, bytes) else Path(str(path))
 
-    def _numbers(self, column: Any, name: str, row: int) -> Array:
+    def _numbers(self, column: Any, name: str, row: int, keeps_digits: bool) -> Array:
         rows = len(column)
         shape = list[int]()
         if hasattr(column.type, "storage_type"):
@@ -200,7 +201,7 @@ class ArrowSource:
             column = column.cast(column.type.value_type)
         if types.is_decimal(column.type) or (types.is_boolean(column.type) and column.null_count):
             column = column.cast("float64")
-        return numbers(column.to_numpy(zero_copy_only=False).reshape(rows, *shape), name, self.source)
+        return numbers(column.to_numpy(zero_copy_only=False).reshape(rows, *shape), name, self.source, keeps_digits)
 
 
 def _one_array(column: Any) -> Any:

@@ -24,12 +24,19 @@ def has_id_name(name: str) -> bool:
     return not _ID_WORDS.isdisjoint(words[-1:]) or words[:1] == ["id"]
 
 
-def counts_rows(numbers: Array) -> bool:
-    """Return whether whole numbers count rows, in any order and with a few skipped or repeated. Years do not."""
-    distinct = np.unique(numbers)
-    if len(distinct) < max(_COUNTED_ROWS_MIN, 0.95 * len(numbers)) or are_years(distinct):
+def counts_rows(numbers: Array, name: str, is_first: bool) -> bool:
+    """Return whether a column's whole numbers count rows, in any order and with a few skipped or repeated.
+
+    Ages, weeks and years are consecutive too. So a counter stands first or is called `row` or nothing, and it begins at
+    0, at 1 or beyond the years, as the numbers of invoices do.
+    """
+    if not is_first and name.strip().lower() not in ("", "row"):
         return False
-    return int(distinct[-1]) - int(distinct[0]) < 1.5 * len(distinct)
+    distinct = np.unique(numbers)
+    if len(distinct) < max(_COUNTED_ROWS_MIN, 0.95 * len(numbers)):
+        return False
+    start = int(distinct[0])
+    return (start in (0, 1) or start >= _YEARS.stop) and int(distinct[-1]) - start < 1.5 * len(distinct)
 
 
 def are_years(numbers: Array) -> bool:

@@ -16,6 +16,7 @@ import numpy as np
 from ...executor.data.columns import Columns
 from ...protocol.errors import LocalError
 from ..datasets.dataset import MANIFEST, Dataset
+from ..datasets.empty_rows import without_empty_rows
 from ..datasets.joining import join
 from ..datasets.notes import warn
 from ..datasets.table_columns import formats_for_later_files
@@ -40,6 +41,7 @@ from .row_rules import NO_RULES, RowRules
 from .sources import is_instance, source_label
 from .split_files import SplitFiles, split_files
 from .text_formats import format_of
+from .values import narrowed
 
 _PATH_MAX_CHARS = 1_024  # The gateway hides its own paths in an error only if they are whole.
 _TABLE_SUFFIXES = (*CSV_SUFFIXES, *EXCEL_SUFFIXES, ".parquet", *ARROW_SUFFIXES, *JSON_SUFFIXES)
@@ -53,9 +55,8 @@ def load(source: Any, *, target: str | None = None, inputs: Sequence[str] | None
     about data that is changed or omitted. Raises LocalError with the location in the source.
     """
     keep = [*inputs, *([target] if target else [])] if inputs is not None else None
-    columns = join(
-        pieces(source, ReadOptions(**{"keep": keep, "target_column": target, **options})), source_label(source)
-    )
+    options = {"keep": keep, "target_column": target, "skips_empty_rows": target is not None, **options}
+    columns = join(pieces(source, ReadOptions(**options)), source_label(source))
     warn(columns.source, columns.notes)
     return select_columns(columns, target, inputs, options.get("categorical", ()))
 
@@ -119,7 +120,7 @@ def pieces(source: Any, reading: ReadOptions | None = None) -> Iterator[Columns]
     reading = reading or ReadOptions()
     source = tuple(source) if _is_pair(source) else source
     if isinstance(source, Dataset):
-        return iter([source.columns()])
+        return _stored_pieces(source, reading)
     if isinstance(source, Columns):
         return iter([source])
     if is_indirect(source):
@@ -143,12 +144,17 @@ def pieces(source: Any, reading: ReadOptions | None = None) -> Iterator[Columns]
 
         return table_pieces(source, reading)
     if isinstance(source, np.ndarray | tuple | Mapping) or is_instance(source, "torch", "Tensor"):
-        return iter([columns_of(source, categorical=reading.categorical)])
+        return iter([columns_of(source, categorical=reading.categorical, keeps_digits=reading.keeps_digits)])
     if is_instance(source, "torch.utils.data", "DataLoader"):
         return iter([loader_columns(source)])
     if hasattr(source, "__iter__") or (hasattr(source, "__getitem__") and hasattr(source, "__len__")):
         return example_pieces(source)
     raise LocalError(f"is {type(source).__name__}", field="data", fix="give arrays, a Dataset, a table, or a path")
+
+
+def _stored_pieces(dataset: Dataset, reading: ReadOptions) -> Iterator[Columns]:
+    columns = without_empty_rows(dataset.columns()) if reading.skips_empty_rows else dataset.columns()
+    return iter([columns if reading.keeps_digits else narrowed(columns)])
 
 
 def _is_pair(source: Any) -> bool:
@@ -172,7 +178,7 @@ def _path_pieces(source: str | Path, reading: ReadOptions) -> Iterator[Columns]:
         return iter([digits()])
     path = Path(source)
     if (path / MANIFEST).is_file():
-        return iter([Dataset(path).columns()])
+        return _stored_pieces(Dataset(path), reading)
     if files := split_files(source):
         return _table_folder_pieces(files, reading)
     if str(source) and path.is_dir():

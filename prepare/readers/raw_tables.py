@@ -14,12 +14,12 @@ from ..datasets.preprocessed import is_scalar_table
 from ..datasets.preprocessing import categories_in
 from .load import ReadOptions, load, pieces
 from .sources import source_label
-from .values import NotClassNames
+from .values import NotClassNames, narrowed
 
 
 def load_raw_table(source: Any, **options: Any) -> Columns:
     """Read a source as `load` does. `options` are fields of `ReadOptions`. Raises LocalError."""
-    reading = ReadOptions(**options)
+    reading = ReadOptions(**options, keeps_digits=options.get("target_column") is not None)
     notes = list[str]()
 
     def leave_out_texts(name: str, error: LocalError) -> None:
@@ -30,6 +30,8 @@ def load_raw_table(source: Any, **options: Any) -> Columns:
     if reading.keep is None and reading.target_column is not None:
         reading = replace(reading, on_bad_column=leave_out_texts)
     columns = join(pieces(source, reading), source_label(source))
+    if reading.keeps_digits and not is_scalar_table(columns):  # Beside arrays, nothing is scaled.
+        columns = narrowed(columns)
     return load(without_handled_notes(replace(columns, notes=(*columns.notes, *notes)), reading.target_column))
 
 

@@ -98,11 +98,11 @@ def are_categories(cells: Sequence[Any]) -> bool:
     return 2 * len(set(map(str, cells))) <= len(cells) and word_count(cells) <= _CATEGORY_WORDS_MAX * len(cells)
 
 
-def _kind_of(name: str, cells: Sequence[Any]) -> CellKind:
+def _kind_of(name: str, cells: Sequence[Any], is_first: bool) -> CellKind:
     texts = [str(cell).strip() for cell in cells]
     if all(re.fullmatch(r"[-+]?[\d,]*\.?\d+", text) for text in texts):
         are_whole = all(text.isdecimal() and len(text) < 19 for text in texts)
-        is_counter = are_whole and counts_rows(np.array(list(map(int, texts))))
+        is_counter = are_whole and counts_rows(np.array(list(map(int, texts))), name, is_first)
         return "ids" if is_counter or has_id_name(name) else "numbers"
     if all(map(_KEY.fullmatch, texts)) and (are_values(texts) or not are_categories(texts)):
         return "ids"
@@ -136,7 +136,7 @@ def _likely_roles(columns: Mapping[str, Sequence[Any]]) -> dict[str, str]:
     for name, cells in columns.items():
         if as_messages(decode_cell(cells[0])):
             return {name: "messages"}
-    kinds = {name: _kind_of(name, cells) for name, cells in columns.items()}
+    kinds = {name: _kind_of(name, cells, not place) for place, (name, cells) in enumerate(columns.items())}
     lengths = {name: sum(len(str(cell)) for cell in cells) / len(cells) for name, cells in columns.items()}
     names = [name for name in columns if kinds[name] != "ids"] or list(columns)
     if len(names) < 2:

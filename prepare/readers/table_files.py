@@ -43,16 +43,18 @@ def table_file_pieces(file: DataFile, suffix: str, reading: ReadOptions) -> Iter
 
 def _cell_pieces(file: DataFile, reading: ReadOptions) -> Iterator[Columns]:
     """Yield the chosen columns of a CSV or Excel file. An index without a name, as pandas saves it, is left out."""
-    with read_cells(file, [*(reading.keep or ()), *filter(None, [reading.target_column])]) as cells:
+    with read_cells(file, [*(reading.keep or ()), *filter(None, [reading.target_column])]) as all_cells:
+        cells = all_cells.without_empty_rows() if reading.skips_empty_rows else all_cells
         chosen_names = reading.chosen_names(cells.names, file.name)
         if chosen_names.pop("", None) is not None:
             _check_index(file, cells)
         table = _text_table(file, cells, {chosen_names.get(name, name): name for name in cells.names if name})
         types = type_columns(table, list(chosen_names.values()), reading)
         names = [name for name in chosen_names.values() if name in types]
+        first_name = chosen_names.get(cells.names[0], "")
         for lines, columns in table.batches(names):
             arrays = {name: types.values(name, columns[name]) for name in names}
-            yield types.piece(arrays, cells.notes, places=lines, in_lines=True)
+            yield types.piece(arrays, cells.notes, places=lines, in_lines=True, first_name=first_name)
 
 
 def _text_table(file: DataFile, cells: CellTable, file_names: Mapping[str, str]) -> TextTable:

@@ -6,10 +6,12 @@ multidimensional uint8 and bool arrays are unchanged. Text becomes class indices
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
 
+from ...executor.data.columns import Columns
 from ...executor.data.scratch import convert_dtype
 from ...executor.data.tensors import BFLOAT16, Array
 from ...executor.limits import CLASS_NAME_MAX_CHARS, CLASSES_MAX
@@ -19,7 +21,7 @@ Classes = tuple[str, ...]
 LEAVE_OUT = "name the other columns in inputs=[…] (--columns)"
 
 
-def column(values: Any, name: str, source: str) -> tuple[Array, Classes]:
+def column(values: Any, name: str, source: str, keeps_digits: bool = False) -> tuple[Array, Classes]:
     """Return a column as an array, with its class names if it held text."""
     if hasattr(values, "detach"):
         if str(values.layout) != "torch.strided":
@@ -41,7 +43,7 @@ def column(values: Any, name: str, source: str) -> tuple[Array, Classes]:
         labels = class_names(set(texts), name, source)
         indices = {label: index for index, label in enumerate(labels)}
         return np.array([indices[text] for text in texts], np.int64), labels
-    return numbers(array, name, source), ()
+    return numbers(array, name, source, keeps_digits), ()
 
 
 def tensor_values(tensor: Any) -> Array:
@@ -54,9 +56,11 @@ def tensor_values(tensor: Any) -> Array:
     return np.asarray(tensor.resolve_conj().numpy())
 
 
-def numbers(array: Array, name: str, source: str) -> Array:
-    """Convert a numeric array to a dtype that models accept. Raises LocalError for other arrays."""
+def numbers(array: Array, name: str, source: str, keeps_digits: bool = False) -> Array:
+    """Convert a numeric array to a dtype that models accept, or see `ReadOptions`. Raises LocalError for others."""
     match array.dtype.kind:
+        case "f" if keeps_digits and array.ndim == 1:
+            return array.astype(np.float64, copy=False)
         case "f":
             with np.errstate(over="ignore"):  # infinity is refused later, by its row
                 return convert_dtype(array, np.float32) if array.size else array.astype(np.float32)
@@ -75,6 +79,14 @@ def numbers(array: Array, name: str, source: str) -> Array:
         problem = f"{type(item).__name__} ({str(item)[:40]!a}) in row {index * len(array) // array.size + 1}"
         raise LocalError(f"column {name!r} holds {problem}", field=source, fix="store numbers or texts, all alike")
     raise LocalError(f"column {name!r} holds {array.dtype}", field=source, fix="store numbers or texts")
+
+
+def narrowed(columns: Columns) -> Columns:
+    """Return columns that were read with `keeps_digits` as they are read without it."""
+    names = [name for name, values in columns.items() if values.ndim == 1 and values.dtype == np.float64]
+    return replace(
+        columns, arrays={**columns, **{name: numbers(columns[name], name, columns.source) for name in names}}
+    )
 
 
 def class_names(texts: set[str], name: str, source: str) -> Classes:

@@ -46,14 +46,14 @@ class NumberColumn:
     is_plain: bool  # Whether each cell is empty, or a number as Python writes it.
     notes: list[str]
 
-    def values(self, cells: Any) -> Array:
-        """Return int64 for whole numbers without gaps, and otherwise float32."""
+    def values(self, cells: Any, keeps_digits: bool) -> Array:
+        """Return int64 for whole numbers without gaps, and otherwise float32, or float64 with `keeps_digits`."""
         if self.is_plain:
             numbers = plain_numbers(cells, self.is_whole)
         else:
             numbers = displayed_numbers(cells, self.format, self.is_whole)
         with np.errstate(over="ignore"):  # Infinity is refused later, by its line.
-            return numbers.astype(np.int64 if self.is_whole else np.float32)
+            return numbers.astype(np.int64 if self.is_whole else np.float64 if keeps_digits else np.float32)
 
 
 @dataclass(frozen=True, slots=True)

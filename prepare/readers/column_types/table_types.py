@@ -33,6 +33,7 @@ class TableTypes:
     """The types of a table's columns of text. A column that was reported to `on_bad_column` has none."""
 
     table: TextTable
+    keeps_digits: bool
     numbers: dict[str, NumberColumn] = field(default_factory=dict)
     classes: dict[str, Classes] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
@@ -44,7 +45,7 @@ class TableTypes:
     def values(self, name: str, cells: Any) -> Array:
         """Convert an Arrow array of a column's cells."""
         if name in self.numbers:
-            return self.numbers[name].values(cells)
+            return self.numbers[name].values(cells, self.keeps_digits)
         if name not in self._indices:
             self._indices[name] = {label: index for index, label in enumerate(self.classes[name])}
         return class_indices(cells, self._indices[name])
@@ -86,7 +87,7 @@ def type_columns(table: TextTable, names: Sequence[str], reading: ReadOptions) -
         rules[name] = replace(rules[name], evidence=evidence)
     if table.may_repeat_header:
         _check_repeated_header(table, names, rules, values)
-    types = TableTypes(table)
+    types = TableTypes(table, reading.keeps_digits)
     errors = dict[str, LocalError]()
     for name in names:
         try:

@@ -21,6 +21,7 @@ from numpy.typing import NDArray
 from ....executor.data import scratch
 from ....executor.limits import EXAMPLES_MAX
 from ....protocol.errors import LocalError
+from ...datasets.empty_rows import empty_rows_notes
 from ...datasets.notes import summarize_names
 from ..arrow_buffers import Strings
 from ..data_file import EXCEL_SUFFIXES, DataFile
@@ -30,6 +31,7 @@ from ..layout.table import Layout, choose_head, find_layout
 from ..record import OnBadLine, refuse_line
 from .blocks import Block, blocks_of, cleaned
 from .body import Body
+from .empty_rows import inner_lines, with_empty_rows
 from .findings import Findings
 from .merged_cells import MergedCells
 from .spool import RowSpool
@@ -42,6 +44,7 @@ _SAMPLED_CELLS = 20_000
 _SAMPLED_CHARS = 1 << 22
 _SAMPLED_ROWS_MIN = 12  # However wide they are.
 _HEADER_LINE_MAX = 10_000
+_NO_LINES = np.zeros(0, np.int64)
 _Item = TypeVar("_Item")
 
 
@@ -61,16 +64,22 @@ class CellTable:
     sheet: Sheet | None
     notes: tuple[str, ...]
     quote_notes: Mapping[int, str]  # For each line whose quotes are doubtful.
+    empty_lines: NDArray[np.int64]  # The table's rows without any value, which the spool lacks.
     error: LocalError | None  # What ended the reading early. The caller must raise it, after the examples above it.
 
     @property
     def names(self) -> tuple[str, ...]:
         return self.layout.names
 
+    def without_empty_rows(self) -> CellTable:
+        """Return the table for a training, to which a row without any value is no example."""
+        notes = empty_rows_notes(self.empty_lines, self.layout.row_word)
+        return replace(self, notes=(*self.notes, *notes), empty_lines=_NO_LINES)
+
     def batches(self, names: Sequence[str]) -> Iterator[CellBatch]:
         """Yield the examples with these columns."""
         places = dict(zip(self.names, self.layout.places, strict=True))
-        for block in self.spool.blocks([places[name] for name in names]):
+        for block in with_empty_rows(self.spool.blocks([places[name] for name in names]), self.empty_lines):
             yield CellBatch(block.lines, {name: block.columns[places[name]] for name in names})
 
 
@@ -139,7 +148,9 @@ def read_table(
             leave_out_totals(source, layout, spool, findings, merged_cells)
         notes = (*(sheet.notes if sheet else ()), *layout.notes, *findings.notes(spool.lines))
         notes += _merge_notes(layout, merged_cells)
-        yield CellTable(layout, spool, sheet, notes, findings.quote_notes, errors[0] if errors else None)
+        empty_lines = text_rows.empty_lines(layout.places[-1] + 1) if text_rows and not is_text else _NO_LINES
+        empty_lines = inner_lines(empty_lines, layout, spool, findings.left_out_lines(), source.options.rows)
+        yield CellTable(layout, spool, sheet, notes, findings.quote_notes, empty_lines, errors[0] if errors else None)
 
 
 def _first_line(options: FileOptions, expected_names: Collection[str], is_text: bool, rows: list[Row]) -> int:

@@ -46,11 +46,12 @@ class Findings:
         first_text = line, next(filter(None, map(str.strip, cells)), "")
         self._first_texts[reason] = min(first_text, self._first_texts.get(reason, first_text))
 
+    def left_out_lines(self) -> set[int]:
+        return {line for reason in self._lines.keys() & _LEFT_OUT.keys() - {"beside"} for line in self._lines[reason]}
+
     def rows_option(self, lines: range, other_lines: Iterable[int] = ()) -> str:
         """Return the option that chooses the examples among `lines`, except for `other_lines`."""
-        reasons = self._lines.keys() & _LEFT_OUT.keys() - {"beside"}
-        left_out = {*other_lines, *(line for reason in reasons for line in self._lines[reason])}
-        gaps = sorted(filter(lines.__contains__, left_out))
+        gaps = sorted(filter(lines.__contains__, {*other_lines, *self.left_out_lines()}))
         spans = map(range, [lines.start, *(line + 1 for line in gaps)], [*gaps, lines.stop])
         return f"?rows={','.join(map(_span, filter(None, spans)))}"
 

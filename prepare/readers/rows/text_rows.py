@@ -9,6 +9,7 @@ from __future__ import annotations
 import csv
 import io
 import re
+from array import array
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -82,6 +83,8 @@ class TextRows:
         header = next((line for line in head if line.strip(f"{separator} \t\r\n")), "")
         has_spaced_header = f"{separator} " in "".join(header.split('"')[::2])  # outside its quotes
         self._lines = lines
+        self._empty_lines = array("q")
+        self._empty_widths = array("i")
         self._waiting_rows = deque(row for row in sample if row[0] < first_line)
         self._is_spaced = separator in (SPACES, WIDE_SPACES)
         self._is_padded = separator != "," and not self._is_spaced and is_padded(head)
@@ -103,16 +106,33 @@ class TextRows:
                 note = note or (_AFTER_PADDING if rest else "")
             if any(map(str.strip, cells)):
                 yield number, cells, note
+            elif len(cells) > 1 or '"' in "".join(self._lines.record):
+                self._empty_lines.append(number)
+                self._empty_widths.append(len(cells))
+
+    def empty_lines(self, width: int) -> NDArray[np.int64]:
+        """Return the lines read so far that have at least `width` cells, all empty. A blank line has no cells."""
+        return np.array(self._empty_lines, np.int64)[np.array(self._empty_widths) >= width]
 
     def blocks(self, width: int) -> Iterator[Block]:
         """Yield the remaining rows. Raises LocalError."""
         yield from blocks_of(self.rows(only_pending=self._suits_arrow), width)
         while text := self._lines.read_block(_BLOCK_CHARS * min(1 + width // _BLOCK_COLUMNS, _BLOCK_GROWTH_MAX)):
             if block := self._regular_block(text, width):
-                yield block.without(block.are_empty(range(width)))
+                yield self._without_empty_rows(block, text)
             else:
                 self._lines.put_back(text)
                 yield from blocks_of(self.rows(only_pending=True), width)
+
+    def _without_empty_rows(self, block: Block, text: str) -> Block:
+        """pyarrow gives a blank line the same cells as a line of separators, so the text has to tell them apart."""
+        if (are_empty := block.are_empty(range(len(block.columns)))).any():
+            lines = io.StringIO(text, newline="").readlines()
+            for number in block.lines[are_empty].tolist():
+                if self.separator in (line := lines[number - block.lines[0]]) or '"' in line:
+                    self._empty_lines.append(number)
+                    self._empty_widths.append(len(block.columns))
+        return block.without(are_empty)
 
     def _next_rows(self) -> list[Row] | None:
         if not self._is_spaced:

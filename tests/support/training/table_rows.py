@@ -10,5 +10,5 @@ def read_rows(path):
         rows = [list(table.names)]
         for batch in table.batches(table.names):
             rows += map(list, zip(*(cells.to_pylist() for cells in batch.cells.values()), strict=True))
-        assert len(rows) == len(table.spool) + 1
+        assert len(rows) == len(table.spool) + len(table.empty_lines) + 1
         return rows, table.notes

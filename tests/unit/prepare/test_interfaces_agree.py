@@ -14,7 +14,7 @@ from cyxnode.prepare.editor.describing import describe_data
 from cyxnode.prepare.jobs.predictions import load_raw
 from cyxnode.prepare.jobs.row_ids import read_ids
 from cyxnode.prepare.readers.chat_records import read_records
-from cyxnode.prepare.readers.load import load, pieces
+from cyxnode.prepare.readers.load import ReadOptions, load, pieces
 from cyxnode.prepare.spec import GraphSpec
 from support.training.raw_tables import fitted
 
@@ -64,12 +64,13 @@ def test_every_interface_reads_the_same_examples(tmp_path, write):
     write(Path(path))
     (tmp_path / "folder").mkdir()
     shutil.copy(path, tmp_path / "folder")
-    write_dataset(tmp_path / "stored", pieces(path))
+    write_dataset(tmp_path / "stored", pieces(path, ReadOptions(keeps_digits=True)))
     data, _, try_on = fitted(tmp_path, dataset_uri=path, validation=0)
     preprocessing = data.preprocessing
 
-    stored = Dataset(tmp_path / "stored").columns()
-    for columns in (load(path), load(tmp_path / "folder"), stored, load_raw(path, preprocessing)):
+    for source in (path, tmp_path / "folder", Dataset(tmp_path / "stored")):
+        assert load(source) == load(path)
+        columns = load_raw(source, preprocessing)
         assert columns.named("Region", columns["Region"]).tolist() == REGIONS
         assert (columns["Cost"].tolist(), columns["Share"].tolist()) == (COSTS, pytest.approx(SHARES))
         assert np.array_equal(preprocessing.inputs(columns), data.train["x"])

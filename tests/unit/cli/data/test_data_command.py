@@ -29,8 +29,8 @@ def test_a_dataset_is_added_listed_shown_and_removed(command: Command, home: Pat
     output = command("data", "show", "My-homes", "--verify", "--rows", "2").out.splitlines()
     assert [line.split() for line in output[1:4]] == [
         ["column", "type", "min", "max", "mean", "std", "missing", "classes"],
-        ["area", "float32", "50.5", "81.25", "67.25", "12.7"],
-        ["rooms", "float32", "2", "4", "3", "1", "1"],
+        ["area", "float64", "50.5", "81.25", "67.25", "12.7"],
+        ["rooms", "float64", "2", "4", "3", "1", "1"],
     ]
     assert output[4].split() == ["town", "int64", "Bonn,", "Ulm"]
     assert [line.split() for line in output[6:]] == [["area", "rooms", "town"], ["50.5", "2", "Ulm"], ["70", "Bonn"]]

@@ -45,7 +45,8 @@ def prepared(path, report, **settings):
     ("name", "cells", "role"),
     [
         ("Invoice", range(70_000, 70_200), ""),
-        ("Beleg", random.Random(0).sample(range(1, 240), 200), ""),
+        ("height", range(18, 218), "input"),
+        ("Beleg", [1, *random.Random(0).sample(range(2, 240), 199)], ""),
         ("Invoice", [*range(70_000, 70_198), "", 70_001], ""),
         ("Order", [f"A-{row}" for row in ROWS], ""),
         ("Phone", [f"{number:07}" for number in SCATTERED], ""),
@@ -75,6 +76,16 @@ def test_a_model_that_has_counted_on_an_id_is_told_why_it_gets_fewer_inputs(tmp_
     path = saved(tmp_path, {"Invoice": ROWS, "noise": NOISE, "y": target})
     with pytest.raises(LocalError, match=r"--inputs.*not used \(identifier\): 'Invoice'"):
         prepare_request(Job(model=nn.Linear(2, 4), data=path, target="y", auto_preprocess=True))
+
+
+@pytest.mark.parametrize("first", [{"noise": NOISE}, {"": ROWS}, {"essay": [f"{row} " * 999 for row in ROWS]}])
+@pytest.mark.parametrize(("name", "is_input"), [("week", True), ("row_id", False)])
+def test_the_name_decides_about_a_counter_that_is_not_the_first_column(tmp_path, first, name, is_input):
+    path = saved(tmp_path, {**first, name: range(1, 201), "rain": NOISE / 3, "sales": SALES + 0.5})
+    report = describe_data(GraphSpec(dataset_uri=path))
+    assert (name in report.guessed_settings["inputs"]) == is_input
+    columns = prepared(path, report, auto_preprocess=True, target="sales").preprocessing.columns
+    assert [column.name for column in columns] == report.guessed_settings["inputs"]
 
 
 def test_a_counter_is_an_input_if_it_is_named_or_the_only_one(tmp_path):
