@@ -193,7 +193,7 @@ def _file_pieces(file: DataFile, reading: ReadOptions) -> Iterator[Columns]:
 
         file_pieces = table_file_pieces(file, suffix, reading)
     elif suffix in (".npz", ".npy"):
-        file_pieces = npz_pieces(file.path) if suffix == ".npz" else npy_pieces(file.path)
+        file_pieces = npz_pieces(file.path, reading.keeps_digits) if suffix == ".npz" else npy_pieces(file.path)
     elif suffix == ".txt":
         file_pieces = text_pieces(file, reading.window)
     else:

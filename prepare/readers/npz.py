@@ -44,7 +44,7 @@ An unterminated header causes TokenError, and invalid characters cause SystemErr
 """
 
 
-def npz_pieces(path: Path) -> Iterator[Columns]:
+def npz_pieces(path: Path, keeps_digits: bool = False) -> Iterator[Columns]:
     """Yield the arrays of an archive in pieces, with the validation split last."""
     with reporting_read_errors(path, _READ_ERRORS, _DAMAGE_FIX), ExitStack() as stack:
         archive = stack.enter_context(zipfile.ZipFile(path))
@@ -52,7 +52,7 @@ def npz_pieces(path: Path) -> Iterator[Columns]:
         for part, names in parts.items():
             streams = {member: stack.enter_context(archive.open(f"{member}.npy")) for member in names.values()}
             members = {name: _open(member, streams[member]) for name, member in names.items()}
-            for piece in _read_pieces(members, str(path), is_validation=part != "train"):
+            for piece in _read_pieces(members, str(path), is_validation=part != "train", keeps_digits=keeps_digits):
                 yield replace(piece, notes=notes)
 
 
@@ -134,7 +134,9 @@ def _open(name: str, stream: IO[bytes]) -> _ArchiveMember:
     return replace(member, preloaded=transposed.rows(0, shape[-1]).T)
 
 
-def _read_pieces(members: dict[str, _ArchiveMember], source: str, *, is_validation: bool) -> Iterator[Columns]:
+def _read_pieces(
+    members: dict[str, _ArchiveMember], source: str, *, is_validation: bool, keeps_digits: bool = False
+) -> Iterator[Columns]:
     counts = {member.name: member.shape[0] for member in members.values()}
     if len(set(counts.values())) > 1:
         message = " and ".join(f"{name} has {count} examples" for name, count in counts.items())
@@ -153,5 +155,7 @@ def _read_pieces(members: dict[str, _ArchiveMember], source: str, *, is_validati
     rows = max(1, PIECE_MAX_BYTES // max(1, converted_row_bytes))
     for first in range(0, max(1, count), rows):
         end = min(count, first + rows)
-        piece = columns_of({name: member.rows(first, end) for name, member in members.items()}, source)
+        piece = columns_of(
+            {name: member.rows(first, end) for name, member in members.items()}, source, (), keeps_digits
+        )
         yield replace(piece, held_out=end - first if is_validation else 0, as_tuple=list(members) == ["x", "y"])
