@@ -249,7 +249,7 @@ def test_a_run_keeps_the_order_in_which_its_workbook_displays_dates(tmp_path, da
     assert day.date.days("05/06/2023") == day.date.days(f"2023-{month}-{11 - month}")
     assert share.number.number("15%") == 0.15
     earlier_run = Preprocessing(target=ColumnEncoding("y"), columns=(ColumnEncoding("share"),))
-    assert load_raw(path, earlier_run)["share"][0] == np.float32(0.02)
+    assert load_raw(path, earlier_run)["share"][0] == 0.02
 
 
 def test_a_json_table_is_parsed_once(tmp_path, monkeypatch):

@@ -115,7 +115,7 @@ def surrounded(draw, rows, amounts, show_amount):
     """Draw what lies around and between some rows. Return all rows of the file, and whether any are not examples."""
     top = draw(st.sampled_from(TOPS))
     units = draw(st.sampled_from([[], [], [["EUR", "", "", ""]], [["(EUR)", "(text)", "(date)", "(yes/no)"]]]))
-    between = draw(st.sampled_from([[], [], [[""] * 4], [HEADER], [[], *top, HEADER, *units]]))
+    between = draw(st.sampled_from([[], [], [[""] * 4, HEADER], [HEADER], [[], *top, HEADER, *units]]))
     label = draw(st.sampled_from([None, None, "Total", "Summe:", "Total général", "Grand Total"]))
     amount_sum = sum(filter(None, amounts))
     totals = [] if label is None else [*draw(st.sampled_from([[], [[]]])), [show_amount(amount_sum), label, "", ""]]
