@@ -179,8 +179,10 @@ def load_raw(source: Any, preprocessing: Preprocessing) -> Columns:
         raise LocalError("is a table, and the model was trained on images", field=str(source), fix=fix)
     formats = {column.name: column.number or None for column in preprocessing.columns if column.name not in categorical}
     size = image_shape and image_shape[1:]
-    options = {"categorical": categorical, "number_formats": formats, "keeps_digits": bool(preprocessing.columns)}
-    columns = load_named(source, keep=names, size=size, **options)
+    is_table = bool(preprocessing.columns)
+    columns = load_named(
+        source, keep=names, categorical=categorical, number_formats=formats, size=size, keeps_digits=is_table
+    )
     return columns if "x" in columns and not preprocessing.columns else select_columns(columns, None, names)
 
 
