@@ -45,6 +45,7 @@ from ..readers.loaders import has_indices
 from ..readers.opening import is_indirect
 from ..readers.pictures import height_and_width
 from ..readers.raw_tables import load_raw_table
+from ..readers.reading import Adjust
 from ..readers.redrawing import differs_when_read_again, random_state, record_dataset
 from ..readers.sampling import is_plain, origins_of, split_loader, with_batch_size
 from ..trainers.batches import STEP
@@ -95,7 +96,9 @@ def load_named(source: Any, target: str | None = None, **options: Any) -> Column
     return load(resolve_source(source), target=target, **options)
 
 
-def load_like(source: Any, train: Columns, *, with_target: bool, **options: Any) -> Columns:
+def load_like(
+    source: Any, train: Columns, *, with_target: bool, keep: Sequence[str] | None = None, **options: Any
+) -> Columns:
     """Load another source with the options used for `train`. The result still needs `encoded_like`."""
     column_names = [*train.inputs, *filter(None, [train.target if with_target else None])]
     column_names = column_names or (list(train) if with_target and not train.as_tuple else [])
@@ -104,7 +107,7 @@ def load_like(source: Any, train: Columns, *, with_target: bool, **options: Any)
     formats = formats_for_later_files(train, set(column_names or train) - set(categorical))
     return load_named(
         source,
-        keep=column_names or None,
+        keep=keep or column_names or None,
         categorical=categorical,
         target_column=train.target,
         number_formats=formats,
@@ -113,31 +116,33 @@ def load_like(source: Any, train: Columns, *, with_target: bool, **options: Any)
     )
 
 
-def training_encoding(job: Job) -> Columns | None:
+def training_encoding(job: Job, adjust: Adjust | None = None) -> Columns | None:
     """Return enough of a job's training data to encode prediction inputs in the same way.
 
     Returns None if the data comes from a DataLoader or an iterator, or no longer exists.
     """
     if job.target is not None:
-        return with_pixels(load_job_data(job))
+        columns = load_job_data(job, paired=False, adjust=adjust)
+        names = _column_names("inputs", job.inputs)
+        return with_pixels(select_columns(columns, job.target, names, categorical=columns.classes))
     source = resolve_source(job.data)
     is_gone = isinstance(source, str | Path) and not is_indirect(source) and not Path(split_options(source)[0]).exists()
     if isinstance(source, DataLoader | Iterator) or is_gone:
         return None
     names = _column_names("inputs", job.inputs)
-    reading = ReadOptions(names, size=job.size, categorical=job.categorical, skips_empty_rows=True, **text_options(job))
-    first = next(pieces(source, reading), None)
+    options: dict[str, Any] = {"size": job.size, "categorical": job.categorical, **text_options(job)}
+    first = next(pieces(source, ReadOptions(names, skips_empty_rows=True, adjust=adjust, **options)), None)
     return first and with_pixels(first)
 
 
-def load_job_data(job: Job, *, paired: bool = True) -> Columns:
+def load_job_data(job: Job, *, paired: bool = True, adjust: Adjust | None = None) -> Columns:
     """Read all of a job's data once. With `paired=False`, the columns are not yet combined into `x` and `y`."""
     names = _column_names("inputs", job.inputs)
     keep = None if names is None else [*names, *filter(None, [job.target])]
     categorical = _column_names("categorical", job.categorical) or ()
     options: dict[str, Any] = {"size": job.size, "categorical": categorical, "keep": keep, "target_column": job.target}
     read = load_raw_table if job.auto_preprocess else load
-    columns = read(resolve_source(job.data), skips_empty_rows=True, **options, **text_options(job))
+    columns = read(resolve_source(job.data), skips_empty_rows=True, adjust=adjust, **options, **text_options(job))
     if job.size is not None and columns.size != height_and_width(job.size):
         fix = "resize in your Dataset, or give a folder or a table of images; for a stored dataset, data add --size"
         raise LocalError("is given, but the data has no image files to resize", field="size", fix=fix)

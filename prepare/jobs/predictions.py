@@ -7,7 +7,7 @@ columns are put in their training order.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -26,20 +26,21 @@ from ...scheduler.buyer.request import JobRequest, OrderSize
 from ...scheduler.buyer.terms import TERMS, JobTerms
 from ..capture.substitution import traceable
 from ..capture.use import capture_use
-from ..datasets.cell_numbers import NumberKind, number_kind
-from ..datasets.cell_values import is_gap_marker, is_missing_number
 from ..datasets.empty_rows import lacks_empty_rows
 from ..datasets.encoding import are_pixels, column_like, inputs_like, match_channels
+from ..datasets.input_record import INPUTS, recorded_encoding
 from ..datasets.preprocessing import ColumnEncoding, Preprocessing, recorded_preprocessing
+from ..datasets.table_columns import TableColumns
 from ..datasets.targets import select_columns, stack_columns
 from ..readers.data_file import CSV_SUFFIXES, EXCEL_SUFFIXES, parse_file
 from ..spec.graph_request import SUFFIXES
 from .data import load_job_data, load_like, load_named, text_options, training_data, training_encoding
+from .definition import Job
 from .fitting import tensors_of
 from .hub_weights import frozen_sources
 from .job_file import read_job, read_trained_job
 from .job_request import access_key_of
-from .module import accepts_columns, input_conversion, main_output, output_of, read_weights
+from .module import accepts_columns, input_conversion, main_output, output_of, read_weights, read_weights_file
 from .order import memory_of, named_blobs
 from .quantization import with_quantization
 from .rebuilding import Rebuilder
@@ -88,25 +89,27 @@ def read_predictions(
     preprocessing = None if weights is None else recorded_preprocessing(read_weights(weights))
     if preprocessing is None and job.auto_preprocess:
         preprocessing = training_data(job).preprocessing
-    train = None
+    is_like_training = preprocessing is None and (data is not None or weights is not None)
+    train = _trained_encoding(job, weights) if is_like_training else None
     if preprocessing is not None:
         examples = preprocessed_inputs(job.model, load_raw(data or job.data, preprocessing), preprocessing)
         input_names = [column.name for column in preprocessing.columns]
-    elif data is None:
-        columns = train = load_job_data(job)
-        if lacks_empty_rows(train):  # The outputs must stay in line with the file's rows.
-            examples = model_inputs(job.model, load_like(job.data, train, with_target=False), train)
+    elif data is None and not isinstance(train, TableColumns):
+        columns = load_job_data(job) if train is None or job.target is None else train
+        if lacks_empty_rows(columns):  # The outputs must stay in line with the file's rows.
+            examples = model_inputs(job.model, load_like(job.data, columns, with_target=False), columns)
         else:
             examples = model_inputs(job.model, columns)
         input_names = list(columns.inputs)
     else:
-        train = training_encoding(job)
         options = {"size": size or job.size, **text_options(job)}
-        columns = load_named(data, **options) if train is None else load_like(data, train, with_target=False, **options)
+        if train is None:
+            columns = load_named(data, **options)
+        else:
+            keep = None if data else list(train.inputs or train)
+            columns = load_like(data or job.data, train, with_target=False, keep=keep, **options)
         examples = model_inputs(job.model, columns, train)
         input_names = list(train.inputs) if train else []
-    if weights is not None and train is not None:
-        _check_codes_are_declared(train, job.categorical)
     if on_ids is not None and (ids := read_ids(data or job.data, input_names, job.target)):
         assert len(ids.cells) == examples.columns.rows, "both readings find the same examples"
         on_ids(ids)
@@ -119,28 +122,15 @@ def read_predictions(
     return request
 
 
-def _check_codes_are_declared(train: Columns, categorical: Collection[str]) -> None:
-    """Refuse an input such as 00417 or 2b, which stored weights may have learnt as a number or as a class."""
-    for name, classes in train.inputs.items():
-        kinds = {text: number_kind(text) for text in classes if not is_gap_marker(text)}
-        if name in categorical or not kinds or not all(kinds.values()):
-            continue
-        codes = [text for text, kind in kinds.items() if kind and _was_read_as_number(kind)]
-        if codes := codes or [text for text in classes if text not in kinds and not is_missing_number(text)]:
-            message = (
-                f"column {name!r} has {codes[0][:40]!r}, and the weights do not say if they know it as a class or as "
-                "a number"
-            )
-            fix = (
-                f"add categorical=[{name!r}] to the job file if it was trained with release 0.9 or later; "
-                "otherwise write the column as plain numbers"
-            )
-            raise train.refusal(message, fix)
+def _trained_encoding(job: Job, weights: Path | None) -> Columns | None:
+    """Return what stands for the training data: the weights' record of it, or else the data itself."""
+    if weights is None:
+        return training_encoding(job)
+    if record := read_weights_file(weights)[1].get(INPUTS):
+        return recorded_encoding(record)
+    from ..legacy.unrecorded_inputs import former_encoding  # It imports pyarrow.
 
-
-def _was_read_as_number(kind: NumberKind) -> bool:
-    """Return whether a class is written like 00417, 1E5, 2b or 1,3. TOP 10 has always been a name."""
-    return kind.is_padded or kind.is_well or not (kind.is_plain or kind.may_be_name)
+    return former_encoding(job.data, lambda data, adjust: training_encoding(replace(job, data=data), adjust))
 
 
 @dataclass(frozen=True, slots=True)

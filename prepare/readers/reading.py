@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
@@ -15,6 +15,8 @@ if TYPE_CHECKING:
     from ..datasets.number_formats import TrainedFormats
     from .chat_examples import RecordFormat
     from .chat_template import ChatTokenizer
+
+Adjust = Callable[[Any, Sequence[str], "ReadOptions"], "ReadOptions"]  # It gets a `TextTable` and the chosen names.
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +38,7 @@ class ReadOptions:
     on_bad_column: Callable[[str, LocalError], None] | None = None
     skips_empty_rows: bool = False  # True for a training, which has no use for a table's rows without any value.
     keeps_digits: bool = False  # Whether a table's fractions and gaps become float64, to be scaled or stored.
+    adjust: Adjust | None = None  # Chooses the options for typing a table's columns, once its cells are known.
     follows_image_paths: bool = True  # False for a Hugging Face dataset that the user's own code has not opened.
 
     def chosen_names(self, names: Sequence[str], source: str) -> dict[str, str]:

@@ -6,6 +6,7 @@ import marshal
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from datetime import timedelta
 from itertools import islice
 from pathlib import Path
 from typing import IO, Any
@@ -50,6 +51,9 @@ def _cell_pieces(file: DataFile, reading: ReadOptions) -> Iterator[Columns]:
             _check_index(file, cells)
         table = _text_table(file, cells, {chosen_names.get(name, name): name for name in cells.names if name})
         types = type_columns(table, list(chosen_names.values()), reading)
+        if durations := [name for name in types.classes if table.number_styles.get(name) == "duration"]:
+            table = _with_duration_texts(table, durations)
+            types = type_columns(table, list(chosen_names.values()), replace(reading, categorical=[*types.classes]))
         names = [name for name in chosen_names.values() if name in types]
         first_name = chosen_names.get(cells.names[0], "")
         for lines, columns in table.batches(names):
@@ -80,7 +84,25 @@ def _text_table(file: DataFile, cells: CellTable, file_names: Mapping[str, str])
         is_workbook=cells.sheet is not None,
         stored_decimals=by_name(cells.sheet.stored_decimals) if cells.sheet else {},
         date_orders=by_name(cells.sheet.date_orders) if cells.sheet else {},
+        number_styles=by_name(cells.sheet.number_styles) if cells.sheet else {},
     )
+
+
+def _with_duration_texts(table: TextTable, durations: Sequence[str]) -> TextTable:
+    """Write the hours of some columns like 5:24:00, since a model knows them as classes or as times of day."""
+
+    def text_of(cell: str) -> str:
+        try:
+            return str(timedelta(milliseconds=round(float(cell) * 3_600_000)))
+        except (ValueError, OverflowError):
+            return cell
+
+    def batches(names: Sequence[str]) -> Iterator[TextBatch]:
+        for lines, columns in table.batches(names):
+            texts = {name: list(map(text_of, columns[name].to_pylist())) for name in names if name in durations}
+            yield lines, {**columns, **{name: pyarrow.array(texts[name], columns[name].type) for name in texts}}
+
+    return replace(table, batches=batches)
 
 
 def _check_index(file: DataFile, cells: CellTable) -> None:

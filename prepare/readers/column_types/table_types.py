@@ -70,6 +70,7 @@ class TableTypes:
 
 def type_columns(table: TextTable, names: Sequence[str], reading: ReadOptions) -> TableTypes:
     """Return the types of some columns. Raises one LocalError that names all columns which cannot be read."""
+    reading = reading.adjust(table, names, reading) if reading.adjust else reading
     declared_names = {*reading.categorical, *reading.earlier_classes}
     file = _FileEvidence(table, reading.number_formats)
     rules = {

@@ -7,9 +7,7 @@ from io import StringIO
 
 import pandas as pd
 import pytest
-import torch
 from openpyxl import Workbook
-from safetensors.torch import save_file
 
 from cyxnode.prepare.editor import trying
 from cyxnode.prepare.jobs.predictions import read_predictions
@@ -94,37 +92,6 @@ def test_the_command_line_gets_the_ids_of_a_table(tmp_path, predict):
         tmp_path / "job.json", tmp_path / "weights", str(tmp_path / "new.csv"), None, {}, on_ids=ids.append
     )
     assert [(column.name, column.cells) for column in ids] == [("Ref", ["007", "", "+49170"])]
-
-
-@pytest.mark.parametrize("data", [None, "train.csv"])
-@pytest.mark.parametrize(
-    ("values", "has_two_readings"),
-    [
-        ("00417 02981 10455", True),
-        ("1 2 2b", True),
-        ("1 2 X", True),
-        ("1E5 2E3", True),
-        ("1 3 1,3 2", True),
-        ("TOP_10 TOP_50", False),
-        ("1 2 3", False),
-        ("a b", False),
-    ],
-)
-def test_weights_without_preprocessing_do_not_say_how_they_have_learnt_codes(tmp_path, values, has_two_readings, data):
-    cells = [f'"{value.replace("_", " ")}"' for value in values.split()] * 12
-    (tmp_path / "train.csv").write_text("kind,price\n" + "".join(f"{cell},{n % 7}.5\n" for n, cell in enumerate(cells)))
-    save_file(torch.nn.Linear(1, 1).state_dict(), tmp_path / "weights")
-    job = f"import torch\nmodel = torch.nn.Linear(1, 1)\ndata = {str(tmp_path / 'train.csv')!r}\ntarget = 'price'\n"
-
-    def request(text):
-        (tmp_path / "job.py").write_text(text)
-        return read_predictions(tmp_path / "job.py", tmp_path / "weights", data and str(tmp_path / data), None, {})
-
-    if has_two_readings:
-        with pytest.raises(LocalError, match=r"class or as a number.*categorical=\['kind'\]"):
-            request(job)
-        job += "categorical = ['kind']\n"
-    assert request(job).order.batches == -(-len(cells) // 32)
 
 
 def test_the_files_of_a_folder_may_spell_the_id_s_name_differently(tmp_path):

@@ -1,0 +1,1 @@
+"""Reads what the trainings of earlier releases stored."""
