@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import SpooledTemporaryFile
@@ -101,6 +101,10 @@ class ArrowSource:
 
     def pieces(self, reading: ReadOptions) -> Iterator[Columns]:
         """Yield the selected columns, batch by batch."""
+        with ExitStack() as spools:
+            yield from self._pieces(reading, spools)
+
+    def _pieces(self, reading: ReadOptions, spools: ExitStack) -> Iterator[Columns]:
         names = chosen_columns(self.schema, reading, self.source)
         labels = class_labels(self.schema)
         kinds = {name: self.schema.field(name).type for name in names}
@@ -110,18 +114,21 @@ class ArrowSource:
             if _is_read_as_text(kinds[name])
             or (new_name in reading.categorical and not kinds[name].num_fields and name not in labels)
         }
-        text_types = self._text_types(text_names, reading, is_whole_table=len(text_names) == len(names))
+        text_types = self._text_types(text_names, reading, spools, is_whole_table=len(text_names) == len(names))
         names = {name: new_name for name, new_name in names.items() if name not in text_names or new_name in text_types}
         text_types.classes |= {names[name]: labels[name] for name in names if name in labels}
         readers = {name: self._image_reader(name, reading) for name in names if is_image(kinds[name])}
         size = next((reader.resized for reader in readers.values()), None)
         rows = min([ROWS_MAX, *(reader.rows_per_piece for reader in readers.values())])
         row = 0
-        for part in self._parts(list(names), rows):
+        texts = (batch for _, batch in text_types.table.batches([names[name] for name in names if name in text_names]))
+        other_names = [name for name in names if name not in text_names]
+        parts = self._parts(other_names, rows) if other_names else None
+        for part, text_part in _side_by_side(parts, texts):
             arrays = {}
             for name, new_name in names.items():
                 if name in text_names:
-                    arrays[new_name] = text_types.values(new_name, _strings(part.column(name)))
+                    arrays[new_name] = text_types.values(new_name, text_part.column(new_name))
                 elif name in readers:
                     arrays[new_name] = readers[name].read(self._files(part.column(name)))
                 else:
@@ -133,7 +140,9 @@ class ArrowSource:
     def _parts(self, names: Sequence[str], rows: int) -> Iterator[Any]:
         return (batch.slice(first, rows) for batch in self.read(names) for first in range(0, len(batch), rows))
 
-    def _text_types(self, names: Mapping[str, str], reading: ReadOptions, is_whole_table: bool) -> TableTypes:
+    def _text_types(
+        self, names: Mapping[str, str], reading: ReadOptions, spools: ExitStack, is_whole_table: bool
+    ) -> TableTypes:
         """Type the columns that are read as text. An ordered category keeps its order and its unused values."""
         categories: dict[str, dict[str, None]] = {
             name: {} for name in names if getattr(self.schema.field(name).type, "ordered", False)
@@ -162,8 +171,8 @@ class ArrowSource:
             may_repeat_header=is_whole_table,
         )
         categorical = [*reading.categorical, *(names[name] for name in categories)]
-        with spooled(string_batches()) as read_strings:
-            text_types = type_columns(table, table.names, replace(reading, categorical=categorical))
+        read_strings = spools.enter_context(spooled(string_batches()))
+        text_types = type_columns(table, table.names, replace(reading, categorical=categorical))
         for name, labels in categories.items():
             text_types.classes[names[name]] = tuple(labels | dict.fromkeys(text_types.classes.get(names[name], ())))
         return text_types
@@ -202,6 +211,21 @@ class ArrowSource:
         if types.is_decimal(column.type) or (types.is_boolean(column.type) and column.null_count):
             column = column.cast("float64")
         return numbers(column.to_numpy(zero_copy_only=False).reshape(rows, *shape), name, self.source, keeps_digits)
+
+
+def _side_by_side(parts: Iterator[Any] | None, texts: Iterator[Any]) -> Iterator[tuple[Any, Any]]:
+    """Yield batches of the same rows from two sets of columns, whose own batches may end at different rows."""
+    if parts is None:
+        yield from ((text_part, text_part) for text_part in texts)
+        return
+    waiting_texts = next(texts, None)
+    for part in parts:
+        while waiting_texts is not None and len(part) > len(waiting_texts):
+            yield part.slice(0, len(waiting_texts)), waiting_texts
+            part, waiting_texts = part.slice(len(waiting_texts)), next(texts)
+        yield part, waiting_texts and waiting_texts.slice(0, len(part))
+        if waiting_texts is not None:
+            waiting_texts = waiting_texts.slice(len(part)) or next(texts, None)
 
 
 def _one_array(column: Any) -> Any:

@@ -9,8 +9,12 @@ import pytest
 from cyxnode.client.record.describing import prepared_settings
 from cyxnode.client.training.captures.reuse import Captures
 from cyxnode.client.training.finetuning import Finetuning
+from cyxnode.prepare.datasets.joining import join
 from cyxnode.prepare.editor.describing import describe_data
 from cyxnode.prepare.jobs.predictions import read_predictions
+from cyxnode.prepare.readers.arrow import ArrowSource
+from cyxnode.prepare.readers.load import load
+from cyxnode.prepare.readers.reading import ReadOptions
 from cyxnode.prepare.readers.sources import source_hash
 from cyxnode.prepare.request import capture_file
 from cyxnode.prepare.spec import FinetuneSpec, GraphSpec, TrainSpec
@@ -123,3 +127,26 @@ def test_a_file_is_hashed_again_once_it_has_changed(monkeypatch):
     Captures()
     source_hash("a.csv")
     assert file.passes() == 1, "a file can change and keep its status, so the cache trusts no earlier hash"
+
+
+@pytest.mark.parametrize("has_numbers", [False, True])
+def test_the_texts_of_a_parquet_file_are_read_once(has_numbers, monkeypatch):
+    random = np.random.default_rng(0)
+    amounts = random.integers(10**8, size=100_000)
+    columns = {"amount": [f"${amount}" for amount in amounts]} | ({"row": amounts % 2} if has_numbers else {})
+    file = CountedFile("a.parquet", columns, monkeypatch)
+    assert (load("a.parquet")["amount"] == amounts).all()
+    assert file.passes() < 1 + HEAD_SHARE
+
+
+def test_texts_stay_beside_their_numbers_however_the_batches_end():
+    import pyarrow
+
+    table = pyarrow.table({"text": [f"${n}" for n in range(50)], "number": range(50)})
+    for text_rows, number_rows in [(7, 3), (3, 7), (5, 10), (50, 50)]:
+        sizes = {"text": text_rows, "number": number_rows}
+        source = ArrowSource(
+            "a", table.schema, lambda names, sizes=sizes: iter(table.select(names).to_batches(sizes[names[0]]))
+        )
+        columns = join(source.pieces(ReadOptions()), "a")
+        assert columns["text"].tolist() == columns["number"].tolist() == list(range(50))
