@@ -8,6 +8,12 @@ first_line: The median time from the command's start until the first line of a s
 second_start: The same for a project with a `uv.lock`, whose own package is edited before each job. Its first job
 installs the dependencies, and is reported apart. It needs PyPI.
 
+many_files: The time from the command's start until the first line of a script with 50,000 files of 1 to 4 kB, against
+`tar` piped into `tar` on the same folder. Every round has new contents, so the node has none of them.
+
+log: A whole `submit script` command whose script prints 100 MB in short lines, against the same script with plain
+Python. Both write into a file.
+
 resent: A folder is submitted, its script is edited, and it is submitted again. The group runs in a network namespace,
 and every byte on its loopback counts: both directions, headers and the chain. It needs root, iproute2 and nftables.
 
@@ -15,16 +21,18 @@ result: A script writes one large file. The memory of the node with all of its c
 command, are sampled until the file has arrived. The larger peak counts. Shared pages count once (PSS), and the sum of
 the resident sizes (RSS) is reported beside that. It needs 20 GB of free disk space.
 
-The first three parts need an otherwise idle machine. Together they all take about a quarter of an hour.
+The first five parts need an otherwise idle machine. Together they all take about a quarter of an hour.
 
 The TRL script is that of `finetuning_parts/wall_clock.py`. `first_line` is the median of seven jobs, after the buyer's
 very first. The folder of `resent` has four files of 100 MB and 2,000 of 50 kB. The memory is sampled every 50 ms.
+`many_files` and `log` are sums over three rounds, in turns with their references.
 
     .venv/bin/python benchmarks/scripts.py [--json] [--only PART ...]
 """
 
 from __future__ import annotations
 
+import filecmp
 import hashlib
 import json
 import os
@@ -53,13 +61,17 @@ LIMITS = {
     "wall_of_local": 1.05,
     "first_line_s": 3,
     "second_start_s": 5,
+    "many_files_of_tar": 3,
+    "log_of_local": 2,
     "resent_of_folder": 0.01,
     "result_peak_gb": 0.5,
 }
-TIMED_PARTS = ("wall", "first_line", "second_start")
+TIMED_PARTS = ("wall", "first_line", "second_start", "many_files", "log")
 TRL_SCRIPT = Path(__file__).with_name("finetuning_parts") / "trl_script.py"
 WALL_ROUNDS = 2
 FIRST_LINE_ROUNDS = 7
+RATIO_ROUNDS = 3
+FILES_PER_FOLDER = 500
 LARGE_FILES = 4  # Together they are four fifths of the folder.
 SMALL_FILE_BYTES = 50_000
 SAMPLE_INTERVAL_S = 0.05
@@ -77,6 +89,11 @@ dependencies = ["einops", "hydra-core", "lightning", "numpy", "torch"]
 [build-system]
 requires = ["hatchling"]
 build-backend = "hatchling.build"
+"""
+LOG_SCRIPT = """
+import sys
+for step in range(int(sys.argv[1]) // 40):
+    print(f"step {step:09d} loss {1 / (1 + step):.8f} lr 0.001")
 """
 RESULT_SCRIPT = """
 import hashlib, os, sys
@@ -119,10 +136,10 @@ class Group:
             pass
         return time.monotonic() - start_s
 
-    def time_first_line(self, script: str, expected_line: str) -> float:
+    def time_first_line(self, script: str, expected_line: str, *arguments: str) -> float:
         """Run a job, and return the seconds until the script's first line. The node's own lines do not count."""
         start_s = time.monotonic()
-        with self.submitting(script) as process:
+        with self.submitting(script, *arguments) as process:
             has_arrived = any(line.decode().strip() == expected_line for line in process.stdout)
             elapsed_s = time.monotonic() - start_s
         if not has_arrived:
@@ -220,6 +237,46 @@ def measure_second_start(group: Group, rounds: int = FIRST_LINE_ROUNDS) -> dict[
     return {"second_start_s": statistics.median(times_s[1:]), "first_start_s": times_s[0]}
 
 
+def measure_many_files(group: Group, count: int = 50_000, rounds: int = RATIO_ROUNDS) -> dict[str, float]:
+    """Return the time until a script with many small files starts against that of tar, and the mean seconds of both."""
+    (group.project / "count.py").write_text("import os\nprint(os.path.exists('data/0/0.txt'))")
+    job_s = 0.0
+    tar_s = 0.0
+    for round_number in range(rounds):
+        for number in range(count):
+            (folder := group.project / "data" / str(number // FILES_PER_FOLDER)).mkdir(parents=True, exist_ok=True)
+            (folder / f"{number}.txt").write_text(os.urandom(500 + number % 1_500).hex(" ", 3))
+        (copy := group.project.with_name(f"copy-{round_number}")).mkdir()
+        os.sync()
+        start_s = time.monotonic()
+        subprocess.run(["sh", "-c", 'tar -C "$0" -c . | tar -C "$1" -x', group.project, copy], check=True)
+        tar_s += time.monotonic() - start_s
+        os.sync()
+        job_s += group.time_first_line("count.py", "True", "--yes")
+    return {"many_files_of_tar": job_s / tar_s, "many_files_s": job_s / rounds, "tar_s": tar_s / rounds}
+
+
+def measure_log(group: Group, log_bytes: int = 100_000_000, rounds: int = RATIO_ROUNDS) -> dict[str, float]:
+    """Return the time of a job that prints a lot against that of plain Python, and the mean seconds of both."""
+    (script := group.project / "talk.py").write_text(LOG_SCRIPT)
+    local_output = group.project.with_name("local.txt")
+    job_output = group.project.with_name("job.txt")
+    job_s = 0.0
+    local_s = 0.0
+    for _ in range(rounds):
+        start_s = time.monotonic()
+        with local_output.open("wb") as file:
+            subprocess.run([sys.executable, script, str(log_bytes)], stdout=file, check=True)
+        local_s += time.monotonic() - start_s
+        start_s = time.monotonic()
+        with job_output.open("wb") as file, group.submitting(script.name, "--", str(log_bytes)) as process:
+            shutil.copyfileobj(process.stdout, file)
+        job_s += time.monotonic() - start_s
+        if not filecmp.cmp(local_output, job_output, shallow=False):
+            raise RuntimeError("the job's output is not what the script has printed")
+    return {"log_of_local": job_s / local_s, "log_s": job_s / rounds, "local_log_s": local_s / rounds}
+
+
 def measure_resent(group: Group, folder_bytes: int = 500_000_000) -> dict[str, float]:
     """Return the traffic of a folder's first job and of its job after an edit, against the folder's size."""
     small_files = folder_bytes // 5 // SMALL_FILE_BYTES
@@ -285,6 +342,8 @@ def main() -> int:
         "wall": (measure_wall, new_group),
         "first_line": (measure_first_line, new_group),
         "second_start": (measure_second_start, new_group),
+        "many_files": (measure_many_files, new_group),
+        "log": (measure_log, new_group),
         "resent": (measure_resent, isolated_group),
         "result": (measure_result, new_group),
     }
