@@ -32,7 +32,7 @@ from .limits.compute import (
 )
 from .limits.conversation import TOKEN_UNITS_MAX
 from .limits.shared import SPEC_MAX_BYTES
-from .script_text import ScriptText, VariableName, Variables
+from .script_text import EnvironmentRecord, ScriptText, VariableName, Variables
 from .units import Bytes32, CidText, JobKind, Precision
 
 OptimizerName = Literal["adamw", "adam", "sgd"]  # see `executor/optimizers/`
@@ -307,6 +307,7 @@ class ScriptOrder(_Order, frozen=True, kw_only=True, tag="script"):
     restart: bool = False  # whether it is started again after a pause or a crash of the node
     secret: Bytes32  # salts the order's hash
     gpus: Annotated[int, Meta(ge=2, le=GPUS_MAX)] | UnsetType = UNSET  # absent for one device; read it as `ranks`
+    environment: EnvironmentRecord | UnsetType = UNSET  # the record of the packages of the job that this one repeats
 
     @property
     def blobs(self) -> tuple[str, ...]:

@@ -11,6 +11,7 @@ from .limits import scripts as limits
 ScriptText = Annotated[str, Meta(max_length=limits.VALUE_MAX_CHARS, pattern=r"^[^\x00]*\Z")]
 VariableName = Annotated[str, Meta(max_length=128, pattern=r"^[A-Za-z_][A-Za-z0-9_]*\Z")]
 Variables = Annotated[tuple[tuple[VariableName, ScriptText], ...], Meta(max_length=limits.VARIABLES_MAX)]
+EnvironmentRecord = Annotated[str, Meta(max_length=limits.ENVIRONMENT_MAX_BYTES)]
 UnixNanos = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 FilePath = Annotated[str, Meta(max_length=limits.PATH_MAX_BYTES)]
 

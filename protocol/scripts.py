@@ -20,7 +20,7 @@ from .causes import cause_of
 from .errors import RemoteError
 from .limits import scripts as limits
 from .messages.fields import Count, Message, Text, UInt53
-from .script_text import FilePath, UnixNanos, path_problem
+from .script_text import EnvironmentRecord, FilePath, UnixNanos, path_problem
 from .units import Buffer, Bytes32, CidText
 
 T = TypeVar("T", bound=Message)
@@ -143,6 +143,7 @@ class ScriptResult(Message, frozen=True, kw_only=True):
     archive: FilePath | UnsetType = UNSET  # the entry of the tar file that holds the files beyond the list's limit
     links: Annotated[dict[FilePath, FilePath], Meta(max_length=limits.RESULT_FILES_MAX)] | UnsetType = UNSET
     """The target of each symbolic link, which only a continuing job gets."""
+    environment: EnvironmentRecord | UnsetType = UNSET  # the job's Python and packages, as a requirements file
 
     def __post_init__(self) -> None:
         _check_distinct(self.files)

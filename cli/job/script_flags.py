@@ -18,6 +18,7 @@ class ScriptFlags:
 
     words: tuple[str, ...]
     continues: bool
+    upgrade: bool
     packages: tuple[str, ...]
     env: tuple[str, ...]
     secrets: tuple[str, ...]
@@ -48,6 +49,7 @@ def script_flags(command: Command) -> Command:
         flag(
             "--continue", "continues", is_flag=True, text="start on the same node, with the files that it has written."
         ),
+        flag("--upgrade", is_flag=True, text="choose the packages' versions anew, instead of the recorded ones."),
         flag("--with", "packages", multiple=True, metavar="PACKAGE", text="also install this package."),
         flag("--env", "-e", multiple=True, metavar="NAME[=VALUE]", text="set or change a variable."),
         flag("--secret", "-s", "secrets", multiple=True, metavar="NAME[=VALUE]", text="give a secret."),

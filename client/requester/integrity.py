@@ -29,7 +29,7 @@ def set_aside_damaged(files: Mapping[str, str]) -> list[str]:
         with file_errors(path, field="output", fix="check owner and mode"):
             if kind in ("receipt", "answers"):
                 problem = "" if json_object(path) is not None else "is not complete JSON"
-            elif kind in ("folder", "log"):  # The user may edit a script's files.
+            elif kind in ("folder", "log", "environment"):  # The user may edit a script's files.
                 problem = ""
             elif kind == "manifest":
                 problem = "" if read_stored_result(path) is not None else "is not a script's result"

@@ -3,6 +3,7 @@
 JOB.manifest    the encoded `ScriptResult`, whose hash the receipt names
 JOB.log         the output as the script wrote it
 JOB.exit-code
+JOB.requirements.txt  its Python and packages
 JOB.files/      the files that the script has created or changed; it appears once all have arrived
 """
 
@@ -22,7 +23,7 @@ from ...scheduler.buyer.log.job_log import JobLog
 from ..limits import ID_SHOWN
 from .local_paths import file_places
 
-SCRIPT_FILES = {"folder": "files", "log": "log", "manifest": "manifest"}
+SCRIPT_FILES = {"folder": "files", "log": "log", "environment": "requirements.txt", "manifest": "manifest"}
 """The file name suffix of each key that a script adds to `Result.files`."""
 
 

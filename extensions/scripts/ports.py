@@ -115,6 +115,9 @@ class ScriptSandbox(Protocol):
     async def read_file(self, job: JobId, path: str, offset: int, count: int) -> bytes | None:
         """Read a range of a listed file. Returns None if it is gone."""
 
+    def environment(self, job: JobId) -> str:
+        """Return the record of a job's packages, which is empty until they are installed. The script can alter it."""
+
     def note(self, job: JobId, line: str) -> None:
         """Append a line of the node's own to a job's log."""
 

@@ -10,6 +10,7 @@ RESTART_DELAY_S = 60.0  # after something other than the node has stopped the sc
 ARGUMENTS_MAX = 1_024
 VARIABLES_MAX = 128  # variables, and likewise secrets and packages
 VALUE_MAX_CHARS = 32_768  # of an argument, a variable or a secret
+ENVIRONMENT_MAX_BYTES = 128 * 1024  # of the record of a job's packages
 INPUT_FILES_MAX = 100_000
 INPUT_BLOBS_MAX = 4_096  # small files share a blob, so that the order can list all blobs
 RESULT_FILES_MAX = 2_000

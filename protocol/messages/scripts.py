@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from ..limits import scripts as limits
-from ..script_text import FilePath, UnixNanos, Variables, path_problem
+from ..script_text import EnvironmentRecord, FilePath, UnixNanos, Variables, path_problem
 from ..units import CidText
 from .fields import JobMessage, Message, Text, UInt53
 from .members import Voucher
@@ -36,6 +36,7 @@ class OutputRequest(JobMessage, frozen=True):
 
     offset: UInt53
     waits: bool = False
+    wants_environment: bool | UnsetType = UNSET
 
 
 class ScriptOutput(JobMessage, frozen=True):
@@ -46,6 +47,7 @@ class ScriptOutput(JobMessage, frozen=True):
     result: CidText | None = None  # the `ScriptResult`, once the job has ended and its files are collected
     exit_code: Annotated[int, Meta(ge=0, le=255)] = 0  # set with `result`
     failure: Text = ""  # why that result is no success
+    environment: EnvironmentRecord | UnsetType = UNSET  # the record of the job's packages so far, if it was asked for
 
 
 class SnapshotRequest(JobMessage, frozen=True):

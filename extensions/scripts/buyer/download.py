@@ -15,7 +15,7 @@ import trio
 from msgspec import UNSET, UnsetType
 
 from ....client.requester.local_paths import file_places, local_places
-from ....client.requester.script_results import StoredScript, missing_checkpoints
+from ....client.requester.script_results import SCRIPT_FILES, StoredScript, missing_checkpoints
 from ....common.files import move_durably, replace_file, set_aside, sync_folder, write_atomically
 from ....common.text import size_text
 from ....protocol.envelope.cid import chunks_in
@@ -188,6 +188,8 @@ async def _download_log(download: FileDownload, script: StoredScript, result: Sc
     if not script.log.is_file():
         with file_errors(script.results, field="output", fix=DISK_FIX):
             write_atomically(script.path("exit-code"), b"%d\n" % result.exit.code)
+            if result.environment:
+                write_atomically(script.path(SCRIPT_FILES["environment"]), result.environment.encode())
         await download.into_file(script.log, result.log, result.log_bytes)
 
 

@@ -35,6 +35,7 @@ class Recipe(msgspec.Struct, frozen=True, kw_only=True):
     vram: str | None = None
     gpus: int | None = None
     terms: JobTerms = JobTerms()
+    environment: str = ""  # the record of packages that the job was sent with
     submitted_ns: int = 0
     file_digests: bytes | None = None  # of the upload, as in `edits.py`. Without them, the files' times tell the edits.
 

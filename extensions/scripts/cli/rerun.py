@@ -7,6 +7,7 @@ from dataclasses import fields, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import trio
 from msgspec import structs
 
 from ....cli.job.script_flags import ScriptFlags
@@ -21,6 +22,8 @@ from .submit import SCRIPT_TERMS, ScriptOptions, submit_checked
 
 if TYPE_CHECKING:
     from ....client.requester.script_results import StoredScript
+    from ....protocol.units import JobId, NodeId
+    from ..buyer.job import CheckedScript
     from ..buyer.recipe import Recipe
 
 _TRAINING_FLAGS = {"pack": "pack", "show": "show", "picture": "diagram"}
@@ -81,7 +84,33 @@ def rerun_script(
         detach=options.detach,
         terms={"wait": f"{terms.wait_s}s"} if terms.wait_s else {},
     )
+    if not (flags.upgrade or options.dry_run or options.estimate):
+        checked = _with_earlier_environment(checked, script, recipe, script_options)
     return submit_checked(checked, script_options)
+
+
+def _with_earlier_environment(
+    checked: CheckedScript, script: StoredScript, recipe: Recipe, options: ScriptOptions
+) -> CheckedScript:
+    """Add the record of the earlier job's packages, or else the one that it was sent with."""
+    from ..buyer.environment import ask_environment, check_record_author, downloaded_environment, with_environment
+
+    record = downloaded_environment(script)
+    has_new_secrets = not options.yes and not checked.secrets.keys() <= set(recipe.secret_names)
+
+    async def consult(worker: NodeId, job: JobId) -> str:
+        from ....client.requester.session import open_session
+
+        async with open_session(options.account) as session:
+            party = session.service.party
+            text = await ask_environment(party, worker, job) if record is None else record
+            if text and has_new_secrets:
+                check_record_author(party, worker, checked)
+            return text
+
+    if script.contract is not None and (record is None or (record and has_new_secrets)):
+        record = trio.run(consult, *script.contract)
+    return with_environment(checked, record or recipe.environment)
 
 
 def _changed_terms(terms: JobTerms, changes: Mapping[str, Any]) -> JobTerms:

@@ -101,7 +101,7 @@ def script_lines(result: Result, display: Display) -> list[str]:
         rows.append(("exit code", str(result.exit_code)))
     if result.exit_code == 0 and stored_result is not None and stored_result.exit.cause in _CONTINUED:
         rows.append(("", "the script got SIGTERM and exited cleanly; what it has saved is in the folder"))
-    rows += [(kind, files[kind]) for kind in ("folder", "log", "receipt") if kind in files]
+    rows += [(kind, files[kind]) for kind in ("folder", "log", "environment", "receipt") if kind in files]
     if stored_result is not None:
         rows += _file_rows(stored_result, result.job)
     rows += _hint_rows(result)

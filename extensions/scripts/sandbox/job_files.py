@@ -39,6 +39,7 @@ from ....protocol.script_text import path_problem
 from ....protocol.scripts import EMPTY_FOLDER_FILE, FileEntry
 from ..ports import CollectedFiles
 from . import limits
+from .inside import ENVIRONMENT_RECORD
 from .inside.collector import BYTECODE, FOLDERS
 from .mounts import bubblewrap, inside_command
 from .process import memory_file, open_sandbox
@@ -156,6 +157,13 @@ class JobFiles:
                 size = (self._stored_listing() or _Listing()).sizes_by_inode().get(os.fstat(descriptor).st_ino)
                 return data if size is None else data[: max(0, size - offset)]
         return None
+
+    def environment(self) -> str:
+        """Return the record of the job's packages, or nothing if it is missing, too long or not text."""
+        with suppress(OSError, UnicodeDecodeError), self._open(f"home/{ENVIRONMENT_RECORD}") as descriptor:
+            data = os.read(descriptor, script_limits.ENVIRONMENT_MAX_BYTES + 1)
+            return data.decode() if len(data) <= script_limits.ENVIRONMENT_MAX_BYTES else ""
+        return ""
 
     def result_bytes(self) -> int:
         """Return the size of the files that are blobs too, or are about to be. It is 0 until the script has ended."""

@@ -185,6 +185,9 @@ class BubblewrapScripts:
     def _files(self, job: JobId) -> JobFiles:
         return JobFiles(self._storage.job_folder(job))
 
+    def environment(self, job: JobId) -> str:
+        return self._files(job).environment()
+
     def note(self, job: JobId, line: str) -> None:
         with ignoring_full_disk():
             self._storage.create(job)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 import trio
+from msgspec import UNSET
 
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.envelope import codec
@@ -72,14 +73,18 @@ class OutputServer:
             record = record_for(self.records, signed)
         if not record.script_result:
             data = self.sandbox.read_log(job, offset, limits.LOG_PIECE_BYTES)
-            return ScriptOutput(job, data, self.sandbox.log_bytes(job))
+            environment = self.sandbox.environment(job) if signed.message.wants_environment else UNSET
+            return ScriptOutput(job, data, self.sandbox.log_bytes(job), environment=environment)
         blobs = self.records.data_for(record).blobs
         if (encoded := await blobs.read(record.script_result)) is not None:
             result = read_script_result(encoded)
             count = min(limits.LOG_PIECE_BYTES, result.log_bytes - offset)
             if (piece := await blobs.read(result.log, offset, count) if count > 0 else b"") is not None:
                 end = result.exit
-                return ScriptOutput(job, piece, result.log_bytes, record.script_result, end.code, end.failure)
+                environment = result.environment if signed.message.wants_environment else UNSET
+                return ScriptOutput(
+                    job, piece, result.log_bytes, record.script_result, end.code, end.failure, environment
+                )
         raise Refusal("this node no longer holds the job's log", peer=signed.sender)
 
     async def _wait_for_output(self, job: JobId, offset: int) -> None:

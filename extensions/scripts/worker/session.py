@@ -236,6 +236,7 @@ class ScriptSession:
             left_out=collected.left_out,
             archive=collected.archive or UNSET,
             links=collected.links or UNSET,
+            environment=self.sandbox.environment(self.job) or self.order.environment,
         )
         cid = await blobs.put_result([codec.encode(result)], until_ms=until_ms)
         record = self.records.of(self.job)

@@ -130,6 +130,9 @@ class SleepingSandbox:
     def log_bytes(self, job):
         return len(self.logs.get(job, b""))
 
+    def environment(self, job):
+        return ""
+
     def read_log(self, job, offset, count):
         return self.logs.get(job, b"")[offset : offset + count]
 

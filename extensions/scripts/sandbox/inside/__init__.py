@@ -4,5 +4,6 @@ JOB_FOLDER = "/job"
 HOME = "/home/job"
 CACHE = "/cache"
 JOB_ENVIRONMENT = f"{HOME}/.venv"
+ENVIRONMENT_RECORD = ".environments/record.txt"  # below HOME
 MESSAGE_MAX_BYTES = 65_536  # between the node and a program inside
 TERMINAL_SIZE = (40, 100)  # rows and columns
