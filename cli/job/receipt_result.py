@@ -58,7 +58,7 @@ def check_result(receipt: dict[str, Any], receipt_path: Path, result_path: Path 
         if _compare(path, uri):
             checked.append(f"result: {path.name} has the hash that the receipt names")
             if len(as_delivered(_read_result(path))) != path.stat().st_size:
-                not_checked.append(f"the preprocessing in {path.name}, which its buyer has added")
+                not_checked.append(f"the description of the inputs in {path.name}, which its buyer has added")
             if path.suffix == ".manifest" and (script_result := read_stored_result(path)) is not None:
                 script_check = _check_script_files(path, script_result)
                 checked += script_check.checked

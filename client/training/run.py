@@ -231,7 +231,7 @@ class Run:
             inputs = list(self._encoding.inputs) if self._encoding else []
             target = self._encoding.target if self._encoding else None
         with datasets_in(self._dataset_home):
-            ids = read_ids(data, inputs, target)
+            ids = read_ids(data, inputs, target, skips_empty_rows=self._preprocessing is None)
         if ids is None:
             fix = "give a file or a DataFrame with a column in which the rows differ"
             raise LocalError("has no column of ids", field="data", fix=fix)

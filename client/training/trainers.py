@@ -15,7 +15,7 @@ import msgspec
 
 from ...common.files import read_or_map
 from ...common.screen import print_notes
-from ...executor.data.tensors import read_tensors
+from ...executor.data.tensors import read_saved_tensors
 from ...prepare.finetuning.settings import QUANTIZATION_FILE
 from ...prepare.jobs.job_request import CachedJob
 from ...protocol.errors import LocalError
@@ -36,7 +36,7 @@ def load_into_trainer(prepared: PreparedJob, run: Run) -> Any:
     from ...prepare.trainers.results import update_state
 
     assert prepared.trainer is not None and prepared.plan is not None
-    if any(name.startswith(LOSS_PREFIXES) for name in read_tensors(run.weights)):
+    if any(name.startswith(LOSS_PREFIXES) for name in read_saved_tensors(run.weights)[0]):
         run.load_into(torch.nn.ModuleList(prepared.captured.loss_modules))
     run.load_into(prepared.model)
     return update_state(prepared.trainer, run.metrics, prepared.plan.batches_per_epoch // prepared.order.accumulation)

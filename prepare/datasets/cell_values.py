@@ -58,6 +58,7 @@ def category_index(category: str, categories: Sequence[str]) -> int:
 
     pandas and Parquet make one gap of an empty cell and of a marker such as NA. So if a model knows only one of them,
     it stands for the other. A number that it has learnt as a category is found in any spelling: 00501, 1e+05 or 15%.
+    A code such as 00417 is also found as 417, which is what pandas and spreadsheets make of it.
     """
     if category in categories:
         return categories.index(category)
@@ -67,6 +68,8 @@ def category_index(category: str, categories: Sequence[str]) -> int:
     if match := re.fullmatch(r"([-+]?\d{1,15}(?:\.\d+)?(?:e[-+]\d\d)?)(%?)", category):
         category = f"{float(match[1]) / (100 if match[2] else 1):.15g}"
     matches = [index for index, known in enumerate(categories) if known.casefold() == category.casefold()]
+    if match and match[0] == category and not matches:
+        matches = [index for index, known in enumerate(categories) if known == category.zfill(len(known))]
     return matches[0] if len(matches) == 1 else -1
 
 

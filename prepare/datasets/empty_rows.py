@@ -1,4 +1,4 @@
-"""Leaves the rows without any value out of a training. A stored table keeps them, and so does a prediction."""
+"""Leaves out the rows without any value. Only a stored table, and a prediction that fills gaps, keep them."""
 
 from __future__ import annotations
 
@@ -14,11 +14,6 @@ _NOTE = "rows without any value are no examples"
 
 def empty_rows_notes(places: Array, row_word: str) -> list[str]:
     return [f"{_NOTE}: {len(places):,} left out, first in {row_word} {places[0]}"] if len(places) else []
-
-
-def lacks_empty_rows(columns: Columns) -> bool:
-    """Return whether a reader has left such rows out."""
-    return any(note.startswith(_NOTE) for note in columns.notes)
 
 
 def without_empty_rows(columns: Columns) -> Columns:

@@ -34,7 +34,7 @@ from ..datasets.notes import check_one_split, summarize_names, warn
 from ..datasets.preprocessed import array_preprocessing, fit_table, is_scalar_table
 from ..datasets.preprocessing import Preprocessing
 from ..datasets.store import resolve_source
-from ..datasets.table_columns import formats_for_later_files
+from ..datasets.table_columns import TableColumns, formats_for_later_files
 from ..datasets.targets import select_columns
 from ..readers.byte_windows import are_text_windows, split_text
 from ..readers.data_file import split_options
@@ -111,7 +111,7 @@ def load_like(
         categorical=categorical,
         target_column=train.target,
         number_formats=formats,
-        skips_empty_rows=with_target,
+        skips_empty_rows=True,
         **options,
     )
 
@@ -132,6 +132,8 @@ def training_encoding(job: Job, adjust: Adjust | None = None) -> Columns | None:
     names = _column_names("inputs", job.inputs)
     options: dict[str, Any] = {"size": job.size, "categorical": job.categorical, **text_options(job)}
     first = next(pieces(source, ReadOptions(names, skips_empty_rows=True, adjust=adjust, **options)), None)
+    if isinstance(first, TableColumns) and first.classes:  # A folder's later files may add classes.
+        first = load_job_data(job, paired=False, adjust=adjust)
     return first and with_pixels(first)
 
 

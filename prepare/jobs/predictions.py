@@ -26,7 +26,6 @@ from ...scheduler.buyer.request import JobRequest, OrderSize
 from ...scheduler.buyer.terms import TERMS, JobTerms
 from ..capture.substitution import traceable
 from ..capture.use import capture_use
-from ..datasets.empty_rows import lacks_empty_rows
 from ..datasets.encoding import are_pixels, column_like, inputs_like, match_channels
 from ..datasets.input_record import INPUTS, recorded_encoding
 from ..datasets.preprocessing import ColumnEncoding, Preprocessing, recorded_preprocessing
@@ -96,21 +95,20 @@ def read_predictions(
         input_names = [column.name for column in preprocessing.columns]
     elif data is None and not isinstance(train, TableColumns):
         columns = load_job_data(job) if train is None or job.target is None else train
-        if lacks_empty_rows(columns):  # The outputs must stay in line with the file's rows.
-            examples = model_inputs(job.model, load_like(job.data, columns, with_target=False), columns)
-        else:
-            examples = model_inputs(job.model, columns)
+        examples = model_inputs(job.model, columns)
         input_names = list(columns.inputs)
     else:
         options = {"size": size or job.size, **text_options(job)}
         if train is None:
-            columns = load_named(data, **options)
+            columns = load_named(data, skips_empty_rows=True, **options)
         else:
             keep = None if data else list(train.inputs or train)
             columns = load_like(data or job.data, train, with_target=False, keep=keep, **options)
         examples = model_inputs(job.model, columns, train)
         input_names = list(train.inputs) if train else []
-    if on_ids is not None and (ids := read_ids(data or job.data, input_names, job.target)):
+    if on_ids is not None and (
+        ids := read_ids(data or job.data, input_names, job.target, skips_empty_rows=preprocessing is None)
+    ):
         assert len(ids.cells) == examples.columns.rows, "both readings find the same examples"
         on_ids(ids)
     batch_size = job.batch_size if job.gives_batch_size else BATCH

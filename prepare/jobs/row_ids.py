@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
+from ..datasets.dataset import MANIFEST
 from ..datasets.store import resolve_source
 from ..readers.identifiers import has_id_name
+from ..readers.load import pieces
 from ..readers.opening import opened
+from ..readers.reading import ReadOptions
 from ..readers.sources import is_instance
-from .table_cells import ARRAY_CELL, table_rows
+from .table_cells import ARRAY_CELL, stored_rows, table_rows
 
 SAMPLED_ROWS = 1_000
 _DISTINCT_SHARE_MIN = 0.75
@@ -46,13 +50,18 @@ def _are_ids(cells: Sequence[str]) -> bool:
     return 2 * len(filled) > len(cells) and len(set(filled)) >= _DISTINCT_SHARE_MIN * len(filled)
 
 
-def read_ids(source: Any, inputs: Collection[str], target: str | None) -> RowIds | None:
+def read_ids(
+    source: Any, inputs: Collection[str], target: str | None, *, skips_empty_rows: bool = False
+) -> RowIds | None:
     """Return the id of each example, or None if the source is no table with a column of ids. Raises LocalError."""
     source = resolve_source(source)
     if not inputs or not (isinstance(source, str | Path) or is_instance(source, "pandas", "DataFrame")):
         return None
     with opened(source) as content:
-        rows = table_rows(content, inputs)
+        if isinstance(content, str | Path) and os.path.isfile(Path(content, MANIFEST)):
+            rows = stored_rows(next(pieces(content, ReadOptions(keeps_digits=True, skips_empty_rows=skips_empty_rows))))
+        else:
+            rows = table_rows(content, inputs, skips_empty_rows)
         first_rows = list(islice(rows, SAMPLED_ROWS))
         if (name := id_column(first_rows, inputs, target)) is None:
             return None

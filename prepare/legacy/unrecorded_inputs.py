@@ -10,6 +10,7 @@ from typing import Any
 from ...common.screen import print_notes
 from ...common.text import plain
 from ...executor.data.columns import Columns
+from ...protocol.errors import LocalError
 from ..datasets.notes import summarize_names
 from ..datasets.table_columns import TableColumns
 from ..readers.data_file import EXCEL_SUFFIXES, name_suffix, split_options
@@ -23,7 +24,14 @@ def former_encoding(data: Any, read: Callable[[Any, Adjust], Columns | None]) ->
     if name_suffix(path) in EXCEL_SUFFIXES and "hidden=" not in query:
         data = f"{path}{query}{'&' if query else '?'}hidden=include"
     types = FormerTypes(has_chosen_rows="rows=" in query)
-    train = read(data, types.options)
+    try:
+        train = read(data, types.options)
+    except LocalError as error:
+        if error.message != "does not exist":
+            raise
+        message = "does not exist, and is needed because the weights do not record their inputs"
+        fix = "restore it, or give the weights file that the job produced"
+        raise LocalError(message, field=error.field, fix=fix) from None
     if types.changed_names:
         names = summarize_names(list(map(repr, types.changed_names)))
         note = f"the weights do not record their inputs, so {names} is read as numbers in the way of release 0.8.0"

@@ -36,7 +36,7 @@ class ReadOptions:
     earlier_classes: Sequence[str] = ()  # The columns whose texts were class names in an earlier file of a folder.
     # If this is set, a column that cannot be read is reported to it and left out, instead of being refused.
     on_bad_column: Callable[[str, LocalError], None] | None = None
-    skips_empty_rows: bool = False  # True for a training, which has no use for a table's rows without any value.
+    skips_empty_rows: bool = False  # Whether a table's rows without any value are left out, as for a training.
     keeps_digits: bool = False  # Whether a table's fractions and gaps become float64, to be scaled or stored.
     adjust: Adjust | None = None  # Chooses the options for typing a table's columns, once its cells are known.
     follows_image_paths: bool = True  # False for a Hugging Face dataset that the user's own code has not opened.

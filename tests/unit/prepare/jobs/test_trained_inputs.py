@@ -18,6 +18,7 @@ from cyxnode.prepare.jobs.job_file import read_job
 from cyxnode.prepare.jobs.predictions import load_raw, read_predictions
 from cyxnode.prepare.request import prepare_request
 from cyxnode.protocol.errors import LocalError
+from support.processes.commands import in_process
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*column")
 WEIGHTS = write_tensors({"weight": np.ones((1, 2), np.float32), "bias": np.zeros(1, np.float32)})
@@ -191,3 +192,41 @@ def test_a_table_without_a_target_keeps_its_types_too(folder, has_record, expect
     for data in (None, "a.csv"):
         request = read_predictions(folder / "job.py", folder / "weights", data, None, {})
         assert read_tensors(request.blobs[request.order.data])["x"][:2].tolist() == expected
+
+
+def predicted_columns(job, weights, data=None, on_ids=None):
+    request = read_predictions(job, weights, data, None, {}, on_ids=on_ids)
+    return read_tensors(request.blobs[request.order.data])
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_a_model_that_fills_no_gaps_predicts_the_rows_that_have_values(folder, monkeypatch, is_stored):
+    monkeypatch.setenv("CYXNODE_HOME", str(folder / "home"))
+    write("a.csv", TOWNS)
+    (folder / "new.csv").write_text("id,kind,other\n007,Ulm,1\n,,\n012,Bonn,2\n")
+    assert in_process(folder / "home", "data", "add", "new.csv", "--name", "stored").returncode == 0
+    ids = []
+    data = "stored" if is_stored else "new.csv"
+    with pytest.warns(UserWarning, match="1 left out"):
+        columns = predicted_columns(write_job(folder, "a.csv"), folder / "weights", data, ids.append)
+    assert (columns["x"].tolist(), ids[0].cells) == ([[1, 1], [0, 2]], ["007", "012"])
+
+
+@pytest.mark.filterwarnings("ignore:.*training")
+def test_the_classes_of_a_folder_come_from_all_its_files(folder):
+    (folder / "parts").mkdir()
+    (folder / "parts/train-0.csv").write_text("kind,y\nb,1\nc,2\n")
+    (folder / "parts/train-1.csv").write_text("kind,y\na,1\nb,2\nc,3\n")
+    (folder / "job.py").write_text(
+        "import torch\nclass Model(torch.nn.Linear):\n"
+        "    def forward(self, kind, y=None):\n        return super().forward(torch.stack([kind, kind], 1).float())\n"
+        "model = Model(2, 1)\ndata = 'parts'\n"
+    )
+    assert predicted_columns(folder / "job.py", folder / "weights")["kind"].tolist() == [1, 2, 0, 1, 2]
+    assert predicted_columns(folder / "job.py", folder / "weights", "parts/train-0.csv")["kind"].tolist() == [1, 2]
+
+
+def test_weights_without_a_record_say_why_they_need_the_training_data(folder):
+    write("new.csv", TOWNS)
+    with pytest.raises(LocalError, match=r"gone.csv.*do not record their inputs"):
+        predicted_columns(write_job(folder, "gone.csv"), folder / "weights", "new.csv")

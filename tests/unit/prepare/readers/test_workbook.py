@@ -195,3 +195,8 @@ def test_a_sheet_that_is_cut_short_is_refused(tmp_path):
     path = saved(book_of(COSTS), tmp_path, lambda xml: xml.partition('<row r="7"')[0])
     with pytest.raises(LocalError, match="cannot be read as an Excel file"):
         load(path)
+
+
+@pytest.mark.parametrize(("cell", "index"), [("417", 0), ("0", 1), ("0417", -1), ("6", -1), ("41", -1), ("12", 5)])
+def test_a_code_is_found_without_its_leading_zeros_if_only_one_fits(cell, index):
+    assert category_index(cell, ["00417", "00000", "06", "006", "012", "12"]) == index
