@@ -27,6 +27,8 @@ from .client.training.run import Run as Run
 from .client.training.sweep import sweep as sweep
 from .client.training.train import train as train
 from .extensions.scripts.buyer.job import ScriptJob as ScriptJob
+from .extensions.scripts.buyer.offered_folders import OfferedFolder as OfferedFolder
+from .extensions.scripts.buyer.offered_folders import lent_folders as lent_folders
 from .extensions.scripts.buyer.run_script import run_script as run_script
 from .extensions.serving.buyer.chat.chat import ChatResponse as ChatResponse
 from .extensions.serving.buyer.chat.chat import chat as chat
@@ -101,6 +103,7 @@ __all__ = [
     "Money",
     "NetworkQueue",
     "NetworkReplaced",
+    "OfferedFolder",
     "Outcome",
     "PaidUnits",
     "PredictJob",
@@ -131,6 +134,7 @@ __all__ = [
     "finetune",
     "from_hub",
     "infer",
+    "lent_folders",
     "link_to_hub",
     "local_network",
     "predict",

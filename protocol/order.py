@@ -32,6 +32,7 @@ from .limits.compute import (
 )
 from .limits.conversation import TOKEN_UNITS_MAX
 from .limits.shared import SPEC_MAX_BYTES
+from .messages.lending import LentMounts, overlapping_path
 from .script_text import EnvironmentRecord, ScriptText, VariableName, Variables
 from .units import Bytes32, CidText, JobKind, Precision
 
@@ -308,6 +309,15 @@ class ScriptOrder(_Order, frozen=True, kw_only=True, tag="script"):
     secret: Bytes32  # salts the order's hash
     gpus: Annotated[int, Meta(ge=2, le=GPUS_MAX)] | UnsetType = UNSET  # absent for one device; read it as `ranks`
     environment: EnvironmentRecord | UnsetType = UNSET  # the record of the packages of the job that this one repeats
+    lent: LentMounts | UnsetType = UNSET  # the folders of the node's owner that it reads
+
+    def __post_init__(self) -> None:
+        if path := overlapping_path(self.lent or ()):
+            raise ValueError(f"several lent folders are at or below {path!r:.80}")
+
+    @property
+    def lent_names(self) -> tuple[str, ...]:
+        return tuple(dict.fromkeys(mount.name for mount in self.lent or ()))
 
     @property
     def blobs(self) -> tuple[str, ...]:

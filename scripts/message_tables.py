@@ -54,6 +54,8 @@ ROUTES: dict[str, str] = {
     "FilesReceived": f"`{protocols.FILES_RECEIVED}`, buyer's home to worker",
     "ListingRequest": f"`{protocols.SCRIPT_LISTING}`, buyer's home to worker",
     "Listing": "answer to ListingRequest",
+    "LentFoldersRequest": f"`{protocols.LENT_FOLDERS}`, any member to provider",
+    "LentFolders": "answer to LentFoldersRequest",
     "FilePieceRequest": f"`{protocols.SCRIPT_FILE}`, buyer's home to worker",
     "FilePiece": "answer to FilePieceRequest",
     "Cancel": f"`{protocols.CANCEL}`, buyer to worker",

@@ -1,9 +1,16 @@
 """Declares the job kind `script`, with its services, commands, checks and lines of status."""
 
-from ...common.extensions import Extension
+from ...common.extensions import Extension, TopCommand
 
 EXTENSION = Extension(
     kinds=("script",),
+    commands={
+        "folder": TopCommand(
+            "cyxnode.extensions.scripts.cli.folder:folder",
+            "Lend folders to members' scripts, and list those that are lent to you.",
+            before="evict",
+        )
+    },
     parts={
         # The buyer
         "KindSelling": "cyxnode.extensions.scripts.buyer.selling:ScriptSelling",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Protocol
 
 from ...protocol.messages.members import Voucher
@@ -32,6 +33,9 @@ class ScriptConsent(Protocol):
     def is_vouched(self, buyer: NodeId, voucher: Voucher | None) -> bool:
         """Return whether a home that the owner allows has itself signed that `buyer` belongs to it."""
 
+    def lent_folders(self, buyer: NodeId, voucher: Voucher | None) -> Mapping[str, Path]:
+        """Return the folders that the scripts of `buyer` may read, by name. There are none unless it `is_vouched`."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScriptLaunch:
@@ -43,6 +47,7 @@ class ScriptLaunch:
     slots: tuple[DeviceSlot, ...]  # Its GPUs and cores. Their free RAM is its limit.
     time_limit_s: float  # What remains of the job's running time.
     restarts: int  # How often it was started before.
+    lent_folders: Mapping[str, Path] = field(default_factory=dict)  # The owner's folder for each of `order.lent_names`.
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ from msgspec import Meta
 
 from ..errors import RemoteError, VersionMismatch
 from ..limits.shared import RESPONSE_MAX_BYTES
-from ..messages import conversation, deal, hosting, presence, queue, scripts, trade
+from ..messages import conversation, deal, hosting, lending, presence, queue, scripts, trade
 from ..messages.fields import Message, Sig
 from ..units import Bytes32, NodeId
 from . import codec
@@ -42,7 +42,7 @@ KINDS: dict[str, type[Message]] = {kind.__name__: kind for kind in (
     conversation.PromptPart, conversation.Replay,
     scripts.CredentialsRequest, scripts.ScriptCredentials, scripts.OutputRequest, scripts.ScriptOutput,
     scripts.SnapshotRequest, scripts.Snapshot, hosting.DownloadHint, scripts.FilesReceived, scripts.ListingRequest,
-    scripts.Listing, scripts.FilePieceRequest, scripts.FilePiece,
+    scripts.Listing, scripts.FilePieceRequest, scripts.FilePiece, lending.LentFoldersRequest, lending.LentFolders,
 )}  # fmt: skip
 """The message types that an envelope can carry, by their names. Signatures cover the name."""
 

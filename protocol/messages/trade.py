@@ -119,6 +119,7 @@ class Reason(IntEnum):
     SCRIPTS_NOT_ALLOWED = 32
     SCRIPT_TIME_LIMIT = 33
     UNFETCHED_RESULTS = 34  # results that their buyers have not fetched fill its disk
+    FOLDER_NOT_LENT = 35  # the script asks for a folder that its owner does not lend to this buyer
 
 
 BUSY_REASONS = frozenset({Reason.BUSY, Reason.STAKE_IN_USE})

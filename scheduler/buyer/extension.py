@@ -15,5 +15,9 @@ class KindSelling(ABC):
     """Adds the rules of one job kind to its auctions."""
 
     @abstractmethod
+    async def with_sellers(self, request: JobRequest, providers: Providers) -> JobRequest:
+        """Before a job is priced, exclude the nodes that fit it but cannot take it. Raises LocalError."""
+
+    @abstractmethod
     def prepare(self, sale: Sale, job: JobId, request: JobRequest, providers: Providers, recorder: JobRecorder) -> None:
         """Change a sale before it is announced."""

@@ -15,6 +15,7 @@ import structlog
 import trio
 from msgspec import structs
 
+from ...common.extensions import part_for_kind
 from ...protocol.contract.pools import is_large
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import CauseCode, LocalError
@@ -44,6 +45,7 @@ from .auction.declines import QUEUEING_REASONS, TEMPORARY_REASONS
 from .auction.effects import Unsold
 from .auction.sellers import Sellers
 from .capacity import NoNodeFits, gpu_precision, shortfall
+from .extension import KindSelling
 from .jury import JuryChoice, JuryFinder
 from .log.blocker import Blocker, BlockerCause
 from .log.job_log import number_of, read_job_log
@@ -323,7 +325,9 @@ class Pricing:
             message = f"its minimum jury is {min_jury}, and no juror can verify a script"
             fix = "its founder allows work without a jury with `cyxnode network run --min-jurors 0`"
             raise LocalError(message, field="network", fix=fix)
-        return request.with_terms(sellers=await self.resolve(request.terms.sellers))
+        request = request.with_terms(sellers=await self.resolve(request.terms.sellers))
+        selling = part_for_kind(KindSelling, request.kind)
+        return request if selling is None else await selling.with_sellers(request, self.providers)
 
     async def find_named(self, request: JobRequest) -> LocalError | None:
         """Look for the nodes to which a job is limited, and return an error if none of them is online."""

@@ -170,6 +170,11 @@ DECLINES: Mapping[Reason, DeclineText] = {
         "fetch or discard that result, or ask its buyer to, and submit again",
         "Ask that buyer, or raise --max-disk. `cyxnode evict JOB` deletes a result for good.",
     ),
+    Reason.FOLDER_NOT_LENT: DeclineText(
+        "not lending you the job's folder",
+        "take a name from `cyxnode folder ls`, or ask the node's owner",
+        "If this member may read that folder, lend it with `cyxnode folder lend`.",
+    ),
 }
 SILENT_WINNER = DeclineText("silent after the award", "check your connection with `cyxnode doctor`, and submit again")
 UNKNOWN = DeclineText("declining", "ask the node's owner what `cyxnode status` says")

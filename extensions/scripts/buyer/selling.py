@@ -1,4 +1,4 @@
-"""Gives a script's auction the credentials for its winner, and limits one with secrets to the chosen homes."""
+"""Gives a script's auction the credentials for its winner, and limits it to the nodes that may run it."""
 
 from __future__ import annotations
 
@@ -9,10 +9,14 @@ from ....scheduler.buyer.extension import KindSelling
 from ....scheduler.buyer.providers import Providers
 from ....scheduler.buyer.recorder import JobRecorder
 from ....scheduler.buyer.request import JobRequest
+from .lenders import limited_to_lenders
 from .secret_consent import chosen_sellers
 
 
 class ScriptSelling(KindSelling):
+    async def with_sellers(self, request: JobRequest, providers: Providers) -> JobRequest:
+        return await limited_to_lenders(request, providers)
+
     def prepare(self, sale: Sale, job: JobId, request: JobRequest, providers: Providers, recorder: JobRecorder) -> None:
         party = providers.party
         sale.credentials = ScriptCredentials(job, party.wire.members.own_voucher, tuple(request.secrets.items()))

@@ -5,12 +5,14 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
 
 from ....protocol.members.greeting import is_valid_voucher
 from ....protocol.messages.members import Voucher
 from ....protocol.messages.trade import Decline, Reason
 from ....protocol.units import NodeId
 from .grants import ScriptGrants
+from .lending import Loans
 
 NO_MEMBER_LIST = "scripts need a network with a member list, as `cyxnode network create` and `cyxnode up --local` make"
 REFUSAL_MAX_CHARS = 256
@@ -57,3 +59,9 @@ class OwnerConsent:
             return False
         is_allowed = any(home.key == voucher.home and grants.is_allowed(home) for home in grants.homes)
         return is_allowed and is_valid_voucher(voucher, buyer, grants.roster.signer)
+
+    def lent_folders(self, buyer: NodeId, voucher: Voucher | None) -> dict[str, Path]:
+        if self.grants is None or voucher is None or not self.is_vouched(buyer, voucher):
+            return {}
+        homes = (home for home in self.grants.homes if home.key == voucher.home)
+        return Loans(self.grants).to_home(next(homes))

@@ -50,7 +50,8 @@ async def open_script_host(
     limits = CurrentLimits(folder, config)
 
     def settings() -> SandboxSettings:
-        return SandboxSettings(hosts=(*DEFAULT_HOSTS, *limits.read().hosts), disk_bytes=disk_bytes)
+        hosts = (*DEFAULT_HOSTS, *limits.read().hosts)
+        return SandboxSettings(hosts=hosts, disk_bytes=disk_bytes, cyxnode_home=folder.parent)
 
     sandbox = BubblewrapScripts(folder / SCRIPTS_FOLDER, settings, store)
     grants = ScriptGrants.of(folder, members)

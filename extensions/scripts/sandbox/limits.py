@@ -25,3 +25,4 @@ PIECE_BYTES = 256 * 1024  # of files, connections and output
 FLUSHED_FILES_MAX = 200  # A folder with more files is flushed with the whole disk, which is faster than one by one.
 UNSTORED_MAX_BYTES = 1024**3  # of a result: the holes of sparse files, and further hard links to a file
 LISTED_FILES_MAX = 1_000_000  # of a result, including those in its archive
+LENT_ENTRIES_MAX = 1_000  # of a lent folder, in the folders on the way to its mounts; each takes a mount of its own

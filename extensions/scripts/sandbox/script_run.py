@@ -29,6 +29,7 @@ from . import limits
 from .disk_growth import DiskUse, GrowthJudge
 from .disk_room import DiskRoom
 from .job_log import JobLog
+from .lent_view import UnusableFolder, lent_mounts, owners_problem, with_views
 from .log_thinning import LogThinner
 from .mounts import bubblewrap, inside_command, package_folders, script_mounts
 from .process import SandboxProcess, memory_file, open_sandbox
@@ -86,7 +87,10 @@ class ScriptRun:
             seccomp = resources.enter_context(memory_file(script_program()))
             terminal = Terminal(resources)
             resources.callback(self._output.close)
-            command = await trio.to_thread.run_sync(self._command, cache, seccomp, terminal)
+            try:
+                command = await trio.to_thread.run_sync(self._command, cache, seccomp, terminal)
+            except UnusableFolder as error:
+                return ScriptExit(cause="setup", code=1, detail=shortened(str(error)))
             request = resources.enter_context(memory_file(self._request(secrets)))
             async with open_sandbox(command, terminal.script_end, [seccomp]) as sandbox, trio.open_nursery() as nursery:
                 sandbox.send("start", [request])
@@ -125,10 +129,11 @@ class ScriptRun:
         gpus = [slot.gpu_id for slot in self._launch.slots if slot.kind == "cuda"]
         devices = gpu_files(",".join(gpus)) if gpus else []
         mounts = ["--seccomp", str(seccomp), *script_mounts(self._folder, cache, self._memory_bytes, devices)]
-        mounts += ["--dev-bind", terminal.path, "/dev/tty"]
+        mounts += ["--dev-bind", terminal.path, "/dev/tty", *lent_mounts(self._folder, self._launch.order.lent or ())]
         scope = scope_command(self._memory_bytes, _KERNEL_HEADROOM * self._tasks_max)
         self._has_scope = bool(scope)
-        return [*scope, *bubblewrap(self._storage.folder, mounts, inside_command("supervisor"))]
+        command = bubblewrap(self._storage.folder, mounts, inside_command("supervisor"))
+        return [*scope, *with_views(self._folder, self._launch.lent_folders, self._settings().cyxnode_home, command)]
 
     def _request(self, secrets: Mapping[str, str]) -> bytes:
         order = self._launch.order
@@ -153,6 +158,9 @@ class ScriptRun:
         if not greeting:
             fix = f"the node's owner can test it with `{cyxnode_command('doctor')} --gpu`"
             self._ending = self._ending or ("setup", f"the sandbox did not start, and the log says why; {fix}")
+            return 1
+        if "problem" in greeting:
+            self._ending = self._ending or ("setup", owners_problem(greeting["folder"], greeting["problem"]))
             return 1
         if self._ending is not None:
             return script_limits.KILLED_CODE

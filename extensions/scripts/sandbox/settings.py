@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from ....common.files import default_home
 
 SCRIPTS_FOLDER = "scripts"  # in the node's folder
 DEFAULT_HOSTS = (
@@ -25,3 +28,4 @@ class SandboxSettings:
     hosts: tuple[str, ...] = DEFAULT_HOSTS  # the complete list, in the syntax of `check_host`
     disk_bytes: int | None = None  # for all jobs' folders and caches together; None: the free disk, less a reserve
     memory_bytes: int | None = None  # per job; None: the free RAM of its slots
+    cyxnode_home: Path = field(default_factory=default_home)  # that of the node, which no lent folder may hold

@@ -19,6 +19,7 @@ from ....scheduler.worker.bidding.quoting import Unfit
 from ....scheduler.worker.extension import KindContext
 from ..ports import ScriptConsent, ScriptSandbox
 from .inputs import EARLIER_FILES_GONE, read_earlier_result, read_upload
+from .lent_folders import missing_folder
 from .session import NO_VOUCHER
 
 
@@ -46,6 +47,8 @@ class ScriptAdmission:
         credentials = (await wire.ask(buyer, SCRIPT_CREDENTIALS, request, ScriptCredentials)).message
         if not self.consent.is_vouched(buyer, credentials.voucher):
             raise Unfit(Reason.CONSENT, NO_VOUCHER)
+        if name := missing_folder(order, self.consent.lent_folders(buyer, credentials.voucher)):
+            raise Unfit(Reason.FOLDER_NOT_LENT, f"its owner lends you no folder {name}")
         if dict(credentials.secrets).keys() != set(order.secret_names):
             raise Unfit(Reason.ORDER, "the buyer has sent other secrets than the order names")
         self._order = order

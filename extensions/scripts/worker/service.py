@@ -32,6 +32,7 @@ from ..ports import ScriptConsent, ScriptSandbox
 from .admission import ScriptAdmission
 from .file_server import FileServer
 from .kept_folders import KeptFolders
+from .lent_folders import missing_folder, serve_lent_folders, withdrawal_text
 from .output import OutputServer
 from .session import ScriptSession
 
@@ -67,6 +68,7 @@ class ScriptService:
         """Begin to serve, and deal with the folders of the jobs that ended before a restart."""
         self.records.release_listeners.append(self.folders.discard)
         self._output.start()
+        serve_lent_folders(self.party.wire, self.consent)
         FileServer(self.party, self.records, self.sandbox, self.folders).start()
         for job in self.records.open_jobs():
             if (record := self.records.get(job)) is not None and record.script is not None:
@@ -116,6 +118,18 @@ class ScriptService:
                     self.party.nursery.start_soon(supervised, job, self._clear_away, job)
                 elif consent.why_refused(buyer) or not consent.is_vouched(buyer, script.voucher):
                     self.context.evict(job, WITHDRAWN)
+                elif name := self._withdrawn_folder(job, buyer):
+                    self.context.evict(job, withdrawal_text(name))
+
+    def _withdrawn_folder(self, job: JobId, buyer: NodeId) -> str:
+        """Return a folder that a job's next start would lack. A running script keeps its folders."""
+        record = self.records.of(job)
+        if not record.order or (script := record.script) is None or script.is_running or script.exit is not None:
+            return ""
+        order = decode_order(record.order)
+        if not isinstance(order, ScriptOrder) or not order.lent:
+            return ""
+        return missing_folder(order, self.consent.lent_folders(buyer, script.voucher))
 
     async def _clear_away(self, job: JobId) -> None:
         """Delete an ended job's folder. If its contract has closed before its claim, its files are collected first."""

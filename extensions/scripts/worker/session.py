@@ -41,6 +41,7 @@ from ....scheduler.worker.training.faults import when_disk_has_room
 from ..ports import CollectedFiles, ScriptConsent, ScriptLaunch, ScriptSandbox
 from .inputs import read_earlier_result, read_upload
 from .kept_folders import KeptFolders
+from .lent_folders import missing_folder, withdrawal_text
 
 TERMINATED = 128 + 15  # the exit code after SIGTERM
 CRASH = "the node has crashed or was switched off"
@@ -149,6 +150,9 @@ class ScriptSession:
             raise RemoteError(refusal.hint)
         if not consent.is_vouched(buyer, stored.voucher):
             raise RemoteError(NO_VOUCHER)
+        lent_folders = consent.lent_folders(buyer, stored.voucher)
+        if name := missing_folder(self.order, lent_folders):
+            raise RemoteError(withdrawal_text(name))
         time_limit_s = min(self.order.time_limit_s, consent.time_limit_s)
         if time_limit_s < self.order.time_limit_s and not stored.starts:
             self.sandbox.note(self.job, f"this node's owner limits a script to {duration_text(time_limit_s)}")
@@ -161,6 +165,7 @@ class ScriptSession:
             slots=tuple(self.slots()),
             time_limit_s=max(1.0, time_limit_s - stored.seconds),
             restarts=stored.starts,
+            lent_folders={name: lent_folders[name] for name in self.order.lent_names},
         )
 
     async def _count_seconds(self, emit: Callable[[BatchDone], Awaitable[None]]) -> None:

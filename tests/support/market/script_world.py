@@ -56,6 +56,7 @@ class ListedConsent:
     roster: object
     homes: set = field(default_factory=lambda: {"buyer"})
     time_limit_s: int = 12 * 3_600
+    folders: dict = field(default_factory=dict)  # that it lends to all of them
 
     def why_refused(self, buyer):
         refusal = Decline(Reason.SCRIPTS_NOT_ALLOWED, "its owner has not allowed your scripts")
@@ -63,6 +64,9 @@ class ListedConsent:
 
     def is_vouched(self, buyer, voucher):
         return voucher is not None and is_valid_voucher(voucher, buyer, self.roster.signer)
+
+    def lent_folders(self, buyer, voucher):
+        return self.folders if self.is_vouched(buyer, voucher) and not self.why_refused(buyer) else {}
 
 
 @dataclass

@@ -5,7 +5,7 @@ from __future__ import annotations
 from cyxnode.protocol.envelope import codec
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.inference import InferTask
-from cyxnode.protocol.messages import conversation, deal, hosting, members, queue, scripts, trade
+from cyxnode.protocol.messages import conversation, deal, hosting, lending, members, queue, scripts, trade
 from cyxnode.protocol.messages.fields import Message
 from cyxnode.protocol.messages.presence import Capability, Heartbeat, ModelOffer, PeersAnswer, PeersRequest, SlotGroup
 from cyxnode.protocol.tree import Part
@@ -105,6 +105,8 @@ MESSAGES: tuple[Message, ...] = (
     scripts.Listing(job=JOB, files=(scripts.ListedFile("runs/events", 346, 1_800_000_000 * 10**9),), is_final=False),
     scripts.FilePieceRequest(job=JOB, path="runs/events", offset=300, wants_digest=True),
     scripts.FilePiece(job=JOB, data=b"step 1", digest=bytes(32)),
+    lending.LentFoldersRequest(members.Voucher(home=JOB, temporary=True, signature=bytes(64))),
+    lending.LentFolders(("imagenet", "scans-2026")),
     deal.ComputedRequest(job=JOB),
     deal.Computed(job=JOB, units=20, result=CID, result_bytes=4_096),
     deal.PrefetchRequest(job=JOB),

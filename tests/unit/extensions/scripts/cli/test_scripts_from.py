@@ -6,7 +6,7 @@ import click
 import pytest
 
 from cyxnode.cli.provider import up as up_command
-from cyxnode.extensions.scripts.cli import consent as consent_options
+from cyxnode.extensions.scripts.cli import members
 from cyxnode.extensions.scripts.provider import host_checks as script_hosts
 from cyxnode.extensions.scripts.provider.checks import check_scripts
 from cyxnode.extensions.scripts.provider.grants import CONSENT_FOLDER
@@ -28,7 +28,7 @@ def group(tmp_path, home, monkeypatch):
     group.enrol("laptop")
     record = ProcessRecord(1, "ready", {"node": "NODE", "rate_micro_per_s": 1, "scripts_from": ["stale"]})
     monkeypatch.setenv("CYXNODE_HOME", str(group.home))
-    monkeypatch.setattr(consent_options, "_update_member_list", keep_list)
+    monkeypatch.setattr(members, "_update_member_list", keep_list)
     monkeypatch.setattr(BubblewrapScripts, "obstacle", "")
     monkeypatch.setattr(BubblewrapScripts, "missing_tools", lambda _: [])
     monkeypatch.setattr(up_command, "wait_until_ready", lambda *_: record)
@@ -64,7 +64,7 @@ def test_consent_and_its_withdrawal_reach_a_running_node(group, command, fingerp
 @pytest.mark.parametrize("agrees", [True, False])
 def test_a_terminal_shows_the_members_fingerprint_and_asks(group, command, fingerprint, monkeypatch, agrees):
     questions = []
-    monkeypatch.setattr(consent_options, "on_terminal", lambda: True)
+    monkeypatch.setattr(members, "on_terminal", lambda: True)
     monkeypatch.setattr(click, "confirm", lambda question, **_: questions.append(question) or agrees)
     result = command("up", "--scripts-from", "laptop", "--yes")
     (question,) = questions
