@@ -144,6 +144,7 @@ class ScriptResult(Message, frozen=True, kw_only=True):
     links: Annotated[dict[FilePath, FilePath], Meta(max_length=limits.RESULT_FILES_MAX)] | UnsetType = UNSET
     """The target of each symbolic link, which only a continuing job gets."""
     environment: EnvironmentRecord | UnsetType = UNSET  # the job's Python and packages, as a requirements file
+    log_times: CidText | UnsetType = UNSET  # the blob with the times of the log (`log_times.py`)
 
     def __post_init__(self) -> None:
         _check_distinct(self.files)
@@ -154,7 +155,8 @@ class ScriptResult(Message, frozen=True, kw_only=True):
 
     @property
     def blobs(self) -> tuple[str, ...]:
-        return tuple(dict.fromkeys((self.log, *(entry.cid for entry in self.files))))
+        times = () if self.log_times is UNSET else (self.log_times,)
+        return tuple(dict.fromkeys((self.log, *times, *(entry.cid for entry in self.files))))
 
 
 def read_manifest(data: Buffer) -> Manifest:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from itertools import takewhile
@@ -84,6 +84,18 @@ def read_gpus() -> tuple[GpuReading, ...]:
                 )
             )
         return tuple(readings)
+
+
+def gpus_by_id(readings: Sequence[GpuReading], uuids: Sequence[str]) -> dict[str, GpuReading]:
+    """Map the ids that CUDA_VISIBLE_DEVICES may use to the GPUs' readings.
+
+    Indices are included only if all GPUs are the same model, because CUDA orders different models differently from
+    NVML.
+    """
+    by_id = dict(zip(uuids, readings, strict=True)) if len(uuids) == len(readings) else {}
+    if len({gpu.name for gpu in readings}) == 1:
+        by_id |= {str(index): gpu for index, gpu in enumerate(readings)}
+    return by_id | ({"": readings[0]} if len(readings) == 1 else {})
 
 
 def visible_gpus() -> list[str]:

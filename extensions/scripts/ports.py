@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Protocol
 
 from ...protocol.messages.members import Voucher
-from ...protocol.messages.scripts import ListedFile
+from ...protocol.messages.scripts import ListedFile, UsageFigures
 from ...protocol.messages.trade import Decline
 from ...protocol.order import ScriptOrder
 from ...protocol.ports.machine import Blobs
@@ -130,6 +130,12 @@ class ScriptSandbox(Protocol):
         """Return the length of a job's log, which is 0 if there is none."""
 
     def read_log(self, job: JobId, offset: int, count: int) -> bytes: ...
+
+    def read_log_times(self, job: JobId, offset: int, count: int) -> bytes:
+        """Read a range of the times of a job's log. They cover all that `read_log` has returned before."""
+
+    async def usage(self, job: JobId) -> UsageFigures | None:
+        """Measure a script's use of the machine, which takes a moment. Returns None unless it is running."""
 
     async def wait_for_output(self, job: JobId, offset: int) -> None:
         """Return when a job's log is longer than `offset`."""

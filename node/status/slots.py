@@ -7,7 +7,7 @@ from typing import Any
 
 import psutil
 
-from ...executor.device.gpus import GpuReading, gpu_minors, read_gpus
+from ...executor.device.gpus import GpuReading, gpu_minors, gpus_by_id, read_gpus
 from ...executor.device.sensors import CPU_SENSORS
 from ...protocol.limits.shared import MICRO
 from ...protocol.slots import SlotStatus
@@ -20,18 +20,6 @@ def slot_rows(slots: Sequence[SlotStatus]) -> list[SlotRow]:
     gpus = gpus_by_id(read_gpus(), list(gpu_minors())) if "cuda" in local_kinds else {}
     celsius = _cpu_celsius() if "cpu" in local_kinds else None
     return [_row(slot, None if slot.host else gpus.get(slot.gpu_id), None if slot.host else celsius) for slot in slots]
-
-
-def gpus_by_id(readings: Sequence[GpuReading], uuids: Sequence[str]) -> dict[str, GpuReading]:
-    """Map the ids that CUDA_VISIBLE_DEVICES may use to the GPUs' readings.
-
-    Indices are included only if all GPUs are the same model, because CUDA orders different models differently from
-    NVML.
-    """
-    by_id = dict(zip(uuids, readings, strict=True)) if len(uuids) == len(readings) else {}
-    if len({gpu.name for gpu in readings}) == 1:
-        by_id |= {str(index): gpu for index, gpu in enumerate(readings)}
-    return by_id | ({"": readings[0]} if len(readings) == 1 else {})
 
 
 def _row(slot: SlotStatus, gpu: GpuReading | None, cpu_celsius: float | None) -> SlotRow:

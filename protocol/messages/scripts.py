@@ -7,9 +7,11 @@ from typing import Annotated
 from msgspec import UNSET, Meta, UnsetType
 
 from ..limits import scripts as limits
+from ..limits.compute import GPUS_MAX
+from ..limits.shared import MICRO
 from ..script_text import EnvironmentRecord, FilePath, UnixNanos, Variables, path_problem
 from ..units import CidText
-from .fields import JobMessage, Message, Text, UInt53
+from .fields import Count, JobMessage, Message, Text, UInt53
 from .members import Voucher
 
 _Pattern = Annotated[str, Meta(max_length=limits.PATTERN_MAX_CHARS)]
@@ -37,17 +39,40 @@ class OutputRequest(JobMessage, frozen=True):
     offset: UInt53
     waits: bool = False
     wants_environment: bool | UnsetType = UNSET
+    wants_usage: bool | UnsetType = UNSET
+    reads_times: bool | UnsetType = UNSET  # `offset` and the answer's `data` are then of the log's times.
+    count: Annotated[int, Meta(ge=0, le=limits.LOG_PIECE_MAX_BYTES)] | UnsetType = UNSET  # or else LOG_PIECE_BYTES
+
+
+class GpuFigures(Message, frozen=True, kw_only=True):
+    """The load of one of a script's GPUs. A figure is None if the driver does not report it."""
+
+    name: Text
+    utilization_ppm: Annotated[int, Meta(ge=0, le=MICRO)] | None = None
+    vram_bytes: UInt53 | None = None
+    vram_total_bytes: UInt53 | None = None
+
+
+class UsageFigures(Message, frozen=True, kw_only=True):
+    """What a running script uses of its worker, and what it may use."""
+
+    millicores: Count
+    cores: Count
+    ram_bytes: UInt53
+    ram_limit_bytes: UInt53
+    gpus: Annotated[tuple[GpuFigures, ...], Meta(max_length=GPUS_MAX)] = ()
 
 
 class ScriptOutput(JobMessage, frozen=True):
     """A piece of a script's log, as it was written. Its control codes are not made harmless yet."""
 
-    data: Annotated[bytes, Meta(max_length=limits.LOG_PIECE_BYTES)]
+    data: Annotated[bytes, Meta(max_length=limits.LOG_PIECE_MAX_BYTES)]
     log_bytes: UInt53  # the length of the whole log so far
     result: CidText | None = None  # the `ScriptResult`, once the job has ended and its files are collected
     exit_code: Annotated[int, Meta(ge=0, le=255)] = 0  # set with `result`
     failure: Text = ""  # why that result is no success
     environment: EnvironmentRecord | UnsetType = UNSET  # the record of the job's packages so far, if it was asked for
+    usage: UsageFigures | UnsetType = UNSET  # if it was asked for, and the script is running
 
 
 class SnapshotRequest(JobMessage, frozen=True):
@@ -96,6 +121,7 @@ class Listing(JobMessage, frozen=True):
     files: Annotated[tuple[ListedFile, ...], Meta(max_length=limits.SYNCED_FILES_MAX)]
     is_final: bool
     is_cut_off: bool = False  # More files match, and those that were modified last are listed.
+    archive: FilePath | UnsetType = UNSET  # the tar file of the result, whose members are not listed
 
 
 class FilePieceRequest(JobMessage, frozen=True):

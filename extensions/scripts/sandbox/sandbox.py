@@ -20,7 +20,7 @@ from ....common.installer import system_install_command
 from ....common.text import size_text
 from ....protocol.causes import shortened
 from ....protocol.errors import DiskFull, ExecutionFailed, RemoteError, first_error, with_fix
-from ....protocol.messages.scripts import ListedFile
+from ....protocol.messages.scripts import ListedFile, UsageFigures
 from ....protocol.ports.machine import Blobs, Store
 from ....protocol.scripts import FileEntry, Manifest, ScriptExit, ScriptResult
 from ....protocol.units import JobId
@@ -198,6 +198,13 @@ class BubblewrapScripts:
 
     def read_log(self, job: JobId, offset: int, count: int) -> bytes:
         return JobLog(self._log_path(job)).read(offset, count)
+
+    def read_log_times(self, job: JobId, offset: int, count: int) -> bytes:
+        return JobLog(self._log_path(job)).read_times(offset, count)
+
+    async def usage(self, job: JobId) -> UsageFigures | None:
+        live_usage = self._runs[job].live_usage if job in self._runs else None
+        return None if live_usage is None else await live_usage.read()
 
     async def wait_for_output(self, job: JobId, offset: int) -> None:
         await self._log(job).wait_beyond(offset)

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from . import limits
 
 _EXACT_READINGS_MAX = 3  # A reading is too high if a process forks or exits during it.
+_CPU_TIME_FIELDS = slice(11, 15)  # utime, stime, cutime and cstime, counted from the field after a process's name
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +41,15 @@ class UsageMeter:
             return None
         return sum(self._read_figures(pid, "io").get("write_bytes", 0) for pid in self.processes())
 
-    def measure(self, exact_above_bytes: int) -> ScriptUsage:
+    def cpu_s(self) -> float:
+        """Return the CPU time of the processes and their former children."""
+        ticks = 0
+        for pid in self.processes():
+            with suppress(OSError), open(f"{self._proc}/{pid}/stat", "rb") as file:
+                ticks += sum(map(int, file.read().rpartition(b")")[2].split()[_CPU_TIME_FIELDS]))
+        return ticks / os.sysconf("SC_CLK_TCK")
+
+    def measure(self, exact_above_bytes: int, readings_max: int = _EXACT_READINGS_MAX) -> ScriptUsage:
         """Measure all processes. The quick sum counts pages that they share repeatedly, so a high one is checked."""
         statuses = dict(map(self._read_status, self.processes()))
         deleted_files = {file: size for pid in statuses for file, size in self._deleted_files(pid).items()}
@@ -54,7 +63,7 @@ class UsageMeter:
             return private_bytes + max(file_bytes, 1_024 * sum(process.get(shared, 0) for process in figures))
 
         used_bytes = memory_bytes(list(statuses.values()), "RssAnon", "RssShmem")
-        for reading in range(_EXACT_READINGS_MAX):
+        for reading in range(readings_max):
             if used_bytes > exact_above_bytes:
                 time.sleep(limits.QUICK_POLL_S if reading else 0)
                 used_bytes = memory_bytes([self._read_shares(pid) for pid in statuses], "Pss_Anon", "Pss_Shmem")

@@ -1,4 +1,4 @@
-"""Serves chosen files of a script piece by piece, for `job sync`."""
+"""Serves chosen files of a script piece by piece, for `job sync`, and lists them for `job files`."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from functools import partial
 from hashlib import sha256
 
 import trio
+from msgspec import UNSET
 
 from ....protocol.envelope.envelope import Signed
 from ....protocol.errors import DiskFull, ExecutionFailed, Refusal
@@ -19,7 +20,7 @@ from ....protocol.messages.scripts import (
     Listing,
     ListingRequest,
 )
-from ....protocol.scripts import FileEntry, is_selected, path_regex, read_script_result
+from ....protocol.scripts import ScriptResult, is_selected, path_regex, read_script_result
 from ....protocol.units import JobId
 from ....scheduler.contract.records import ContractStore
 from ....scheduler.wire.party import Party
@@ -47,14 +48,14 @@ class FileServer:
         wire.serve(SCRIPT_LISTING, ListingRequest, self._serve_listing)
         wire.serve(SCRIPT_FILE, FilePieceRequest, self._serve_piece)
 
-    async def _result_files(self, job: JobId) -> tuple[FileEntry, ...] | None:
-        """Return the files of a job's result, or None as long as its folder has them."""
+    async def _result(self, job: JobId) -> ScriptResult | None:
+        """Return a job's result, or None as long as its folder has the files."""
         record = self.records.get(job)
         if record is None or not record.script_result or self.folders.is_needed(job):
             return None
         if (encoded := await self.records.data_for(record).blobs.read(record.script_result)) is None:
             raise Refusal(_GONE)
-        return tuple(read_script_result(encoded).regular_files)
+        return read_script_result(encoded)
 
     async def _serve_listing(self, signed: Signed[ListingRequest]) -> Listing:
         job = JobId(signed.message.job)
@@ -66,21 +67,23 @@ class FileServer:
                     files = await self._list(job, path_regex(signed.message.patterns))
         except trio.TooSlowError:
             raise Refusal("listing the files takes too long; give simpler patterns", peer=signed.sender) from None
-        return Listing(job, tuple(files[: limits.SYNCED_FILES_MAX]), is_final, len(files) > limits.SYNCED_FILES_MAX)
+        archive = UNSET if (result := await self._result(job)) is None else result.archive
+        is_cut_off = len(files) > limits.SYNCED_FILES_MAX
+        return Listing(job, tuple(files[: limits.SYNCED_FILES_MAX]), is_final, is_cut_off, archive)
 
     async def _list(self, job: JobId, regex: str) -> list[ListedFile]:
         """List the selected files, the last modified first. The job may end meanwhile, and lose its folder."""
-        if (entries := await self._result_files(job)) is None:
+        if (result := await self._result(job)) is None:
             try:
                 files = await self.sandbox.list_files(job, regex, limits.SYNCED_FILES_MAX + 1)
             except (DiskFull, ExecutionFailed) as error:
-                if (entries := await self._result_files(job)) is None:
+                if (result := await self._result(job)) is None:
                     raise Refusal(str(error)) from None
             else:
-                if (entries := await self._result_files(job)) is None:
+                if (result := await self._result(job)) is None:
                     return files
         files = []
-        for entry in entries:
+        for entry in result.regular_files:
             await trio.lowlevel.checkpoint()
             if is_selected(entry.path, regex):
                 files.append(ListedFile(entry.path, entry.size, entry.modified_ns or 0))
@@ -91,8 +94,9 @@ class FileServer:
         job = JobId(request.job)
         record = record_for(self.records, signed)
         read: ReadRange = partial(self.sandbox.read_file, job, request.path)
-        if (entries := await self._result_files(job)) is not None:
-            if (cid := next((entry.cid for entry in entries if entry.path == request.path), None)) is None:
+        if (result := await self._result(job)) is not None:
+            cids = (entry.cid for entry in result.regular_files if entry.path == request.path)
+            if (cid := next(cids, None)) is None:
                 return FilePiece(job, None)
             blobs = self.records.data_for(record).blobs
             if (size := blobs.size(cid)) is None:

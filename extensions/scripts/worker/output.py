@@ -1,4 +1,4 @@
-"""Serves a script's log, and the files that it has written so far, to its buyer's home. Neither needs the chain."""
+"""Serves a script's log, its usage and its files so far to its buyer's home. None of that needs the chain."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from ....protocol.limits import scripts as limits
 from ....protocol.limits.data import FETCHED_KEPT_S
 from ....protocol.messages.fields import JobMessage
 from ....protocol.messages.scripts import OutputRequest, ScriptOutput, Snapshot, SnapshotRequest
+from ....protocol.ports.machine import Blobs
 from ....protocol.scripts import Manifest, read_script_result
 from ....protocol.units import JobId, NodeId
 from ....scheduler.contract.records import ContractStore, StoredContract
@@ -31,6 +32,13 @@ def record_for(records: ContractStore, signed: Signed[JobMessage]) -> StoredCont
     if record is None or record.script is None or not policy.is_same_party(signed.sender, NodeId(record.requester)):
         raise Refusal("this node has no such script job of yours", peer=signed.sender)
     return record
+
+
+async def _read_range(blobs: Blobs, cid: str, offset: int, count: int) -> bytes | None:
+    """Read a blob, also beyond its end. Returns None if it is gone."""
+    if (size := blobs.size(cid)) is None:
+        return None
+    return await blobs.read(cid, offset, min(count, size - offset)) if count and offset < size else b""
 
 
 @dataclass(slots=True)
@@ -65,23 +73,26 @@ class OutputServer:
                 scope.cancel()
 
     async def _serve_output(self, signed: Signed[OutputRequest]) -> ScriptOutput:
-        job = JobId(signed.message.job)
-        offset = signed.message.offset
+        request = signed.message
+        job = JobId(request.job)
+        count = limits.LOG_PIECE_BYTES if request.count is UNSET else request.count
         record = record_for(self.records, signed)
-        if signed.message.waits and not record.script_result:
-            await self._wait_for_output(job, offset)
-            record = record_for(self.records, signed)
+        if request.waits and not record.script_result:
+            await self._wait_for_output(job, request.offset)
+        usage = await self.sandbox.usage(job) if request.wants_usage else None
+        record = record_for(self.records, signed)  # The script may have ended meanwhile.
         if not record.script_result:
-            data = self.sandbox.read_log(job, offset, limits.LOG_PIECE_BYTES)
-            environment = self.sandbox.environment(job) if signed.message.wants_environment else UNSET
-            return ScriptOutput(job, data, self.sandbox.log_bytes(job), environment=environment)
+            read = self.sandbox.read_log_times if request.reads_times else self.sandbox.read_log
+            data = read(job, request.offset, count)
+            environment = self.sandbox.environment(job) if request.wants_environment else UNSET
+            return ScriptOutput(job, data, self.sandbox.log_bytes(job), environment=environment, usage=usage or UNSET)
         blobs = self.records.data_for(record).blobs
         if (encoded := await blobs.read(record.script_result)) is not None:
             result = read_script_result(encoded)
-            count = min(limits.LOG_PIECE_BYTES, result.log_bytes - offset)
-            if (piece := await blobs.read(result.log, offset, count) if count > 0 else b"") is not None:
+            cid = result.log_times if request.reads_times else result.log
+            if (piece := b"" if cid is UNSET else await _read_range(blobs, cid, request.offset, count)) is not None:
                 end = result.exit
-                environment = result.environment if signed.message.wants_environment else UNSET
+                environment = result.environment if request.wants_environment else UNSET
                 return ScriptOutput(
                     job, piece, result.log_bytes, record.script_result, end.code, end.failure, environment
                 )

@@ -231,11 +231,13 @@ class ScriptSession:
         until_ms = self.records.kept_until_ms()
         collected = await self._collect_files(until_ms)
         log_bytes = self.sandbox.log_bytes(self.job)
+        times = self.sandbox.read_log_times(self.job, 0, limits.LOG_TIMES_MAX_BYTES)
         result = ScriptResult(
             exit=_exit_with(stored.exit, collected.lacking),
             files=collected.files,
             log=await blobs.put_result(self._log_pieces(log_bytes), until_ms=until_ms),
             log_bytes=log_bytes,
+            log_times=await blobs.put_result([times], until_ms=until_ms) if times else UNSET,
             seconds=self._charged(stored.seconds),
             restarts=stored.starts - 1,
             left_out=collected.left_out,

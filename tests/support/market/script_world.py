@@ -82,6 +82,8 @@ class SleepingSandbox:
     running: set = field(default_factory=set)
     secrets: dict = field(default_factory=dict)
     logs: dict = field(default_factory=lambda: defaultdict(bytes))
+    log_times: bytes = b""  # of each log
+    figures: object = None  # the usage of each running script
 
     def keep_secrets(self, job, secrets):
         self.secrets[job] = dict(secrets)
@@ -139,6 +141,12 @@ class SleepingSandbox:
 
     def read_log(self, job, offset, count):
         return self.logs.get(job, b"")[offset : offset + count]
+
+    def read_log_times(self, job, offset, count):
+        return self.log_times[offset : offset + count]
+
+    async def usage(self, job):
+        return self.figures if job in self.running else None
 
     async def wait_for_output(self, job, offset):
         while self.log_bytes(job) <= offset:  # noqa: ASYNC110 -- the time is virtual

@@ -10,14 +10,14 @@ import pytest
 from cyxnode.cli.dashboard.text import status_lines
 from cyxnode.client.profile import identity
 from cyxnode.client.requester.summary import summarise
-from cyxnode.executor.device.gpus import GpuReading
+from cyxnode.executor.device.gpus import GpuReading, gpus_by_id
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from cyxnode.node.status.bought import BoughtJobs, bought_row
 from cyxnode.node.status.home import HomeReader
 from cyxnode.node.status.page.web import dashboard_routes, loopback_app
 from cyxnode.node.status.record import Booking, EarningsRecord
 from cyxnode.node.status.running import node_url, publish_url
-from cyxnode.node.status.slots import gpus_by_id, slot_rows
+from cyxnode.node.status.slots import slot_rows
 from cyxnode.node.status.status import Balances, JobRow, NodeReport
 from cyxnode.protocol.errors import RpcRefused
 from cyxnode.protocol.slots import SlotStatus
