@@ -33,7 +33,7 @@ from .limits.compute import (
 from .limits.conversation import TOKEN_UNITS_MAX
 from .limits.shared import SPEC_MAX_BYTES
 from .messages.lending import LentMounts, overlapping_path
-from .script_text import EnvironmentRecord, ScriptText, VariableName, Variables
+from .script_text import EnvironmentRecord, FilePath, ScriptText, VariableName, Variables, path_problem
 from .units import Bytes32, CidText, JobKind, Precision
 
 OptimizerName = Literal["adamw", "adam", "sgd"]  # see `executor/optimizers/`
@@ -297,7 +297,7 @@ class ScriptOrder(_Order, frozen=True, kw_only=True, tag="script"):
     kind = "script"
     runs: Literal["script", "notebook", "command"]
     command: Annotated[tuple[ScriptText, ...], Meta(min_length=1, max_length=script_limits.ARGUMENTS_MAX)]
-    """The path of the script or notebook in the folder, or a program's name, followed by the arguments."""
+    """The path of the script or notebook from `start`, or a program's name, followed by the arguments."""
     manifest: CidText  # the `Manifest` of the folder
     contents: Annotated[tuple[CidText, ...], Meta(max_length=script_limits.INPUT_BLOBS_MAX)]  # the blobs that it names
     packages: Annotated[tuple[ScriptText, ...], Meta(max_length=script_limits.VARIABLES_MAX)] = ()  # from `--with`
@@ -310,8 +310,11 @@ class ScriptOrder(_Order, frozen=True, kw_only=True, tag="script"):
     gpus: Annotated[int, Meta(ge=2, le=GPUS_MAX)] | UnsetType = UNSET  # absent for one device; read it as `ranks`
     environment: EnvironmentRecord | UnsetType = UNSET  # the record of the packages of the job that this one repeats
     lent: LentMounts | UnsetType = UNSET  # the folders of the node's owner that it reads
+    start: FilePath | UnsetType = UNSET  # the subfolder of the upload in which it starts; absent for the top
 
     def __post_init__(self) -> None:
+        if self.start is not UNSET and (problem := path_problem(self.start)):
+            raise ValueError(f"the start folder {problem}")
         if path := overlapping_path(self.lent or ()):
             raise ValueError(f"several lent folders are at or below {path!r:.80}")
 
@@ -327,7 +330,7 @@ class ScriptOrder(_Order, frozen=True, kw_only=True, tag="script"):
     def title(self) -> str:
         """The words of the command that say what it runs. Further arguments may be confidential."""
         command = self.command
-        if len(command) > 2 and command[0] == "env" and command[1].startswith("--chdir="):
+        if len(command) > 2 and command[0] == "env" and command[1].startswith("--chdir="):  # of release 0.8.0
             command = command[2:]
         match command:
             case (program, "-m", module, *_) if program.startswith("python"):

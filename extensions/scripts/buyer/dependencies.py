@@ -16,10 +16,10 @@ from packaging.requirements import InvalidRequirement, Requirement
 from ....common.text import plain
 from ....protocol.causes import cause_of
 from ....protocol.errors import LocalError
-from .entry_point import entry_point
+from ..sandbox.inside.lookup import lookup_folders
 from .preflight import not_sent_error
 from .program import Program
-from .selection import IGNORED, Selection
+from .selection import IGNORED, Selection, exclude_option
 
 _FILES = ("pyproject.toml", "uv.lock", "requirements.txt")
 # Installers forgive some invalid requirements, but neither "name=1.0" nor "pip install name".
@@ -47,7 +47,7 @@ def add_lock_files(selection: Selection) -> None:
 
 def dependency_files(program: Program, arguments: Sequence[str], selection: Selection) -> list[str]:
     """Return the uploaded files that name packages, from the places in which a node looks for them."""
-    return _nearest_files(program, arguments, selection, selection.sizes.__contains__)
+    return _nearest_files(program, arguments, selection.sizes.__contains__)
 
 
 def check_dependencies_are_sent(program: Program, arguments: Sequence[str], selection: Selection) -> None:
@@ -56,24 +56,19 @@ def check_dependencies_are_sent(program: Program, arguments: Sequence[str], sele
     def exists(path: str) -> bool:
         return os.path.isfile(selection.folder / path) and not selection.excluded.match_file(path)
 
-    for path in _nearest_files(program, arguments, selection, exists):
+    if selection.wanted_paths is not None:  # Such a file in a personal folder may belong to anything.
+        return
+    for path in _nearest_files(program, arguments, exists):
         file = selection.folder / path
-        is_project_used = not program.has_metadata and selection.wanted_paths is None
-        is_followed = file.name == "requirements.txt" or (is_project_used and file.name == "pyproject.toml")
+        is_followed = file.name == "requirements.txt" or (not program.has_metadata and file.name == "pyproject.toml")
         if is_followed and file.name in declared_in(file.parent) and path not in selection.sizes:
             raise not_sent_error(f"the job would not get the packages of {path}", path, selection, "folder")
 
 
-def _nearest_files(
-    program: Program, arguments: Sequence[str], selection: Selection, exists: Callable[[str], bool]
-) -> list[str]:
-    entry = entry_point(program.runs, (*program.words, *arguments))
-    script = Path(entry.path if entry is not None and entry.path in selection.sizes else "")
-    project_folders = [*(script.parents or (Path(program.start), *Path(program.start).parents)), Path()]
-    requirements_folders = [Path(program.start) if program.runs == "command" else script.parent, Path()]
+def _nearest_files(program: Program, arguments: Sequence[str], exists: Callable[[str], bool]) -> list[str]:
+    folders = lookup_folders(program.runs, (*program.words, *arguments), program.start)
     paths = []
     for name in (*_FILES, "poetry.lock", "setup.py"):
-        folders = requirements_folders if name == "requirements.txt" else project_folders
         paths += [path for folder in folders if exists(path := (folder / name).as_posix())][:1]
     return paths
 
@@ -94,7 +89,7 @@ def check_dependencies(program: Program, paths: Sequence[str], selection: Select
             ]
         for problem, is_fatal in problems:
             if is_fatal:
-                raise LocalError(plain(problem), field="folder", fix=f"correct it, or add --exclude /{path}")
+                raise LocalError(plain(problem), field="folder", fix=f"correct it, or add {exclude_option(path)}")
             yield problem
 
 

@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
-START_OPTION = "--chdir="  # of `env`
 _PYTHON = re.compile(r"python(3(\.[0-9]+)?)?")
 _PYTHON_FLAGS = re.compile(r"-[bBdEiOqRsSuv]+|-[WX].+")
 _SHELL_FLAGS = re.compile(r"[-+][euxvl]+")
@@ -36,19 +35,16 @@ class EntryPoint:
         return posixpath.normpath(posixpath.join(self.start, self.name))
 
 
-def entry_point(runs: str, command: Sequence[str]) -> EntryPoint | None:
+def entry_point(runs: str, command: Sequence[str], start: str = "") -> EntryPoint | None:
     """Return what an order's command starts, or None if that cannot be told."""
     if runs != "command":
-        return EntryPoint("python" if runs == "script" else "notebook", command[0])
-    return _of_command(list(command))
+        return EntryPoint("python" if runs == "script" else "notebook", command[0], start=start)
+    entry = _of_command(list(command))
+    return entry and replace(entry, start=start)
 
 
 def _of_command(words: list[str]) -> EntryPoint | None:
     match words:
-        case ["env", option, *rest] if option.startswith(START_OPTION):
-            entry = _of_command(rest)
-            start = option.removeprefix(START_OPTION)
-            return entry and replace(entry, start=posixpath.join(start, entry.start))
         case ["env", *rest]:
             while rest and re.match(r"\w+=", rest[0]):
                 del rest[0]

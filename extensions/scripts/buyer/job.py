@@ -44,23 +44,20 @@ from .ignoring import parse_patterns
 from .keys import has_home_key, is_identity
 from .leaks import check_command, check_files
 from .packing import PackedFolder, pack_folder
+from .place import Place, current_folder, is_personal
 from .preflight import check_inputs, check_program, input_values, missing_files
 from .program import Program, find_program
-from .project import is_personal, named_paths, project_need
-from .recipe import EarlierJob, Recipe, working_directory
+from .recipe import EarlierJob, Recipe
 from .request import script_request
 from .script_command import COMMIT_VARIABLE
 from .selection import IGNORED, SECRETS, UNNAMED, Selection
 from .sources import read_sources
-from .start_folder import subfolder_reason, typed_subfolder
 from .tokens import is_secret
+from .typed_paths import excluded_patterns, included_path, package_from_top
 from .variables import Variables, check_text, read_variables, separate_secrets
 
 PATHS_SHOWN_MAX = 5
-_HOW_TO_SEND = {
-    **dict.fromkeys((IGNORED, SECRETS), "; --include PATH sends one"),
-    UNNAMED: "; --include PATH sends one, and --folder the whole folder",
-}
+_HOW_TO_SEND = dict.fromkeys((IGNORED, SECRETS, UNNAMED), "; to send one, name it with --include")
 _SIZE = re.compile(r"(?i)([0-9]{1,6}(?:\.[0-9]{1,3})?) ?([MG])(I?)B?")
 
 
@@ -69,7 +66,7 @@ class ScriptJob(ExtensionJob):
     """A script, a notebook or a command that runs with its folder on a member's node. It is not verified.
 
     `script` is a path or a program's name, and `args` are its arguments. `folder` is uploaded, by default the script's
-    own, or the current project if the script needs it; `include` adds ignored paths and `exclude` takes patterns as in
+    git repository or else its folder; `include` adds ignored paths and `exclude` takes patterns as in
     .gitignore. `packages` are installed first. `env` and `secrets` are a dict, or a list of names whose values come
     from this process's environment. A variable that holds a token is a secret too, and a job with secrets runs only at
     a member whom you have accepted or name with `node`. `timeout` is a duration such as "2h", and `vram` a size such as
@@ -109,7 +106,6 @@ class CheckedScript:
     terms: JobTerms
     secrets: dict[str, str] = field(repr=False)
     selection: Selection
-    folder_note: str = ""  # why this folder is uploaded, if that is not obvious
     warnings: tuple[str, ...] = ()  # of what may fail on the worker
     recipe: Recipe | None = None
     continues: EarlierJob | None = None
@@ -144,13 +140,14 @@ class CheckedScript:
         return plain(f"{text}: {shortened_list(largest)}" if largest else text)
 
     def notes(self) -> list[str]:
-        """Say why the folder was chosen, what is left out, and what may fail on the worker."""
+        """Say where the job starts, what is left out, and what may fail on the worker."""
         paths_by_reason = dict[str, list[str]]()
         sent_folders = self.selection.sent_folders()
         for path, reason in self.selection.left_out.items():
             is_partly_sent = path in sent_folders
             paths_by_reason.setdefault(reason, []).append(f"the rest of {path}" if is_partly_sent else path)
-        notes = [self.folder_note] if self.folder_note else []
+        start = self.program.start
+        notes = [f"the job starts in {start}/, and its result's paths begin at the top of the upload"] if start else []
         if self.selection.named_inputs:
             notes.append(f"sent because the command names it: {shortened_list(self.selection.named_inputs)}")
         notes += [
@@ -197,12 +194,18 @@ def shortened_list(texts: Sequence[str]) -> str:
 
 
 def check_script(
-    job: ScriptJob, terms: JobTerms, home: Path, *, secret_env_file: Path | None = None, continues: bool = False
+    job: ScriptJob,
+    terms: JobTerms,
+    home: Path,
+    *,
+    secret_env_file: Path | None = None,
+    place: Place | None = None,
+    continues: bool = False,
 ) -> CheckedScript:
     """Check a job's settings, and choose its files. `home` is the cyxnode home. Raises LocalError.
 
-    `secret_env_file` is the file of variables from which a rerun has read secrets. A job that `continues` another also
-    has that one's files.
+    `secret_env_file` is the file of variables from which a rerun has read secrets, and `place` that of the job which it
+    repeats. A job that `continues` another also has that one's files.
     """
     if isinstance(job.args, str):
         raise LocalError("is one string", field="args", fix='give a list, such as ["--lr", "1e-4"]')
@@ -216,7 +219,7 @@ def check_script(
         read_variables(job.secrets, _path_of(job.secrets_file), "secret"),
     )
     check_command((os.fspath(job.script), *arguments), packages, secrets)  # before any error quotes one of them
-    program = find_program(os.fspath(job.script), _path_of(job.folder))
+    program = find_program(os.fspath(job.script), _path_of(job.folder), place)
     if arguments and program.runs == "notebook":
         raise LocalError("a notebook takes none", field="args", fix="pass values with --env, and read os.environ")
     for package in packages:
@@ -230,7 +233,9 @@ def check_script(
         examples = f"{limits.TIME_LIMIT_MAX_S // 86_400}d, such as 30m or 2h"
         time_limit_s = parse_duration(limits.TIME_LIMIT_MAX_S, examples, "timeout", job.timeout)
     recipe = Recipe(
-        directory=working_directory(),
+        directory=os.fsencode(current_folder()),
+        upload=os.fsencode(program.folder),
+        start=program.start,
         script=os.fsencode(job.script),
         args=arguments,
         folder=None if job.folder is None else os.fsencode(job.folder),
@@ -248,7 +253,8 @@ def check_script(
         terms=terms,
     )
     terms = _with_device(terms, job)
-    program, selection, folder_note = _choose_folder(job, program, arguments, home)
+    packages = tuple(package_from_top(package, program) for package in packages)
+    selection = _select(job, program, arguments, home)
     if secret_env_file is not None:
         selection.withhold(secret_env_file)
     selection.check_whole()
@@ -263,6 +269,7 @@ def check_script(
     order = ScriptOrder(
         runs=program.runs,
         command=(*program.words, *arguments),
+        start=program.start or UNSET,
         manifest="",
         contents=(),
         packages=packages,
@@ -273,7 +280,7 @@ def check_script(
         secret=os.urandom(32),
         gpus=job.gpus if job.gpus is not None and job.gpus > 1 else UNSET,
     )
-    return CheckedScript(program, order, terms, secrets, selection, folder_note, warnings, recipe)
+    return CheckedScript(program, order, terms, secrets, selection, warnings, recipe)
 
 
 def script_job_request(job: ScriptJob, terms: JobTerms, identity: Path, *, is_estimate: bool = False) -> JobRequest:
@@ -286,66 +293,47 @@ def script_job_request(job: ScriptJob, terms: JobTerms, identity: Path, *, is_es
     return checked.request(identity)
 
 
-def _choose_folder(
-    job: ScriptJob, program: Program, arguments: Sequence[str], home: Path
-) -> tuple[Program, Selection, str]:
-    """Return the program as it starts in the uploaded folder, that folder's files, and why it was chosen."""
-    note = ""
-    if job.folder is None and program.file is not None:
-        patterns = _texts(job.include, "include"), _texts(job.exclude, "exclude")
-        if (need := project_need(program, arguments, *patterns, has_packages=bool(job.packages))) is not None:
-            own_folder = program.folder.relative_to(need.folder).as_posix()
-            project_program = program.moved_to(need.folder)
-            try:
-                selection = _select(job, project_program, arguments, home)
-                if need.is_certain or not selection.is_large:
-                    note = f"the project is sent, because {need.reason}; --folder {own_folder} sends only that folder"
-                    return project_program, selection, note
-                obstacle = "it is large"
-            except LocalError as error:
-                if need.is_certain:
-                    raise
-                obstacle = error.message
-            note = f"the project is not sent, although {need.reason}: {obstacle}; --folder . asks for it"
-        elif os.path.exists(os.curdir) and Path(os.path.realpath(os.curdir)) in program.folder.parents:
-            note = "the script starts in its own folder, and only that is sent; --folder . sends the current one"
-    elif (subfolder := typed_subfolder(program.folder)) is not None and program.runs != "notebook":
-        if reason := subfolder_reason(program, arguments, subfolder):
-            program = program.started_in(subfolder)
-            note = f"the job starts in {program.start}/, because {reason} is found from there"
-        else:
-            note = f"the job starts in its copy of {program.folder}, and not in the current folder"
-    return program, _select(job, program, arguments, home), note
-
-
 def _select(job: ScriptJob, program: Program, arguments: Sequence[str], home: Path) -> Selection:
     folder = program.folder
     private_paths = {Path(path).resolve() for path in (home, default_home(), job.secrets_file) if path is not None}
     if folder in private_paths or is_identity(folder) or has_home_key(folder):
         raise LocalError(f"{folder} holds your keys", field="folder", fix="move the script into a folder of its own")
-    selection = Selection(folder, private_paths, parse_patterns(_texts(job.exclude, "exclude"), "exclude"))
+    patterns = excluded_patterns(_texts(job.exclude, "exclude"), program)
+    selection = Selection(folder, private_paths, parse_patterns(patterns, "exclude"))
     if job.folder is None and is_personal(folder):
-        sources = read_sources(entry_point(program.runs, (*program.words, *arguments)), folder)
-        selection.wanted_paths = named_paths(folder, sources, arguments)
+        selection.wanted_paths = _named_paths(program, arguments)
     selection.add_folder()
     for pattern in _texts(job.include, "include"):
-        selection.include(pattern)
+        selection.include(included_path(pattern, program))
     if program.file is not None:
         selection.add_file(program.file)
     for value in input_values(arguments):
         selection.add_input(os.path.join(program.start, value))
     add_lock_files(selection)
-    if program.start and not selection.has(program.start):
-        selection.empty_folders.append(program.start)
     selection.add_inner_links()
+    if program.start and not selection.has(program.start):
+        selection.add_empty_folder(folder / program.start)
     return selection
+
+
+def _named_paths(program: Program, arguments: Sequence[str]) -> set[str]:
+    """Return the paths below a personal folder that the arguments name, without any other personal folder."""
+    values = input_values(arguments)
+    if (entry := entry_point(program.runs, (*program.words, *arguments))) is not None and entry.kind == "module":
+        values += [f"{entry.name}.py", entry.name.partition(".")[0]]
+    paths = (Path(os.path.abspath(program.folder / program.start / value)) for value in values)
+    return {
+        path.relative_to(program.folder).as_posix()
+        for path in paths
+        if program.folder in path.parents and os.path.exists(path) and not is_personal(path)
+    }
 
 
 def _find_mistakes(
     program: Program, arguments: Sequence[str], packages: Sequence[str], variables: dict[str, str], selection: Selection
 ) -> tuple[str, ...]:
     """Return the warnings of a job. Raises LocalError if it is certain to fail."""
-    entry = entry_point(program.runs, (*program.words, *arguments))
+    entry = entry_point(program.runs, (*program.words, *arguments), program.start)
     sources = read_sources(entry, program.folder)
     check_dependencies_are_sent(program, arguments, selection)
     paths = dependency_files(program, arguments, selection)
@@ -355,7 +343,7 @@ def _find_mistakes(
         *check_program(entry, sources, selection),
         *check_dependencies(program, paths, selection),
         *host_warnings(sources, arguments, requirements, variables),
-        *missing_files(entry, sources, arguments, selection, program.start),
+        *missing_files(sources, arguments, selection, program.start),
     )
 
 

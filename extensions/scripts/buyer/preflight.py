@@ -15,7 +15,8 @@ from ....common.installer import shell_line
 from ....common.text import plain
 from ....protocol.errors import LocalError
 from .entry_point import EntryPoint
-from .selection import HOMES, IGNORED, RESULTS, SECRETS, TOOLS, Selection
+from .place import current_folder, is_personal
+from .selection import HOMES, IGNORED, RESULTS, SECRETS, TOOLS, Selection, exclude_option
 from .sources import Source, argument_values, imported_names, module_files
 
 WARNINGS_MAX = 5  # of each kind
@@ -87,8 +88,7 @@ def check_inputs(arguments: Sequence[str], selection: Selection, start: str) -> 
 
 def not_sent_error(problem: str, path: str, selection: Selection, field: str, fix: str = "") -> LocalError:
     """Return the error for a path that the job seems to need, and that is neither uploaded nor excluded."""
-    exclusion = shell_line("--exclude", path if "/" in path else f"/{path}")
-    fix = f"{fix or _left_out_text(path, selection)}; or, if the script does not need it, add {exclusion}"
+    fix = f"{fix or _left_out_text(path, selection)}; or, if the script does not need it, add {exclude_option(path)}"
     return LocalError(plain(problem), field=field, fix=plain(fix))
 
 
@@ -105,14 +105,10 @@ def _is_left_out_folder(path: str, selection: Selection) -> bool:
     )
 
 
-def missing_files(
-    entry: EntryPoint | None, sources: Sequence[Source], arguments: Sequence[str], selection: Selection, start: str = ""
-) -> list[str]:
+def missing_files(sources: Sequence[Source], arguments: Sequence[str], selection: Selection, start: str) -> list[str]:
     """Warn of the script's strings that are paths here and not in the upload. The script may also write them."""
     values = set(argument_values(arguments))
-    start_folder = (
-        sources[0].path.parent if sources and entry and entry.kind == "notebook" else selection.folder / start
-    )
+    start_folder = selection.folder / start
     texts = sorted(text for source in sources[:1] for text in source.texts if re.search(r"\w[./]\w|^\.\./\w", text))
     return [
         f"if the script reads {text}, it will not find it: {cause}"
@@ -128,15 +124,30 @@ def _why_missing(text: str, start_folder: Path, selection: Selection) -> str:
     if os.path.isabs(text) or text.startswith("~"):
         if not os.path.exists(path) or re.match(r"/(dev|proc|sys|usr|bin|etc|content|job|cache)\b|(/tmp|~)?/*$", text):
             return ""
-        return f"write it as {relative_path}" if relative_path else "it is outside the folder; copy it there"
+        return _write_it_as(path, start_folder) if relative_path else "it is outside the upload; copy it there"
     if not os.path.exists(path):
-        is_elsewhere = os.path.isfile(text) and start_folder == selection.folder
-        return f"it starts in a copy of {selection.folder}; see --folder" if is_elsewhere else ""
+        if not os.path.isfile(text) or start_folder != selection.folder:
+            return ""
+        path = Path(os.path.abspath(text))  # The command was typed outside the upload.
+        fix = _write_it_as(path, start_folder) if _relative(path, selection) else _send_outside(path, selection)
+        return f"the job starts in a copy of {selection.folder}; {fix}"
     if not relative_path:
-        return "it is outside the folder; copy it there, or name a parent with --folder"
+        return f"it is outside the upload; {_send_outside(path, selection)}"
     if selection.has(relative_path):
         return "the worker runs Linux, so write it with /" if os.sep == "\\" and "\\" in text else ""
     return _left_out_text(relative_path, selection)
+
+
+def _write_it_as(path: Path, start_folder: Path) -> str:
+    return f"write it as {shell_line(Path(os.path.relpath(path, start_folder)).as_posix())}"
+
+
+def _send_outside(path: Path, selection: Selection) -> str:
+    """Say how to send a path that lies outside the upload."""
+    parent = next((parent for parent in selection.folder.parents if path.is_relative_to(parent)), None)
+    if parent is None or is_personal(parent):
+        return "copy it there"
+    return f"copy it there, or add {shell_line('--folder', str(parent))}"
 
 
 def _left_out_reason(path: str, selection: Selection) -> str:
@@ -151,7 +162,7 @@ def _left_out_text(path: str, selection: Selection) -> str:
     if reason in (SECRETS, TOOLS) and os.path.basename(path).startswith("."):
         return f"it is not sent ({reason})"
     if reason or os.path.isdir(selection.folder / path):
-        return f"it is not sent{f' ({reason})' if reason else ''}; add --include {path}"
+        return f"it is not sent{f' ({reason})' if reason else ''}; add {selection.include_option(path)}"
     return "Linux needs the name's exact spelling, with its case and accents"
 
 
@@ -179,7 +190,9 @@ def _check_file(entry: EntryPoint, selection: Selection) -> Iterator[str]:
             yield f"the job may not find {entry.name}: {cause}"
     elif not selection.has(entry.path):
         problem = f"{entry.name} is not among the uploaded files"
-        fix = cause or f"give its path relative to {selection.folder}"
+        fix = cause or f"give its path relative to {selection.folder / entry.start}"
+        if not cause and selection.has(posixpath.normpath(entry.name)):
+            fix = _write_it_as(selection.folder / entry.name, selection.folder / entry.start)
         if entry.is_certain:
             raise LocalError(plain(problem), field="script", fix=plain(fix))
         yield f"{problem}: {fix}"
@@ -189,7 +202,7 @@ def _check_module(entry: EntryPoint, selection: Selection) -> Iterator[str]:
     package = entry.name.partition(".")[0]
     stem = posixpath.join(entry.start, entry.name.replace(".", "/"))
     package_path = posixpath.join(entry.start, package)
-    if "/" in entry.name or (entry.name.endswith(".py") and entry.name in selection.sizes):
+    if "/" in entry.name or (entry.name.endswith(".py") and entry.path in selection.sizes):
         name = entry.name.removesuffix(".py").replace("/", ".")
         raise LocalError(plain(f"{entry.name} is a path, and no module"), field="script", fix=plain(f"write -m {name}"))
     if any(path.startswith((f"{stem}.", f"{stem}/", f"src/{stem}.", f"src/{stem}/")) for path in selection.sizes):
@@ -241,7 +254,10 @@ def _check_relative_import(entry: EntryPoint, source: Source, selection: Selecti
     module = ".".join(source.path.with_suffix("").relative_to(top_package.parent).parts)
     path = _relative(source.path, selection)
     problem = f"line {source.relative_import_line} of {path} is a relative import, which fails in a script"
-    fix = f"run it as a module, in {top_package.parent}: cyxnode submit script -- python -m {module}"
+    command = shell_line("cyxnode", "submit", "script", "--", "python", "-m", module)
+    if top_package.parent != current_folder():
+        command = f"{shell_line('cd', str(top_package.parent))} && {command}"
+    fix = f"run it as a module: {command}"
     if entry.is_certain:
         raise LocalError(plain(problem), field="script", fix=plain(fix))
     yield f"{problem}; {fix}"
@@ -249,16 +265,15 @@ def _check_relative_import(entry: EntryPoint, source: Source, selection: Selecti
 
 def _missing_modules(sources: Sequence[Source], selection: Selection) -> Iterator[str]:
     roots = [*{source.path.parent for source in sources}, selection.folder, selection.folder / "src"]
-    parents = [
-        parent for parent in selection.folder.parents[:PARENTS_SEARCHED] if not Path.home().is_relative_to(parent)
-    ]
+    parents = [parent for parent in selection.folder.parents[:PARENTS_SEARCHED] if not is_personal(parent)]
     found = dict[str, Path]()
     for name in imported_names(sources):
         for parent in () if module_files(name, roots) else parents:
             if module_files(name, [parent, parent / "src"]):
                 found.setdefault(name.partition(".")[0], parent)
     for package, parent in found.items():
-        yield f"the script imports {package}, which lies outside the upload; --folder {parent} sends it"
+        option = shell_line("--folder", str(parent))
+        yield f"the script imports {package}, which lies outside the upload; {option} sends it"
 
 
 def _relative(path: Path, selection: Selection) -> str:

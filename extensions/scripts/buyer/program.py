@@ -10,7 +10,7 @@ import shutil
 import sysconfig
 import tomllib
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
@@ -20,7 +20,7 @@ from packaging.specifiers import SpecifierSet
 from ....common.text import plain
 from ....protocol.causes import cause_of, shortened
 from ....protocol.errors import LocalError, file_errors
-from .entry_point import START_OPTION
+from .place import Place, choose_place, current_folder
 
 _FIRST_LINE_MAX_BYTES = 256  # Linux reads no more of a #! line.
 _RUNS: dict[str, Literal["script", "notebook"]] = {".py": "script", ".ipynb": "notebook"}
@@ -30,7 +30,10 @@ _METADATA = re.compile(r"(?m)^# /// script\n((?:#(?: .*)?\n)*?)# /// *$")
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """The first words of a job's command. `file` is the script in `folder`, or None for a program of the worker."""
+    """The first words of a job's command. `file` is the script in `folder`, or None for a program of the worker.
+
+    The words name the script by its path from `start`, as in the user's shell.
+    """
 
     runs: Literal["script", "notebook", "command"]
     words: tuple[str, ...]
@@ -42,28 +45,14 @@ class Program:
     @property
     def executable(self) -> str | None:
         """A command's program as a path in `folder`, where it need not exist."""
-        word = self.words[2 if self.start else 0]
-        return posixpath.normpath(posixpath.join(self.start, word)) if self.runs == "command" else None
-
-    def started_in(self, subfolder: Path) -> Program:
-        """Return the same program as a command that starts in a subfolder. A node of any release can run that."""
-        words = self.words
-        if self.file is not None:
-            path = Path(os.path.relpath(self.file, subfolder)).as_posix()
-            is_plain = self.runs == "script" and not path.startswith("-")
-            words = (*(["python"] if self.runs == "script" else words[:-1]), path if is_plain else f"./{path}")
-        start = subfolder.relative_to(self.folder).as_posix()
-        return replace(self, runs="command", words=("env", START_OPTION + start, *words), start=start)
-
-    def moved_to(self, folder: Path) -> Program:
-        """Return the same script as it is started in its folder or in one above."""
-        assert self.file is not None
-        path = self.file.relative_to(folder).as_posix()
-        return replace(self, words=(*self.words[:-1], f"./{path}" if self.runs == "command" else path), folder=folder)
+        return posixpath.normpath(posixpath.join(self.start, self.words[0])) if self.runs == "command" else None
 
 
-def find_program(name: str, folder: Path | None) -> Program:
-    """Return the program that a path or a command's name stands for. Raises LocalError."""
+def find_program(name: str, folder: Path | None, place: Place | None = None) -> Program:
+    """Return the program that a path or a command's name stands for. Raises LocalError.
+
+    `folder` is from --folder. A rerun gives the `place` of the earlier job, which is then not chosen again.
+    """
     if folder is not None and not os.path.isdir(folder):
         raise LocalError(f"{plain(str(folder))} is not a folder", field="folder", fix="name the folder to upload")
     if re.match(r"https?://", name):
@@ -75,27 +64,30 @@ def find_program(name: str, folder: Path | None) -> Program:
         if not re.fullmatch(r"[\w+-]+(\.[0-9]+)*", name) or is_folder:
             fix = "give the path of a script or a notebook, or a command as separate words after --"
             raise LocalError(f"{plain(name)[:200]!r} is not a file", field="script", fix=fix)
-        return Program("command", (name,), _checked_folder(folder or Path()))
+        place = place or choose_place(current_folder(), folder)
+        return Program("command", (name,), place.folder, start=place.start)
     file = file.parent.resolve() / file.name
-    folder = _checked_folder(folder or file.parent)
+    place = place or choose_place(file.parent, folder)
+    folder = place.folder
     if not file.is_relative_to(folder):
         raise LocalError(f"{file} is outside {folder}", field="folder", fix="name a folder that holds the script")
-    path = file.relative_to(folder).as_posix()
     runs = _RUNS.get(file.suffix.lower())
+    start = "/".join(file.parent.relative_to(folder).parts) if runs == "notebook" else place.start  # as in Jupyter
+    path = Path(os.path.relpath(file, folder / start)).as_posix()
     with file_errors(file, field="script", fix="make it readable"), file.open("rb") as stream:
         content = stream.read() if runs else stream.readline(_FIRST_LINE_MAX_BYTES)
     if runs == "script":
-        return Program(runs, (path,), folder, file, _has_metadata(content, file))
+        return Program(runs, (path,), folder, file, _has_metadata(content, file), start)
     if runs == "notebook":
         _check_notebook(content, file)
-        return Program(runs, (path,), folder, file)
+        return Program(runs, (path,), folder, file, start=start)
     if content.startswith(b"#!") and content.endswith(b"\r\n"):
         fix = "save it with LF line ends, for example with dos2unix"
         raise LocalError(f"{file} has Windows line ends, so Linux cannot run its #! line", field="script", fix=fix)
     if content.startswith((b"#!", b"\x7fELF")):
-        return Program("command", (f"./{path}",), folder, file)
+        return Program("command", (f"./{path}",), folder, file, start=start)
     if file.suffix == ".sh":
-        return Program("command", ("bash", f"./{path}"), folder, file)
+        return Program("command", ("bash", f"./{path}"), folder, file, start=start)
     fix = f"begin it with a #! line, or name its interpreter: cyxnode submit script -- PROGRAM {plain(path)}"
     raise LocalError(f"{file} is not a Python file, a notebook or an executable", field="script", fix=fix)
 
@@ -108,14 +100,6 @@ def _is_command(name: str, folder: Path) -> bool:
             if re.search(entry_point, (folder / file).read_bytes()):
                 return True
     return name in ("bash", "make", "sh") or shutil.which(name, path=sysconfig.get_path("scripts")) is not None
-
-
-def _checked_folder(folder: Path) -> Path:
-    folder = folder.resolve()
-    if Path.home().resolve().is_relative_to(folder):
-        fix = "move the script into a folder of its own, or name such a folder with --folder"
-        raise LocalError(f"{folder} would be uploaded, with all of your home folder", field="folder", fix=fix)
-    return folder
 
 
 def _check_notebook(content: bytes, file: Path) -> None:

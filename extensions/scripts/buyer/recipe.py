@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
 
 import msgspec
 
@@ -37,6 +39,8 @@ class Recipe(msgspec.Struct, frozen=True, kw_only=True):
     terms: JobTerms = JobTerms()
     environment: str = ""  # the record of packages that the job was sent with
     submitted_ns: int = 0
+    upload: bytes = b""  # the absolute path of the uploaded folder; `read_recipe` adds it to a recipe of release 0.8.0
+    start: str = ""  # the subfolder of the upload in which the job has started
     file_digests: bytes | None = None  # of the upload, as in `edits.py`. Without them, the files' times tell the edits.
 
 
@@ -51,17 +55,27 @@ class EarlierJob:
     file_digests: bytes | None
 
 
-def working_directory() -> bytes:
-    """Return the current directory, or the root if that has been deleted, since every path is absolute then."""
-    return os.getcwdb() if os.path.exists(os.curdir) and os.stat(os.curdir).st_nlink else os.fsencode(os.sep)
-
-
 def read_recipe(job_log: JobLog) -> Recipe:
     """Return a script job's recipe. Raises LocalError if it has none."""
     record = read_command(job_log.journal, job_log.number)
     if record is not None and record.recipe and not job_log.is_deleted:
-        return stored.decode(record.recipe, Recipe, "a script's settings")
+        recipe = stored.decode(record.recipe, Recipe, "a script's settings")
+        return recipe if recipe.upload else _with_place(recipe, record.command)
     command = script_command(job_log)
     fix = f"in its folder, run: cyxnode submit script -- {command.line}" if command else "submit it again"
     cause = "its run was deleted" if job_log.is_deleted else "release 0.7.0 did not record its folder"
     raise LocalError(f"cannot be repeated, because {cause}", field="job_id", fix=fix)
+
+
+def _with_place(recipe: Recipe, command: Sequence[str]) -> Recipe:
+    """Complete a recipe of release 0.8.0. Its command names the script from the top, or begins with `env --chdir=`."""
+    directory = Path(os.fsdecode(recipe.directory))
+    words = command[: len(command) - len(recipe.args)]
+    start = words[1].removeprefix("--chdir=") if words[0] == "env" and len(words) > 2 else ""
+    if recipe.folder is not None:
+        folder = (directory / os.fsdecode(recipe.folder)).resolve()
+    else:
+        folder = (directory / os.fsdecode(recipe.script)).parent.resolve()
+        for _ in PurePosixPath(words[-1]).parent.parts:
+            folder = folder.parent
+    return msgspec.structs.replace(recipe, upload=os.fsencode(folder), start=start)

@@ -18,6 +18,7 @@ from ....scheduler.buyer.terms import JobTerms
 from ....scheduler.data.service import DataService
 from .job import CheckedScript, ScriptJob, check_script
 from .output import fetch_script_result
+from .place import Place
 from .recipe import EarlierJob, Recipe
 from .variables import read_variables
 
@@ -43,13 +44,16 @@ def check_rerun(
 ) -> CheckedScript:
     """Check a job again in the directory from which it was submitted, with today's files. Raises LocalError."""
     directory = os.fsdecode(recipe.directory)
-    if not os.path.isdir(directory):
-        fix = "restore it, or use cyxnode submit script where the project is now"
-        raise LocalError(plain(f"was submitted in {directory}, which is gone"), field="job_id", fix=fix)
+    for folder in (directory, os.fsdecode(recipe.upload)):
+        if not os.path.isdir(folder):
+            fix = "restore it, or use cyxnode submit script where the project is now"
+            raise LocalError(plain(f"was submitted in {folder}, which is gone"), field="job_id", fix=fix)
     home = home.absolute()
     with chdir(directory):
         job = _changed_job(recipe, changes)
-        return check_script(job, terms, home, secret_env_file=_path_of(recipe.secret_env_file), continues=continues)
+        place = Place(Path(os.fsdecode(recipe.upload)), recipe.start)
+        env_file = _path_of(recipe.secret_env_file)
+        return check_script(job, terms, home, secret_env_file=env_file, place=place, continues=continues)
 
 
 def _changed_job(recipe: Recipe, changes: ScriptChanges) -> ScriptJob:

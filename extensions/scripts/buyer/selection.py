@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import posixpath
 import re
 import stat
 from collections.abc import Collection
@@ -19,6 +20,7 @@ from ....protocol.limits.scripts import INPUT_FILES_MAX
 from ....protocol.script_text import path_problem
 from .ignoring import IgnoreRules, is_ignored_by_project
 from .keys import holds_key, is_home, is_identity
+from .place import holds_home, typed_subfolder
 
 IGNORED = "ignored by .gitignore"
 EXCLUDED = "excluded"
@@ -30,7 +32,7 @@ TOOLS = "environments and caches"
 RESULTS = "results of earlier jobs"
 SPECIAL = "special files"
 HOMES = "cyxnode homes"
-UNNAMED = "not named by the script"
+UNNAMED = "a script in a personal folder is sent alone"
 BAD_NAMES = "names that are too long, or have a backslash or an unprintable character"
 DOWNLOAD_MARKER = ".cyxnode-download"  # It lies in each folder into which a job's files have been downloaded.
 LINK_DEPTH_MAX = 8  # links to folders that hold further links
@@ -39,7 +41,7 @@ _NAMES = {
         r"\.git|\.hg|\.svn|\.venv|\.tox|\.nox|\.pixi|\.cache|\.(mypy|pytest|ruff)_cache|\.ipynb_checkpoints"
         r"|__pycache__|node_modules|Icon\r|debug-core\.log"  # The last two are of macOS and of Weights & Biases.
     ),
-    RESULTS: re.compile(r"[1-9A-HJ-NP-Za-km-z]{43,44}\.(files|log|manifest|exit-code|receipt\.json)(\..*)?"),
+    RESULTS: re.compile(r"[1-9A-HJ-NP-Za-km-z]{43,44}\.(files|log|manifest|exit-code|receipt|requirements)(\..*)?"),
 }
 _ENVIRONMENT_MARKERS = ("pyvenv.cfg", "conda-meta")
 READ_FIX = "make it readable, or leave it out with --exclude"
@@ -73,6 +75,10 @@ class Selection:
         if path in self.sizes or path == ".":
             return True
         return any(f"{other}/".startswith(f"{path}/") for other in (*self.sizes, *self.empty_folders))
+
+    def include_option(self, path: str) -> str:
+        """Return the option that sends a path, as it is typed in the current folder."""
+        return shell_line("--include", posixpath.relpath(f"/{path}", f"/{typed_subfolder(self.folder)}"))
 
     def add_folder(self) -> None:
         """Add everything that no rule leaves out."""
@@ -124,7 +130,10 @@ class Selection:
         path = Path(os.path.abspath(self.folder / pattern))
         fix = f"give a path or a pattern below {self.folder}, or a parent as --folder"
         if not path.is_relative_to(self.folder):
-            raise LocalError(f"{plain(pattern)} is outside the script's folder", field="include", fix=fix)
+            raise LocalError(f"{plain(pattern)} is outside the upload", field="include", fix=fix)
+        if holds_home(path):
+            fix = "name the files and folders that the script needs"
+            raise LocalError(f"{plain(pattern)} is all of your home folder", field="include", fix=fix)
         if path.exists():
             self.included_files.add(os.path.realpath(path))
             return self.add_named(path)
@@ -155,12 +164,12 @@ class Selection:
         """Raise LocalError if the upload lacks content that neither the user nor git has excluded."""
         sent_folders = self.sent_folders()
         for path, reason in sorted(self.left_out.items()):
-            exclusion = f"leave it out with {shell_line('--exclude', path)}"
+            exclusion = f"leave it out with {exclude_option(path)}"
             if reason == BAD_NAMES:
                 self._checked(self.folder / path)
             elif reason == LINKS and path not in sent_folders:
                 problem = f"the link {path} leads out of the upload, to {os.path.realpath(self.folder / path)}"
-                fix = f"send its content with {shell_line('--include', path)}, or {exclusion}"
+                fix = f"send its content with {self.include_option(path)}, or {exclusion}"
                 raise LocalError(plain(problem), field="folder", fix=plain(fix))
             elif reason == LOOPS:
                 problem = f"the link {path} leads in a circle, so it cannot be sent as a copy"
@@ -210,7 +219,7 @@ class Selection:
                 rules = rules if rules is None or folder == top else rules.inside(folder)
                 paths = sorted(folder.iterdir())
                 if not paths and folder != self.folder:
-                    self.empty_folders.append(self._checked(folder))
+                    self.add_empty_folder(folder)
                 for path in paths:
                     if reason := self._why_left_out(path, rules):
                         self.left_out[self._relative(path)] = reason
@@ -220,15 +229,15 @@ class Selection:
                         self.add_file(path)
 
     def _why_left_out(self, path: Path, rules: IgnoreRules | None) -> str:
+        relative_path = self._relative(path)
+        if rules is not None and not self._is_wanted(relative_path):
+            return UNNAMED
         if reason := next((reason for reason, names in _NAMES.items() if names.fullmatch(path.name)), ""):
             return reason
         is_link = os.path.islink(path) or getattr(os.path, "isjunction", os.path.islink)(path)
         is_folder = os.path.isdir(path)
-        relative_path = self._relative(path)
         if self.excluded.match_file(relative_path + "/" * is_folder):
             return EXCLUDED
-        if rules is not None and not self._is_wanted(relative_path):
-            return UNNAMED
         real_path = path.resolve() if rules is None and os.path.exists(path) else path
         if is_folder and not is_link and (real_path in self.private_paths or _has_own_keys(path)):
             return HOMES
@@ -269,6 +278,9 @@ class Selection:
         self.sizes[relative_path] = status.st_size
         self._check_count()
 
+    def add_empty_folder(self, path: Path) -> None:
+        self.empty_folders.append(self._checked(path))
+
     def _check_count(self) -> None:
         if len(self.sizes) + len(self.empty_folders) > INPUT_FILES_MAX:
             fix = "leave some out with --exclude or .gitignore, or pack them into an archive"
@@ -283,6 +295,12 @@ class Selection:
 
     def _relative(self, path: Path) -> str:
         return "/".join(path.parts[len(self.folder.parts) :])
+
+
+def exclude_option(path: str) -> str:
+    """Return the option that leaves out a path of the upload, and not its namesakes in other folders."""
+    pattern = re.sub(r"[\\\[\]*?]|^[!#]", r"\\\g<0>", path)
+    return shell_line("--exclude", pattern if "/" in path else f"/{pattern}")
 
 
 def _has_own_keys(folder: Path) -> bool:

@@ -21,10 +21,6 @@ PARSED_MAX_BYTES = 400 * 1024  # No further module is read after this much, sinc
 TEXT_MAX_CHARS = 300
 _SHELL_WORD = re.compile(r"""[^\s"'`=;|&<>()]+""")
 _NOTEBOOK_COMMAND = re.compile(r"(?m)^\s*([%!?]|\w+\s*=\s*[%!]|(pip|cd|ls|cat|pwd|mkdir|rm|cp|mv|env|run) ).*|.*\?$")
-_FINDS_PARENT = re.compile(
-    r"__file__.*(\.parent\.parent|\.parents\[[1-9]|[\"']/?\.\.|pardir)|dirname\(\s*[\w.]*dirname\(.*__file__"
-    r"|sys\.path\.\w+\((0, *)?([\"']\./?[\"']|os\.getcwd\(\))"
-)
 
 
 @dataclass(slots=True)
@@ -35,7 +31,6 @@ class Source:
     imports: set[str] = field(default_factory=set)
     texts: set[str] = field(default_factory=set)
     neighbours: list[Path] = field(default_factory=list)  # the local files that it imports or starts
-    looks_above: bool = False  # Whether it computes the parent of its own folder, or imports from the current one.
     relative_import_line: int = 0  # of one that is always executed
     syntax_error: SyntaxError | None = None
     code: str = ""
@@ -115,7 +110,6 @@ def _read_shell(source: Source, content: bytes, folder: Path) -> None:
         text = re.sub(r"(?m)(^|\s)#.*", "", content.decode(errors="replace"))
         source.texts = {word for word in _SHELL_WORD.findall(text) if len(word) <= TEXT_MAX_CHARS}
         source.imports = set(re.findall(r"python[\d.]* (?:-u )?-m ([\w.]+)", text))
-        source.looks_above = bool(re.search(r"(dirname|_DIR|BASH_SOURCE).*/\.\.", text))
         scripts = (word for word in sorted(source.texts) if word.endswith((".py", ".sh")) and not os.path.isabs(word))
         source.neighbours = [path for word in scripts if os.path.isfile(path := Path(os.path.abspath(folder / word)))]
 
@@ -130,7 +124,6 @@ def _read_notebook(source: Source, content: bytes) -> None:
         source.texts |= {word for line in commands for word in _SHELL_WORD.findall(line)}
         cell = Source(source.path, source.imports, source.texts)
         _read_python(cell, _NOTEBOOK_COMMAND.sub("", code).strip().encode(errors="replace"))
-        source.looks_above |= cell.looks_above
         if cell.syntax_error is not None and not commands and source.syntax_error is None:
             source.syntax_error = cell.syntax_error
             source.syntax_error.msg += f" (code cell {number})"
@@ -138,7 +131,6 @@ def _read_notebook(source: Source, content: bytes) -> None:
 
 def _read_python(source: Source, content: bytes) -> None:
     source.code = content.decode(errors="replace")
-    source.looks_above = bool(_FINDS_PARENT.search(source.code))
     try:
         with warnings.catch_warnings(action="ignore"):
             tree = ast.parse(content)

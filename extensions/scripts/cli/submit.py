@@ -77,15 +77,15 @@ class _CommandWithArguments(click.Command):
 @option(
     "--folder",
     type=click.Path(path_type=Path),
-    show_default="the script's own; the current one for a command, or for a script that needs its project",
-    help="Folder that is uploaded, and in which the script starts unless it needs the current subfolder.",
+    show_default="the script's git repository, or else its folder; for a command, those of the current folder",
+    help="Folder that is uploaded. The job starts in the current folder if that lies in it, and else at its top.",
     group=Heading.DATA,
 )
 @option(
     "--include",
     multiple=True,
     metavar="PATH",
-    help="Also upload this ignored path, link, glob or file with a token, relative to the folder; repeatable.",
+    help="Also upload this ignored path, link, glob or file with a token; repeatable.",
     group=Heading.DATA,
 )
 @option(
@@ -136,9 +136,10 @@ class _CommandWithArguments(click.Command):
 def submit_script(options: ScriptOptions, **settings: Any) -> int:
     """Run a script, a notebook or a command on a member's node. The job is not verified.
 
-    SCRIPT is a Python file, a notebook, an executable file or a program's name. Write its ARGS after `--`. Its folder
-    is uploaded, its output appears here, and the files that it writes arrive in a new folder. pyproject.toml, uv.lock,
-    requirements.txt, inline script metadata and --with name the packages that it needs.
+    SCRIPT is a Python file, a notebook, an executable file or a program's name. Write its ARGS after `--`. Its git
+    repository or else its folder is uploaded, and it starts where you type the command. Its output appears here, and
+    the files that it writes arrive in a new folder. pyproject.toml, uv.lock, requirements.txt, inline script metadata
+    and --with name the packages that it needs.
     """
     show_phases()
     with pausing_collector():
@@ -178,6 +179,7 @@ def _print_dry_run(checked: CheckedScript, *, as_json: bool) -> int:
             "runs": order.runs,
             "command": order.command,
             "folder": str(selection.folder),
+            "start": checked.program.start,
             "files": selection.sizes,
             "upload_bytes": checked.upload_bytes,
             "left_out": selection.left_out,

@@ -140,6 +140,7 @@ class ScriptRun:
         request = {
             "runs": order.runs,
             "command": order.command,
+            "start": order.start or "",
             "packages": order.packages,
             "environment": order.environment or "",
             "settings": [item for item in order.variables if item[0].startswith(("PIP_", "UV_"))],

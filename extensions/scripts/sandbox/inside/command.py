@@ -20,22 +20,31 @@ from .environment import (
     write_uv_wrapper,
 )
 from .imports import entry_scripts, missing_modules, needs_pkg_resources
+from .lookup import lookup_folders, script_path
 
 _METADATA_START = "# /// script"
 _PROJECT_FILES = ("pyproject.toml", "setup.py")
 
 
-def prepare_command(runs: str, command: list[str], packages: list[str], node_folders: list[str]) -> list[str]:
-    """Set up the job's environment, and return the command line that runs the job in it."""
-    start_folder, command = _split_start_folder(command) if runs == "command" else (Path(), command)
-    script = Path(command[0])
+def prepare_command(
+    runs: str, command: list[str], packages: list[str], node_folders: list[str], start: str
+) -> list[str]:
+    """Set up the job's environment, and return the command line that runs the job in it, in the subfolder `start`."""
+    if runs == "command" and not start:
+        start, command = _split_start_folder(command)
+    start_folder = Path(start)
+    if not start_folder.is_dir():
+        raise SetupFailed(f"the folder {start!r:.80}, in which the job starts, is not among the uploaded files")
+    script = script_path(runs, command, start) or Path(command[0])
     if runs != "command" and not script.is_file():
         raise SetupFailed(f"{command[0]!r:.80} is not among the uploaded files; check that it is not ignored")
     metadata = inline_metadata(script) if runs == "script" else None
-    folders = [start_folder if runs == "command" else script.parent, Path()]
+    folders = lookup_folders(runs, command, start)
     file = next((path for folder in folders if (path := folder / "requirements.txt").is_file()), None)
     os.environ["PWD"] = os.getcwd()
-    project_folder = None if metadata is not None or skips_project() else _project_folder(runs, command, start_folder)
+    # uv's own commands choose the project and its extras themselves.
+    has_no_project = metadata is not None or skips_project() or _is_uv_command(runs, command)
+    project_folder = None if has_no_project else next(filter(_is_project, folders), None)
     if runs == "notebook":
         missing_names = [name for name in NOTEBOOK_PACKAGES if not _is_installed(name, node_folders)]
         packages = [*packages, *(NOTEBOOK_PACKAGES if missing_names or packages or file or project_folder else ())]
@@ -113,33 +122,19 @@ def skips_project() -> bool:
     return is_set("UV_NO_SYNC")
 
 
-def _split_start_folder(command: list[str]) -> tuple[Path, list[str]]:
-    """Return the folder and the command of `env --chdir=FOLDER COMMAND`, which starts a job in a subfolder."""
+def _split_start_folder(command: list[str]) -> tuple[str, list[str]]:
+    """Return the folder and the command of `env --chdir=FOLDER COMMAND`, which an order of release 0.8.0 may have."""
     match command:
         case ["env", option, program, *arguments] if option.startswith("--chdir="):
             folder = Path(option.removeprefix("--chdir=")).resolve()
             is_program = not program.startswith("-") and "=" not in program
             if is_program and folder.is_dir() and folder.is_relative_to(JOB_FOLDER):
-                return folder.relative_to(JOB_FOLDER), [program, *arguments]
-    return Path(), command
+                return str(folder.relative_to(JOB_FOLDER)), [program, *arguments]
+    return "", command
 
 
-def _project_folder(runs: str, command: list[str], start_folder: Path) -> Path | None:
-    """Return the nearest folder with a project's file: above the script, or above the first file that a command names.
-
-    uv's own commands get none, because they choose the project and its extras themselves.
-    """
-    if _is_uv_command(runs, command):
-        return None
-    paths = (
-        Path(os.path.relpath(start_folder / word))
-        for word in command
-        if word.endswith((".py", ".sh", ".ipynb")) or runs != "command"
-    )
-    script = next((path for path in paths if os.path.isfile(path) and path.parts[0] != ".."), start_folder / "none")
-    return next(
-        (folder for folder in script.parents if any(os.path.isfile(folder / name) for name in _PROJECT_FILES)), None
-    )
+def _is_project(folder: Path) -> bool:
+    return any(os.path.isfile(folder / name) for name in _PROJECT_FILES)
 
 
 def _is_uv_command(runs: str, command: list[str]) -> bool:

@@ -53,7 +53,7 @@ _TOP_LEVEL_IMPORT = re.compile(r"(?m)^(?:from +(\.*)([\w.]*) +)?import +(\([^)]*
 def entry_scripts(runs: str, command: Sequence[str], start_folder: Path = Path()) -> list[Path]:
     """Return the Python files that a command or its shell script starts, unless that installs packages by itself."""
     if runs != "command":
-        return [Path(command[0])] if runs == "script" else []
+        return [Path(os.path.normpath(start_folder / command[0]))] if runs == "script" else []
     shell_scripts = [_read(start_folder / word) for word in command[:3] if word.endswith(".sh")]
     text = re.sub(r"(?m)^\s*#.*", "", "\n".join([" ".join(command), *shell_scripts]))
     if _INSTALLS_PACKAGES.search(text):
@@ -109,7 +109,8 @@ def needs_pkg_resources(layers: Sequence[str], node_folders: Sequence[str]) -> b
 
 def _follow_imports(scripts: Sequence[Path], start_folder: Path) -> tuple[dict[Path, str], set[str]]:
     """Return the text of the scripts and of the project's files that they import, and the other top-level modules."""
-    folders = list(dict.fromkeys([*(script.parent for script in scripts), start_folder, Path(), Path("src")]))
+    folders = list(dict.fromkeys([*(script.parent for script in scripts), start_folder, Path()]))
+    folders += [folder / "src" for folder in folders]
     find_files = cache(lambda folder, name: list(_module_files(folder, name)))
     modules = set[str]()
     texts = dict[Path, str]()

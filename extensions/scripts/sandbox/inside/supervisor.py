@@ -88,7 +88,9 @@ def _become_script(request: dict[str, Any], problem_writer: int) -> NoReturn:
         _limit_tasks(request["tasks_max"])
         _allow_open_files()
         os.chdir(JOB_FOLDER)
-        command = prepare_command(request["runs"], request["command"], request["packages"], request["package_folders"])
+        command = prepare_command(
+            request["runs"], request["command"], request["packages"], request["package_folders"], request["start"]
+        )
         try:
             os.execvp(command[0], command)
         except OSError as error:

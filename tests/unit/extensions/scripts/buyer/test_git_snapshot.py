@@ -86,7 +86,7 @@ def test_it_holds_no_history_content_or_remote_and_does_not_change(tmp_path):
 
 def test_a_subfolder_has_the_commit_and_no_name_from_outside(tmp_path):
     folder = repository(tmp_path / "project")
-    _, job = upload(tmp_path, folder / "src/run.py")
+    _, job = upload(tmp_path, folder / "src/run.py", folder=folder / "src")
     assert git(job, "rev-parse", "HEAD") == git(folder, "rev-parse", "HEAD")
     assert git(job, "status", "--porcelain") == git(job, "diff", "HEAD") == ""
     assert git(job, "ls-tree", "-r", "HEAD") == git(folder / "src", "ls-tree", "-r", "HEAD")
@@ -117,7 +117,7 @@ def test_a_folder_without_a_commit_is_sent_as_it_is(tmp_path, monkeypatch, lack)
     if lack == "git":
         monkeypatch.setenv("PATH", "")
     script = write_files(folder / ("src" if lack == "git" else "new"), {"train.py": ""}) / "train.py"
-    checked, job = upload(tmp_path, script)
+    checked, job = upload(tmp_path, script, folder=script.parent)
     assert checked.commit is None and not (job / ".git").exists()
 
 

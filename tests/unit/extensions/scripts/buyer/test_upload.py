@@ -19,7 +19,7 @@ from support.harness.script_folders import git, needs_git, unpacked, write_files
 JOB = "5oh1aQkP9cy9xZExjufChF1uCCW6Qdo6y3DAMQ46SZa7"
 
 
-def checked(folder, *args, **settings):
+def checked(folder, /, *args, **settings):
     write_files(folder, {"train.py": "print(1)"})
     return check_script(ScriptJob(folder / "train.py", args, **settings), JobTerms(), folder / "state")
 
@@ -52,7 +52,7 @@ def test_the_ignored_files_are_those_that_git_ignores(tmp_path):
     git(tmp_path, "init")
     write_files(tmp_path, {".gitignore": "*.log\n!keep.log\n", ".git/info/exclude": "local.txt\n"})
     listing = git(folder, "ls-files", "-z", "--others", "--exclude-standard")
-    assert set(checked(folder).selection.sizes) == set(listing.split("\0")[:-1])
+    assert set(checked(folder, folder=folder).selection.sizes) == set(listing.split("\0")[:-1])
 
 
 @needs_git
@@ -166,7 +166,7 @@ def test_a_copy_for_a_link_may_make_an_upload_large(tmp_path):
 def test_a_link_out_of_the_folder_is_sent_or_excluded_or_refuses_the_job(tmp_path, target, pattern):
     folder = write_files(tmp_path / "project", {"train.py": ""})
     (folder / "data").symlink_to(write_files(tmp_path / "outside", {"a.csv": "1"}) / target)
-    with pytest.raises(LocalError, match=r"the link data leads out of the upload.*--include data.*--exclude data"):
+    with pytest.raises(LocalError, match=r"the link data leads out of the upload.*--include data.*--exclude /data"):
         checked(folder)
     assert len(checked(folder, include=[pattern]).selection.sizes) == 2
     assert checked(folder, exclude=["data"]).selection.left_out == {"data": "excluded"}

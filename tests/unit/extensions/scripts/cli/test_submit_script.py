@@ -132,7 +132,7 @@ def test_an_argument_of_another_type_is_named_by_its_position(home):
 
 def test_the_home_folder_is_never_uploaded(command, project, monkeypatch):
     monkeypatch.setenv("HOME", str(project))
-    refused(command("submit", "script", "train.py"), "folder", "all of your home folder")
+    refused(command("submit", "script", "train.py", "--folder", "."), "folder", "all of your home folder")
 
 
 def test_a_large_upload_needs_a_confirmation(command, project):
