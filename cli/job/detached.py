@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -22,12 +23,19 @@ if TYPE_CHECKING:
 WORKER_ASKED_S = 15.0  # the time for joining the network and asking the workers
 
 
+def asking_account(identity: Path, rpc: str, program: str | None, job_log: JobLog) -> Account:
+    """Return the account with which a command asks a job's worker. It requests no funds."""
+    from ...client.account import find_account
+
+    program = program or base58(job_log.jobs[-1].program)
+    return find_account(home=identity.parent, name=identity.name, rpc=rpc, program=program, faucet=False)
+
+
 def read_reports(job_index: JobIndex, job_logs: Sequence[JobLog], program: str | None) -> dict[int, JobActivity]:
     """Ask the workers of the detached jobs among `job_logs`, and return their reports by job number.
 
     The network is joined only if there is such a job.
     """
-    from ...client.account import find_account
     from ...client.network.outage import chain_fallback
     from ...client.record.activity import JobActivity
     from ...client.record.run_view import needs_report
@@ -38,11 +46,8 @@ def read_reports(job_index: JobIndex, job_logs: Sequence[JobLog], program: str |
     reports = {job_log.number: JobActivity(JobState.UNKNOWN, cause) for job_log in job_logs}
     can_ask = job_logs and (not job_index.chain_problem or chain_fallback(folder.parent, job_index.rpc))
     if can_ask and (folder / "key.json").is_file():
-        program = program or base58(job_logs[0].jobs[-1].program)
         try:
-            account = find_account(
-                home=folder.parent, name=folder.name, rpc=job_index.rpc, program=program, faucet=False
-            )
+            account = asking_account(folder, job_index.rpc, program, job_logs[0])
             trio.run(_ask_without_chain if job_index.chain_problem else _ask_workers, account, job_logs, reports)
         except (CyxError, trio.TooSlowError) as error:
             click.echo(f"warning: a worker could not be asked: {plain(str(error)) or 'no answer'}", err=True)

@@ -9,9 +9,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from ...client.account import Account
     from ...client.profile import Profile
     from ...client.requester.job_index import JobIndex
     from ...client.requester.result import Result
+    from ...client.requester.script_results import StoredScript
     from ...client.seeds import SeedSources
     from ...scheduler.buyer.log.job_log import JobLog
     from ..submit.train_options import TrainOptions
@@ -30,6 +32,14 @@ class JobDetails:
     fields: dict[str, Any]  # for the JSON of both
 
 
+@dataclass(frozen=True, slots=True)
+class LiveFacts:
+    """What the worker of a running job says about it."""
+
+    rows: list[tuple[str, str]]  # labels and texts
+    fields: dict[str, Any]  # for JSON
+
+
 class KindCommands(ABC):
     """Shows the jobs of one kind, and fetches their results. The methods that return an int give the exit code."""
 
@@ -44,6 +54,14 @@ class KindCommands(ABC):
     @abstractmethod
     def status_fields(self, result: Result) -> dict[str, Any]:
         """Return the keys that the result adds to `job status --json`."""
+
+    @abstractmethod
+    def live_facts(self, account: Callable[[], Account], script: StoredScript, *, is_running: bool) -> LiveFacts:
+        """Return what `job status` adds. The worker is asked only if the job `is_running`."""
+
+    @abstractmethod
+    async def follow_facts(self, account: Account, script: StoredScript, show: Callable[[LiveFacts], None]) -> None:
+        """Pass the same facts to `job watch` from time to time, until cancelled."""
 
     @abstractmethod
     def summary_lines(self, result: Result) -> list[str]:

@@ -10,18 +10,20 @@ import json
 import time
 from collections.abc import Callable
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
+from ...client.record.states import JobState
 from ...common.extensions import part_for_kind
 from ...protocol.errors import LocalError
 from ...protocol.job_kinds import traits
 from ..options.display import current_display
 from ..options.settings import Command, home_option, name_option, program_option, rpc_option
 from .accounts import endpoint_options, given_rpc, updated_job_index
-from .detached import read_reports
+from .detached import asking_account, read_reports
 from .extension import KindCommands
 from .reading import ShownJob, read_jobs
 
@@ -54,11 +56,12 @@ def status(
     job_ids: tuple[str, ...], home: Path, name: str, as_json: bool, rpc: str | None, program: str | None
 ) -> None:
     """Show the status, result, receipt, cost and settings of jobs. JOB_ID may be a prefix, or the name of a run or of
-    a sweep."""
+    a sweep. A running script also shows its CPU, RAM, GPU and VRAM."""
     job_index, jobs = read_jobs(
         home, name, rpc, program, lambda index: [job for text in job_ids for job in _named_jobs(index, text)]
     )
-    click.echo(("\n" if as_json else "\n\n").join(_status_text(job_index, job, as_json=as_json) for job in jobs))
+    texts = [_status_text(job_index, job, program, as_json=as_json) for job in jobs]
+    click.echo(("\n" if as_json else "\n\n").join(texts))
 
 
 def _named_jobs(job_index: JobIndex, text: str) -> list[ShownJob]:
@@ -69,7 +72,7 @@ def _named_jobs(job_index: JobIndex, text: str) -> list[ShownJob]:
     return [ShownJob(record, job_index.logs_of(record)) for record in job_index.find_records([text])]
 
 
-def _status_text(job_index: JobIndex, job: ShownJob, *, as_json: bool) -> str:
+def _status_text(job_index: JobIndex, job: ShownJob, program: str | None, *, as_json: bool) -> str:
     from ...client.record.views import record_json
     from ...client.requester.job_index import RESULT_FILES, is_share
     from ...client.requester.result import logged_result
@@ -94,8 +97,13 @@ def _status_text(job_index: JobIndex, job: ShownJob, *, as_json: bool) -> str:
         lines += record_lines(record, summary.job_id)
     if job_log is not None and job.details is not None and (commands := part_for_kind(KindCommands, job_log.kind)):
         job_result = logged_result(job_log, files)
-        fields |= commands.status_fields(job_result) | job.details.fields
-        lines += job.details.lines + commands.status_lines(job_result)
+        account = partial(asking_account, job_index.folder, job_index.rpc, program, job_log)
+        facts_now = commands.live_facts(
+            account, job_index.script(job_log), is_running=summary.state is JobState.RUNNING
+        )
+        fields |= commands.status_fields(job_result) | job.details.fields | facts_now.fields
+        lines += job.details.lines + [f"{label:13} {text}" for label, text in facts_now.rows]
+        lines += commands.status_lines(job_result)
     paths = {label: files.get(label, "") for label in RESULT_FILES}
     return json.dumps({**asdict(summary), **paths, **fields}) if as_json else "\n".join(lines)
 

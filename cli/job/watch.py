@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator, Callable
 from contextlib import nullcontext, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -17,6 +18,7 @@ import trio
 
 from ...client.network.display import MARKET, Display
 from ...client.seeds import SeedSources, current_sources, no_peers_error, seeds
+from ...common.extensions import part_for_kind
 from ...common.text import duration_text
 from ...protocol.contract.accounts import Contract
 from ...protocol.envelope.envelope import Signed
@@ -37,6 +39,8 @@ from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import chain_options, home_option, name_option
 from ..submit.options import term_options
 from ..submit.placing import WITHOUT_RESULT
+from .detached import asking_account
+from .extension import KindCommands, LiveFacts
 from .result import sweep_result
 
 if TYPE_CHECKING:
@@ -70,12 +74,14 @@ def watch(
 ) -> int:
     """Follow the contract and progress of JOB_ID until it ends. Another buyer's job needs its full id. Only this home's
     jobs show losses, which also go to --report-to. The exit code is 7 if this home knows that the job has failed.
+    A script of your own shows its CPU, RAM, GPU and VRAM.
     The name of a sweep follows all its runs, fetches their results, and ends with their table."""
     from rich.console import Console
 
     from ...client.network.admission import NotAMember, gate_of
     from ...client.network.observer import sharing_peers
     from ...client.profile import Profile, identity_folder, program_id
+    from ...client.requester.job_index import open_job_index
     from ...client.requester.removal import handle_removal
     from ...client.training.reporters import open_reporters
     from ...client.world import SystemClock, SystemRandomness
@@ -130,6 +136,21 @@ def watch(
             async for stage in follow_blockers(wire, contract):
                 view.observe(stage)
 
+    def print_facts(facts: LiveFacts) -> None:
+        if as_json:
+            print_json(facts.fields)
+        else:
+            view.report(("usage", ", ".join(f"{label} {text}" for label, text in facts.rows)))
+
+    async def follow_own_script() -> None:
+        with open_job_index(home, name) as job_index:
+            job_log = job_index.lookup(base58(job))
+            if job_log is None or (commands := part_for_kind(KindCommands, job_log.kind)) is None:
+                return
+            script = job_index.script(job_log)
+        account = replace(asking_account(job_index.folder, rpc, program, job_log), bootstrap=bootstrap)
+        await commands.follow_facts(account, script, print_facts)
+
     async def main() -> None:
         async with open_wallet(rpc, program, key) as reader:
             if (watched := await reader.ledger.contract(job)) is None and (outcome := _own_outcome(job, home, name)):
@@ -151,6 +172,8 @@ def watch(
                 metrics = None
                 if watched is not None:
                     nursery.start_soon(print_progress, presence, watched)
+                    if pool_traits(watched.terms.pool).counts_seconds:
+                        nursery.start_soon(follow_own_script)
                     if (metrics := own_metrics(home, wire, watched, print_metrics)) is not None:
                         nursery.start_soon(follow_metrics, metrics, wire, watched)
                     if not as_json:

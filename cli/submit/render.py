@@ -109,6 +109,10 @@ class JobView:
         self.progress.update(Stage(stage, 0, ""), self._now_s())
         self._print([line])
 
+    def report(self, line: Line) -> None:
+        """Show a line that changes no stage."""
+        self._print([line])
+
     def _now_s(self) -> float:
         if self._start_s is None:
             self._start_s = trio.current_time() - elapsed_s()

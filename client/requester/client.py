@@ -39,6 +39,7 @@ from .finishing import warn_if_worse, warn_of_errors
 from .job_index import open_job_index
 from .queue import NetworkQueue
 from .result import Result
+from .script_views import FileList, JobUsage
 from .session import Balance, JobSession, open_session
 from .stored_limits import PREDICT, TRAIN, stored_limits, under_stored_limits
 from .summary import JobSummary
@@ -259,16 +260,30 @@ class Client(BaseClient):
             yield from events
             cursor, events = self._call_session(JobSession.events, job, cursor)
 
-    def logs(self, job: str, *, follow: bool = False, tail: int | None = None) -> Iterator[str]:
+    def logs(
+        self, job: str, *, follow: bool = False, tail: int | None = None, timestamps: bool = False
+    ) -> Iterator[str]:
         """Yield a script's output so far in pieces of text, or with `follow` until the script ends.
 
         Control codes are removed, except for colours and those that progress bars need. With `tail`, the output begins
-        with that many last lines, as a terminal would show them.
+        with that many last lines, as a terminal would show them. With `timestamps`, each line begins with the UTC time
+        at which it was written on the worker.
         """
-        reader = required_part(LogReading).open(job, follows=follow, tail=tail)
+        reader = required_part(LogReading).open(job, follows=follow, tail=tail, timestamps=timestamps)
         while not reader.is_finished:
             if text := self._call_session(JobSession.read_log, reader):
                 yield text
+
+    def files(self, job: str, *patterns: str) -> FileList:
+        """List the files that a script has written, or those that match a pattern such as "*.csv", without a download.
+
+        This works while the script runs, and after it has ended.
+        """
+        return self._call_session(JobSession.files, job, patterns)
+
+    def usage(self, job: str) -> JobUsage | None:
+        """Return a script's present use of CPU, RAM, GPU and VRAM, or None unless it is running."""
+        return self._call_session(JobSession.usage, job)
 
     def cancel(self, job: str) -> str:
         """Cancel a job, and return what its worker still computes. That is paid, and `result` returns it.
@@ -414,12 +429,22 @@ class AsyncClient(BaseClient):
                 yield event
             cursor, events = await self._call_session(JobSession.events, job, cursor)
 
-    async def logs(self, job: str, *, follow: bool = False, tail: int | None = None) -> AsyncIterator[str]:
+    async def logs(
+        self, job: str, *, follow: bool = False, tail: int | None = None, timestamps: bool = False
+    ) -> AsyncIterator[str]:
         """Yield a script's output in pieces of text, like `Client.logs`."""
-        reader = required_part(LogReading).open(job, follows=follow, tail=tail)
+        reader = required_part(LogReading).open(job, follows=follow, tail=tail, timestamps=timestamps)
         while not reader.is_finished:
             if text := await self._call_session(JobSession.read_log, reader):
                 yield text
+
+    async def files(self, job: str, *patterns: str) -> FileList:
+        """List the files that a script has written, like `Client.files`."""
+        return await self._call_session(JobSession.files, job, patterns)
+
+    async def usage(self, job: str) -> JobUsage | None:
+        """Return what a running script uses, like `Client.usage`."""
+        return await self._call_session(JobSession.usage, job)
 
     async def cancel(self, job: str) -> str:
         """Cancel a job, and return what its worker still computes. That is paid, and `result` returns it.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import ClassVar, Protocol
 
@@ -15,6 +15,7 @@ from ...scheduler.buyer.terms import JobTerms
 from ...scheduler.data.service import DataService
 from ...scheduler.wire.wire import Wire
 from .script_results import StoredScript
+from .script_views import FileList, JobUsage
 
 
 class ExtensionJob(ABC):
@@ -45,6 +46,14 @@ class KindClient(ABC):
     ) -> None:
         """Download the files that an ended job's result names, and pass lines of progress to `report`."""
 
+    @abstractmethod
+    async def files(self, wire: Wire, script: StoredScript, patterns: Sequence[str]) -> FileList:
+        """List the files that a job has written, or those that match a pattern."""
+
+    @abstractmethod
+    async def usage(self, wire: Wire, script: StoredScript) -> JobUsage | None:
+        """Return what a job uses of its worker, or None unless it is running."""
+
 
 class LogSource(Protocol):
     """A position in a job's log."""
@@ -60,4 +69,4 @@ class LogReading(ABC):
     """Opens the logs that `Client.logs` yields."""
 
     @abstractmethod
-    def open(self, job: str, *, follows: bool, tail: int | None) -> LogSource: ...
+    def open(self, job: str, *, follows: bool, tail: int | None, timestamps: bool) -> LogSource: ...

@@ -2,6 +2,7 @@
 
 JOB.manifest    the encoded `ScriptResult`, whose hash the receipt names
 JOB.log         the output as the script wrote it
+JOB.log.times   when it did (`protocol/log_times.py`)
 JOB.exit-code
 JOB.requirements.txt  its Python and packages
 JOB.files/      the files that the script has created or changed; it appears once all have arrived
@@ -80,6 +81,10 @@ class StoredScript:
     @property
     def log(self) -> Path:
         return self.path(SCRIPT_FILES["log"])
+
+    @property
+    def log_times(self) -> Path:
+        return self.path("log.times")
 
     def result(self) -> ScriptResult | None:
         """Return how the script has ended and which files it has written, or None until that is downloaded."""

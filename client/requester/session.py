@@ -12,7 +12,7 @@ from pathlib import Path
 import structlog
 import trio
 
-from ...common.extensions import part_for_kind
+from ...common.extensions import part_for_kind, required_part
 from ...common.text import plain
 from ...protocol.contract.statements import FLOAT32
 from ...protocol.errors import LocalError, RpcRefused, file_errors
@@ -68,6 +68,7 @@ from .result import Result, read_result
 from .results import check_free_space, ensure_writable, result_saver, save_result
 from .saved_checkpoints import written_checkpoints
 from .script_results import StoredScript
+from .script_views import FileList, JobUsage
 from .summary import JobSummary, summarise, summarise_record
 from .worker_reports import ask_workers
 
@@ -481,6 +482,16 @@ class JobSession:
     async def read_log(self, reader: LogSource) -> str:
         """Return the next text of a script's log."""
         return await reader.read(self.service.party.wire, self.script)
+
+    async def files(self, name: str, patterns: Sequence[str]) -> FileList:
+        """List the files that a script has written."""
+        script = self.script(name)
+        return await required_part(KindClient).files(self.service.party.wire, script, patterns)
+
+    async def usage(self, name: str) -> JobUsage | None:
+        """Return what a running script uses of its worker."""
+        script = self.script(name)
+        return await required_part(KindClient).usage(self.service.party.wire, script)
 
     async def _download_files(
         self, job_log: JobLog, results: Path, observe: Callable[[JobUpdate], None] | None, *, checkpoints: bool = False

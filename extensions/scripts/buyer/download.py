@@ -21,12 +21,13 @@ from ....common.text import size_text
 from ....protocol.envelope.cid import chunks_in
 from ....protocol.errors import CyxError, DiskFull, LocalError, RemoteError, TransientError, file_errors
 from ....protocol.limits.data import RESULT_MIN_BYTES_PER_S, SERVED_PER_PEER_MAX
-from ....protocol.limits.scripts import DISK_RESERVE_BYTES
+from ....protocol.limits.scripts import DISK_RESERVE_BYTES, LOG_TIMES_MAX_BYTES
 from ....protocol.scripts import FileEntry, ScriptExit, ScriptResult
 from ....protocol.units import JobId, NodeId
 from ....scheduler.buyer.result_release import release_result
 from ....scheduler.data.service import DataService
 from ....scheduler.wire.supervision import plain_nursery
+from .log_copy import LogCopy
 from .output import fetch_script_result, fetch_snapshot
 from .selection import DOWNLOAD_MARKER
 
@@ -190,7 +191,14 @@ async def _download_log(download: FileDownload, script: StoredScript, result: Sc
             write_atomically(script.path("exit-code"), b"%d\n" % result.exit.code)
             if result.environment:
                 write_atomically(script.path(SCRIPT_FILES["environment"]), result.environment.encode())
-        await download.into_file(script.log, result.log, result.log_bytes)
+        if result.log_times is not UNSET:
+            times = await download.data.fetch(
+                result.log_times, (download.worker,), job=download.job, max_bytes=LOG_TIMES_MAX_BYTES
+            )
+            with file_errors(script.results, field="output", fix=DISK_FIX):
+                write_atomically(script.log_times, times)
+        if not await LogCopy(script).complete(download.data.wire, result):
+            await download.into_file(script.log, result.log, result.log_bytes)
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,10 +40,14 @@ async def wait_with_output(
             except CyxError:
                 await trio.sleep(LOG_RETRY_S)
 
-    async with plain_nursery() as nursery:
-        nursery.start_soon(follow)
-        result = await wait_for_result()
-        nursery.cancel_scope.cancel()
+    reader.keeps_copy = True
+    try:
+        async with plain_nursery() as nursery:
+            nursery.start_soon(follow)
+            result = await wait_for_result()
+            nursery.cancel_scope.cancel()
+    finally:
+        reader.stop_copying()
     script = session.script(reader.name)
     if script.job_log.ended:
         with trio.move_on_after(LOG_END_TIMEOUT_S if needs_worker(script) else float("inf")), suppress(CyxError):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET, UnsetType
+
 from ....common.text import SILENCE_CAUSES
 from ....protocol.errors import PeerUnreachable
 from ....protocol.limits import scripts as limits
@@ -15,6 +17,7 @@ from ....protocol.messages.scripts import (
     ScriptOutput,
     Snapshot,
     SnapshotRequest,
+    UsageFigures,
 )
 from ....protocol.scripts import Manifest, ScriptResult, read_manifest, read_script_result
 from ....protocol.units import JobId, NodeId, base58
@@ -26,10 +29,25 @@ FILE_TIMEOUT_S = 120.0  # for a worker to list a folder of many files, or to has
 SNAPSHOT_TIMEOUT_S = 1_800.0  # for a worker to copy and hash all that a running script has written
 
 
-async def ask_output(wire: Wire, worker: NodeId, job: JobId, offset: int, *, waits: bool = False) -> ScriptOutput:
+async def ask_output(
+    wire: Wire, worker: NodeId, job: JobId, offset: int, *, waits: bool = False, count: int | UnsetType = UNSET
+) -> ScriptOutput:
     """Return the next piece of a script's log. Raises TransientError or RemoteError."""
-    request = OutputRequest(job=job, offset=offset, waits=waits)
-    timeout_s = REQUEST_TIMEOUT_S + (limits.LOG_WAIT_S if waits else 0)
+    return await _ask(wire, worker, OutputRequest(job=job, offset=offset, waits=waits, count=count))
+
+
+async def ask_log_times(wire: Wire, worker: NodeId, job: JobId, offset: int) -> bytes:
+    """Return the next piece of a log's times. Raises TransientError or RemoteError."""
+    return (await _ask(wire, worker, OutputRequest(job=job, offset=offset, reads_times=True))).data
+
+
+async def ask_usage(wire: Wire, worker: NodeId, job: JobId) -> UsageFigures | UnsetType:
+    """Return what a script uses, if it is running. Raises TransientError or RemoteError."""
+    return (await _ask(wire, worker, OutputRequest(job=job, offset=0, count=0, wants_usage=True))).usage
+
+
+async def _ask(wire: Wire, worker: NodeId, request: OutputRequest) -> ScriptOutput:
+    timeout_s = REQUEST_TIMEOUT_S + (limits.LOG_WAIT_S if request.waits else 0)
     try:
         return (await wire.ask(worker, SCRIPT_OUTPUT, request, ScriptOutput, within_s=timeout_s)).message
     except PeerUnreachable as error:

@@ -15,8 +15,11 @@ from .screen import CURSOR_UP, CURSOR_UP_MAX, RESET_COLOURS, Screen
 _CSI = r"\x1b\[[0-?]{0,64}[ -/]{0,8}"
 _STRING = r"\x1b[\]PX^_][^\x07\x1b\n\x9c]{0,4096}"  # such as OSC; one that is never closed hides one line at most
 _ESCAPE = r"\x1b[ -/]{0,8}"
-_CONTROL = r"[\x00-\x07\x0a-\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"
-_CODE = re.compile(rf"(?P<unfinished>(?:{_CSI}|{_STRING}|{_ESCAPE})\Z)|{_CSI}[@-~]|{_STRING}|{_ESCAPE}[0-~]|{_CONTROL}")
+_CONTROL = r"[\x00-\x07\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"
+_CODE = re.compile(  # The lookahead rejects an ordinary character in one step.
+    rf"(?={_CONTROL})(?:(?P<unfinished>(?:{_CSI}|{_STRING}|{_ESCAPE})\Z)|{_CSI}[@-~]|{_STRING}|{_ESCAPE}[0-~]|.)"
+)
+_PLAIN_ASCII = b"\b\t\n\r" + bytes(range(0x20, 0x7F))
 _COLOUR = re.compile(r"\x1b\[[0-9;:]*m")
 _ERASE_LINE = re.compile(r"\x1b\[[012]?K")
 _CURSOR_UP = re.compile(r"\x1b\[([0-9]{0,4})A")
@@ -52,18 +55,25 @@ class OutputFilter:
         return text
 
     def _pass(self, text: str) -> str:
-        text = _CODE.sub(self._replace, text)
+        parts = []
+        position = 0
+        has_codes = not text.isascii() or text.encode().translate(None, _PLAIN_ASCII)  # far faster than the search
+        for code in _CODE.finditer(text) if has_codes else ():
+            parts += [self._count_lines(text[position : code.start()]), self._replace(code)]
+            position = code.end()
+        text = "".join([*parts, self._count_lines(text[position:])])
         if visible_text := _COLOUR.sub("", text):
             self._is_line_open = not visible_text.endswith("\n")
+        return text
+
+    def _count_lines(self, text: str) -> str:
+        self._own_lines = min(self._own_lines + text.count("\n"), CURSOR_UP_MAX)
         return text
 
     def _replace(self, match: re.Match[str]) -> str:
         code = match[0]
         if match["unfinished"]:
             self._unfinished_code = code
-        elif code == "\n":
-            self._own_lines = min(self._own_lines + 1, CURSOR_UP_MAX)
-            return code
         elif _COLOUR.fullmatch(code):
             self._has_colours = True
             return code

@@ -14,8 +14,9 @@ class ScriptCommands(CommandExtension):
 
             command.add_command(submit_script)
         if name == "job" and isinstance(command, click.Group):
+            from .file_list import list_files
             from .logs import logs
             from .sync import sync
 
-            for subcommand in (logs, sync):
+            for subcommand in (list_files, logs, sync):
                 command.add_command(subcommand)

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from ....cli.job.accounts import account_for
-from ....cli.job.extension import JobDetails, KindCommands, Rerunner
+from ....cli.job.extension import JobDetails, KindCommands, LiveFacts, Rerunner
 from ....cli.options.display import current_display
+from ....client.account import Account
 from ....client.profile import Profile
 from ....client.requester.job_index import JobIndex
 from ....client.requester.result import Result
+from ....client.requester.script_results import StoredScript
 from ....client.seeds import SeedSources
 from ....common.text import plain
 from ....protocol.errors import LocalError
@@ -26,7 +29,7 @@ COMMIT_LISTED_CHARS = 8
 
 
 class ScriptJobCommands(KindCommands):
-    """`view.py` is imported late, because `job list` needs neither it nor the libraries that it loads."""
+    """`view.py` and `usage.py` are imported late, because `job list` needs none of the libraries that they load."""
 
     def details(self, job_log: JobLog) -> JobDetails:
         if (command := script_command(job_log)) is None:
@@ -42,6 +45,16 @@ class ScriptJobCommands(KindCommands):
         from .view import script_fields
 
         return script_fields(result)
+
+    def live_facts(self, account: Callable[[], Account], script: StoredScript, *, is_running: bool) -> LiveFacts:
+        from .usage import current_usage, usage_facts
+
+        return current_usage(account, script) if is_running else usage_facts(None)
+
+    async def follow_facts(self, account: Account, script: StoredScript, show: Callable[[LiveFacts], None]) -> None:
+        from .usage import follow_usage
+
+        await follow_usage(account, script, show)
 
     def summary_lines(self, result: Result) -> list[str]:
         from .view import script_lines

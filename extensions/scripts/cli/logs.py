@@ -38,9 +38,12 @@ if TYPE_CHECKING:
     metavar="N",
     help="Begin with the last N lines, as a terminal would show them: a progress bar is one line.",
 )
+@click.option("--timestamps", "-t", is_flag=True, help="Begin each line with the UTC time at which it was written.")
 @profile_options("requester")
 @seed_options(IN_HOME)
-def logs(job_id: str, follow: bool, tail: int | None, profile: Profile, bootstrap: SeedSources) -> int:
+def logs(
+    job_id: str, follow: bool, tail: int | None, timestamps: bool, profile: Profile, bootstrap: SeedSources
+) -> int:
     """Print the output of the script job JOB_ID. A name that several scripts share means the newest. This also works
     while a group's chain is off. Ctrl-C leaves the job running."""
     from ....client.requester.job_index import open_job_index
@@ -48,7 +51,8 @@ def logs(job_id: str, follow: bool, tail: int | None, profile: Profile, bootstra
     from .view import OutputStream, failure_code
 
     with open_job_index(profile.home, profile.name) as job_index:
-        reader = LogReader(_newest_of_name(job_index, job_id), follows=follow, tail=tail)
+        name = _newest_of_name(job_index, job_id)
+    reader = LogReader(name, follows=follow, tail=tail, timestamps=timestamps, note=lambda text: print_notes([text]))
     output = OutputStream(sys.stdout, reader.filter)
 
     def find(name: str) -> StoredScript:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import socket
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -30,6 +31,7 @@ from .disk_growth import DiskUse, GrowthJudge
 from .disk_room import DiskRoom
 from .job_log import JobLog
 from .lent_view import UnusableFolder, lent_mounts, owners_problem, with_views
+from .live_usage import LiveUsage
 from .log_thinning import LogThinner
 from .mounts import bubblewrap, inside_command, package_folders, script_mounts
 from .process import SandboxProcess, memory_file, open_sandbox
@@ -76,6 +78,7 @@ class ScriptRun:
         self._growth = GrowthJudge()
         self._first_room_bytes = 0
         self.has_filled_disk = False  # itself, and not because others have taken the space
+        self.live_usage: LiveUsage | None = None
         self._lifetime = trio.CancelScope()
 
     async def run(self, secrets: Mapping[str, str], wait_for_stop: Callable[[], Awaitable[object]]) -> ScriptExit:
@@ -168,6 +171,8 @@ class ScriptRun:
         self._sandbox = sandbox
         listener, proc, shared_memory = descriptors
         meter = UsageMeter(proc, shared_memory, self._folder.stat().st_dev)
+        self.live_usage = LiveUsage(meter, self._launch.slots, len(self._cores), self._memory_bytes)
+        resources.callback(self.live_usage.close)
         proxy = Proxy(lambda: self._settings().hosts, self._log.note)
         nursery.start_soon(proxy.serve, resources.enter_context(socket.socket(fileno=os.dup(listener))))
         async with trio.open_nursery() as watchers:
@@ -200,21 +205,22 @@ class ScriptRun:
     async def _copy_output(self, terminal: int) -> None:
         while True:
             await trio.lowlevel.wait_readable(terminal)
-            self._read_output(terminal)
+            if self._read_output(terminal) < limits.OUTPUT_BUSY_BYTES:
+                await trio.sleep(limits.OUTPUT_PAUSE_S)
 
     async def _flush_output(self) -> None:
         while True:
-            await trio.sleep(script_limits.LOG_REDRAW_S)
+            await trio.sleep(script_limits.LOG_REDRAW_S - time.time() % script_limits.LOG_REDRAW_S)
             self._output.tick()
 
-    def _read_output(self, terminal: int) -> bool:
-        """Move the waiting output to the log, and return whether there was any."""
+    def _read_output(self, terminal: int) -> int:
+        """Move the waiting output to the log, and return its size."""
         output = b""
         with suppress(BlockingIOError):
             while len(output) < limits.PIECE_BYTES and (piece := os.read(terminal, limits.PIECE_BYTES)):
                 output += piece
         self._output.write(output)
-        return bool(output)
+        return len(output)
 
     async def _watch_time_and_processes(self, meter: UsageMeter) -> None:
         running_s = 0.0
