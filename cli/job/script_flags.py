@@ -24,6 +24,7 @@ class ScriptFlags:
     secrets: tuple[str, ...]
     include: tuple[str, ...]
     exclude: tuple[str, ...]
+    lent: tuple[str, ...]
     timeout: str | None
     restart: bool | None
     vram: str | None
@@ -55,6 +56,7 @@ def script_flags(command: Command) -> Command:
         flag("--secret", "-s", "secrets", multiple=True, metavar="NAME[=VALUE]", text="give a secret."),
         flag("--include", multiple=True, metavar="PATH", text="also upload this ignored path."),
         flag("--exclude", multiple=True, metavar="PATTERN", text="do not upload what matches this pattern."),
+        flag("--lent", multiple=True, metavar="NAME[=PATH]", text="also read this folder that a node lends."),
         flag("--timeout", metavar="DURATION", text="a new time limit."),
         flag("--restart/--no-restart", default=None, text="start it again after a pause, a crash or a reboot."),
         flag("--vram", metavar="SIZE", text="require a GPU with this much memory."),

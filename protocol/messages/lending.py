@@ -13,6 +13,7 @@ from ..script_text import FilePath, path_problem
 from .fields import Message
 from .members import Voucher
 
+LENT_ROOT = "/lent"  # in the sandbox
 NAME_PATTERN = rf"^[A-Za-z0-9][A-Za-z0-9._-]{{0,{limits.NAME_MAX_CHARS - 1}}}\Z"
 FolderName = Annotated[str, Meta(max_length=limits.NAME_MAX_CHARS, pattern=NAME_PATTERN)]
 
@@ -26,6 +27,10 @@ class LentMount(Message, frozen=True):
     def __post_init__(self) -> None:
         if self.path and (problem := path_problem(self.path)):
             raise ValueError(f"the path {self.path!r:.80} {problem}")
+
+    @property
+    def place(self) -> str:
+        return self.path or f"{LENT_ROOT}/{self.name}"
 
 
 LentMounts = Annotated[tuple[LentMount, ...], Meta(min_length=1, max_length=limits.FOLDERS_PER_JOB_MAX)]

@@ -25,6 +25,7 @@ from ....protocol.errors import LocalError, file_errors
 from ....protocol.limits import scripts as limits
 from ....protocol.limits.compute import GPUS_MAX
 from ....protocol.limits.shared import SPEC_MAX_BYTES
+from ....protocol.messages.lending import LentMount
 from ....protocol.order import ScriptOrder, encode_order
 from ....protocol.scripts import Continuation, UploadDetails
 from ....scheduler.buyer.request import JobRequest, in_mb
@@ -43,6 +44,7 @@ from .hosts import host_warnings
 from .ignoring import parse_patterns
 from .keys import has_home_key, is_identity
 from .leaks import check_command, check_files
+from .lent_paths import add_mount_points, hiding_patterns, lent_mounts
 from .packing import PackedFolder, pack_folder
 from .place import Place, current_folder, is_personal
 from .preflight import check_inputs, check_program, input_values, missing_files
@@ -67,7 +69,8 @@ class ScriptJob(ExtensionJob):
 
     `script` is a path or a program's name, and `args` are its arguments. `folder` is uploaded, by default the script's
     git repository or else its folder; `include` adds ignored paths and `exclude` takes patterns as in
-    .gitignore. `packages` are installed first. `env` and `secrets` are a dict, or a list of names whose values come
+    .gitignore. `lent` names folders that a node lends, as "NAME" for /lent/NAME or as "NAME=PATH".
+    `packages` are installed first. `env` and `secrets` are a dict, or a list of names whose values come
     from this process's environment. A variable that holds a token is a secret too, and a job with secrets runs only at
     a member whom you have accepted or name with `node`. `timeout` is a duration such as "2h", and `vram` a size such as
     "12G". With `restart`, the script is started again after a pause or a crash of the node. An upload above 1 GB or
@@ -82,6 +85,7 @@ class ScriptJob(ExtensionJob):
     folder: str | PathLike[str] | None = None
     include: Sequence[str] = ()
     exclude: Sequence[str] = ()
+    lent: Sequence[str] = ()
     packages: Sequence[str] = ()
     env: Variables = field(default=(), repr=False)
     env_file: str | PathLike[str] | None = None
@@ -148,6 +152,10 @@ class CheckedScript:
             paths_by_reason.setdefault(reason, []).append(f"the rest of {path}" if is_partly_sent else path)
         start = self.program.start
         notes = [f"the job starts in {start}/, and its result's paths begin at the top of the upload"] if start else []
+        notes += [
+            f"the lent folder {mount.name} is at {mount.place}, read-only{'; nothing there is sent' * bool(mount.path)}"
+            for mount in self.order.lent or ()
+        ]
         if self.selection.named_inputs:
             notes.append(f"sent because the command names it: {shortened_list(self.selection.named_inputs)}")
         notes += [
@@ -241,6 +249,7 @@ def check_script(
         folder=None if job.folder is None else os.fsencode(job.folder),
         include=_texts(job.include, "include"),
         exclude=_texts(job.exclude, "exclude"),
+        lent=_texts(job.lent, "lent"),
         packages=packages,
         variables=dict(variables),
         secret_names=tuple(secrets),
@@ -254,7 +263,8 @@ def check_script(
     )
     terms = _with_device(terms, job)
     packages = tuple(package_from_top(package, program) for package in packages)
-    selection = _select(job, program, arguments, home)
+    mounts = lent_mounts(recipe.lent, program)
+    selection = _select(job, program, arguments, mounts, home)
     if secret_env_file is not None:
         selection.withhold(secret_env_file)
     selection.check_whole()
@@ -279,6 +289,7 @@ def check_script(
         restart=bool(job.restart),
         secret=os.urandom(32),
         gpus=job.gpus if job.gpus is not None and job.gpus > 1 else UNSET,
+        lent=mounts or UNSET,
     )
     return CheckedScript(program, order, terms, secrets, selection, warnings, recipe)
 
@@ -293,13 +304,16 @@ def script_job_request(job: ScriptJob, terms: JobTerms, identity: Path, *, is_es
     return checked.request(identity)
 
 
-def _select(job: ScriptJob, program: Program, arguments: Sequence[str], home: Path) -> Selection:
+def _select(
+    job: ScriptJob, program: Program, arguments: Sequence[str], mounts: Sequence[LentMount], home: Path
+) -> Selection:
     folder = program.folder
     private_paths = {Path(path).resolve() for path in (home, default_home(), job.secrets_file) if path is not None}
     if folder in private_paths or is_identity(folder) or has_home_key(folder):
         raise LocalError(f"{folder} holds your keys", field="folder", fix="move the script into a folder of its own")
-    patterns = excluded_patterns(_texts(job.exclude, "exclude"), program)
+    patterns = (*excluded_patterns(_texts(job.exclude, "exclude"), program), *hiding_patterns(mounts))
     selection = Selection(folder, private_paths, parse_patterns(patterns, "exclude"))
+    selection.lent_paths = [mount.path for mount in mounts if mount.path]
     if job.folder is None and is_personal(folder):
         selection.wanted_paths = _named_paths(program, arguments)
     selection.add_folder()
@@ -311,6 +325,7 @@ def _select(job: ScriptJob, program: Program, arguments: Sequence[str], home: Pa
         selection.add_input(os.path.join(program.start, value))
     add_lock_files(selection)
     selection.add_inner_links()
+    add_mount_points(selection)
     if program.start and not selection.has(program.start):
         selection.add_empty_folder(folder / program.start)
     return selection

@@ -98,6 +98,8 @@ def _has_content(folder: Path) -> bool:
 
 def _is_left_out_folder(path: str, selection: Selection) -> bool:
     """Return whether a folder's content is ignored or an earlier result, and at most placeholders of it are sent."""
+    if any(lent_path.startswith(f"{path}/") for lent_path in selection.lent_paths):
+        return False
     sent_names = (posixpath.basename(other) for other in selection.sizes if other.startswith(f"{path}/"))
     return all(map(_PLACEHOLDER.fullmatch, sent_names)) and any(
         reason in (IGNORED, RESULTS) and (f"{other}/".startswith(f"{path}/") or path.startswith(f"{other}/"))

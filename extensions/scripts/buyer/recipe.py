@@ -27,6 +27,7 @@ class Recipe(msgspec.Struct, frozen=True, kw_only=True):
     folder: bytes | None = None
     include: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
+    lent: tuple[str, ...] = ()
     packages: tuple[str, ...] = ()
     variables: dict[str, str] = {}
     secret_names: tuple[str, ...] = ()

@@ -17,6 +17,7 @@ from ....protocol.scripts import LACKS
 from ....scheduler.buyer.terms import JobTerms
 from ....scheduler.data.service import DataService
 from .job import CheckedScript, ScriptJob, check_script
+from .lent_paths import with_changes
 from .output import fetch_script_result
 from .place import Place
 from .recipe import EarlierJob, Recipe
@@ -30,6 +31,7 @@ class ScriptChanges:
     words: Sequence[str] = ()
     include: Sequence[str] = ()
     exclude: Sequence[str] = ()
+    lent: Sequence[str] = ()
     packages: Sequence[str] = ()
     env: Sequence[str] = ()
     secrets: Sequence[str] = ()
@@ -77,6 +79,7 @@ def _changed_job(recipe: Recipe, changes: ScriptChanges) -> ScriptJob:
         folder=None if recipe.folder is None else os.fsdecode(recipe.folder),
         include=tuple(dict.fromkeys((*recipe.include, *changes.include))),
         exclude=(*recipe.exclude, *changes.exclude),
+        lent=with_changes(recipe.lent, changes.lent),
         packages=_with_packages(recipe.packages, changes.packages),
         env={name: value for name, value in recipe.variables.items() if name not in secrets} | new_variables,
         secrets=secrets,

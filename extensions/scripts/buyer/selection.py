@@ -59,6 +59,7 @@ class Selection:
     private_paths: Collection[Path] = ()
     excluded: GitIgnoreSpec = field(default_factory=lambda: GitIgnoreSpec([]))
     wanted_paths: Collection[str] | None = None
+    lent_paths: Collection[str] = ()  # where the job has a folder of its node
     sizes: dict[str, int] = field(default_factory=dict)
     empty_folders: list[str] = field(default_factory=list)
     left_out: dict[str, str] = field(default_factory=dict)  # the reason for each path
@@ -71,10 +72,13 @@ class Selection:
         return sum(self.sizes.values()) > LARGE_UPLOAD_BYTES or len(self.sizes) > LARGE_UPLOAD_FILES
 
     def has(self, path: str) -> bool:
-        """Return whether the upload has a file or a folder at a normalized path."""
-        if path in self.sizes or path == ".":
+        """Return whether the job has a file or a folder at a normalized path. A lent folder may have any."""
+        if path in self.sizes or path == "." or self.is_lent(path):
             return True
         return any(f"{other}/".startswith(f"{path}/") for other in (*self.sizes, *self.empty_folders))
+
+    def is_lent(self, path: str) -> bool:
+        return any(f"{path}/".startswith(f"{lent_path}/") for lent_path in self.lent_paths)
 
     def include_option(self, path: str) -> str:
         """Return the option that sends a path, as it is typed in the current folder."""

@@ -96,6 +96,14 @@ class _CommandWithArguments(click.Command):
     group=Heading.DATA,
 )
 @option(
+    "--lent",
+    multiple=True,
+    metavar="NAME[=PATH]",
+    help="Run on a node that lends this folder, and show it read-only at /lent/NAME, or at PATH relative to where the "
+    "job starts; repeatable. `cyxnode folder ls` lists the names.",
+    group=Heading.DATA,
+)
+@option(
     "--yes",
     "-y",
     is_flag=True,
@@ -183,6 +191,7 @@ def _print_dry_run(checked: CheckedScript, *, as_json: bool) -> int:
             "files": selection.sizes,
             "upload_bytes": checked.upload_bytes,
             "left_out": selection.left_out,
+            "lent": [{"name": mount.name, "path": mount.place} for mount in order.lent or ()],
             "secret_names": order.secret_names,
             "time_limit_s": order.time_limit_s,
             "commit": checked.commit,

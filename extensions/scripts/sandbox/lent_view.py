@@ -25,7 +25,6 @@ from .mounts import bubblewrap, interpreter
 from .probe import why_sandbox_fails
 from .process import open_sandbox
 
-LENT_ROOT = "/lent"
 _STAGING = "lent"  # in the job's folder. It is empty outside the outer bubblewrap.
 
 
@@ -71,7 +70,7 @@ def lent_mounts(job_folder: Path, mounts: Sequence[LentMount]) -> list[str]:
             if folder.is_symlink() or not folder.is_dir():
                 problem = f"{mount.name} cannot be shown at {mount.path!r:.80}, because a file or a link is in the way"
                 raise UnusableFolder(f"the lent folder {problem}; give --lent another path")
-        target = f"{JOB_FOLDER}/{mount.path}" if mount.path else f"{LENT_ROOT}/{mount.name}"
+        target = os.path.join(JOB_FOLDER, mount.place)
         argv += ["--ro-bind", str(job_folder.resolve() / _STAGING / f"view-{mount.name}"), target]
     return argv
 
