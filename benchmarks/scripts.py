@@ -8,7 +8,7 @@ first_line: The median time from the command's start until the first line of a s
 second_start: The same for a project with a `uv.lock`, whose own package is edited before each job. Its first job
 installs the dependencies, and is reported apart. It needs PyPI.
 
-many_files: The time from the command's start until the first line of a script with 50,000 files of 1 to 4 kB, against
+many_files: The time from the command's start until the first line of a script with 50,000 files of about 1 kB, against
 `tar` piped into `tar` on the same folder. Every round has new contents, so the node has none of them.
 
 log: A whole `submit script` command whose script prints 100 MB in short lines, against the same script with plain
@@ -245,7 +245,7 @@ def measure_many_files(group: Group, count: int = 50_000, rounds: int = RATIO_RO
     for round_number in range(rounds):
         for number in range(count):
             (folder := group.project / "data" / str(number // FILES_PER_FOLDER)).mkdir(parents=True, exist_ok=True)
-            (folder / f"{number}.txt").write_text(os.urandom(500 + number % 1_500).hex(" ", 3))
+            (folder / f"{number}.txt").write_text(os.urandom(100 + number % 500).hex(" ", 3))
         (copy := group.project.with_name(f"copy-{round_number}")).mkdir()
         os.sync()
         start_s = time.monotonic()

@@ -14,11 +14,12 @@ Variables = Annotated[tuple[tuple[VariableName, ScriptText], ...], Meta(max_leng
 EnvironmentRecord = Annotated[str, Meta(max_length=limits.ENVIRONMENT_MAX_BYTES)]
 UnixNanos = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 FilePath = Annotated[str, Meta(max_length=limits.PATH_MAX_BYTES)]
+_SPECIAL_NAMES = frozenset(("", ".", ".."))
 
 
 def path_problem(path: str) -> str:
     """Return why a path cannot name a file below a job's folder, or an empty string."""
-    if any(part in ("", ".", "..") for part in path.split("/")):
+    if not _SPECIAL_NAMES.isdisjoint(path.split("/")):
         return "is not a plain relative path"
     if not path.isprintable() or "\\" in path:
         return "has a control character or a backslash"

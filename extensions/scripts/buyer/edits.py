@@ -12,8 +12,9 @@ from hashlib import sha256
 DIGEST_BYTES = 8  # A job's record has one digest for each uploaded file.
 
 
-def file_digest(path: str, content_cid: str) -> bytes:
-    return sha256(f"{path}\0{content_cid}".encode()).digest()[:DIGEST_BYTES]
+def file_digest(path: str, leaves: bytes) -> bytes:
+    """Return the digest of a file, given the hashes of its chunks."""
+    return sha256(f"{path}\0".encode() + leaves).digest()[:DIGEST_BYTES]
 
 
 def times_by_content(

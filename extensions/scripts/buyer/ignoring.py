@@ -27,7 +27,7 @@ class IgnoreRules:
     ignores_untracked: bool = False  # The folder is ignored, but holds tracked files.
     reads_global_patterns: bool = True
 
-    def ignores(self, path: Path, *, is_folder: bool) -> bool:
+    def ignores(self, path: str | Path, *, is_folder: bool) -> bool:
         return str(path) not in self.tracked and self._matches(path, is_folder=is_folder)
 
     def inside(self, folder: Path) -> IgnoreRules:
@@ -53,11 +53,11 @@ class IgnoreRules:
                         break
         return rules._with_file(folder, folder / ".gitignore")
 
-    def _matches(self, path: Path, *, is_folder: bool) -> bool:
+    def _matches(self, path: str | Path, *, is_folder: bool) -> bool:
         if self.ignores_untracked:
             return True
         for base, patterns in reversed(self.patterns):
-            text = "/".join(path.parts[len(base.parts) :]) + "/" * is_folder
+            text = str(path)[len(str(base)) :].replace(os.sep, "/").lstrip("/") + "/" * is_folder
             if (is_ignored := patterns.check_file(text.lower() if self.folds_case else text).include) is not None:
                 return is_ignored
         return False

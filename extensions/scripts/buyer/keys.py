@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import stat
 from contextlib import suppress
 from pathlib import Path
 
@@ -18,8 +19,9 @@ _KEY_FILE_NAME = re.compile(
     r"|(kaggle|credentials|application_default_credentials|client_secret[\w.-]*)\.json"
 )
 # Source code is needed even if it holds a key. Samples of a data set are too many to open.
-_NEVER_A_KEY = frozenset(
-    {".py", ".ipynb", ".sh", ".md", ".rst", ".jpg", ".jpeg", ".png", ".webp", ".wav", ".flac", ".npy", ".npz", ".pt"}
+_NEVER_A_KEY = (
+    *(".py", ".ipynb", ".sh", ".md", ".rst"),
+    *(".jpg", ".jpeg", ".png", ".webp", ".wav", ".flac", ".npy", ".npz", ".pt"),
 )
 _KEY_CONTENT = re.compile(
     rb"-----BEGIN (?s:.*?)PRIVATE KEY( BLOCK)?-----\r?\n|PuTTY-User-Key-File-\d|(#.*\n)*AGE-SECRET-KEY-1"
@@ -29,15 +31,16 @@ _TOKEN = re.compile(rb"(\w+ ?= ?)?[\"']?(hf_[A-Za-z]{34}|gh[pousr]_\w{36}|github
 _KEYPAIR = re.compile(rb"\[(\s*\d{1,3}\s*,){63}\s*\d{1,3}\s*\]")
 
 
-def holds_key(path: Path, *, is_folder: bool) -> bool:
+def holds_key(path: str, *, is_folder: bool) -> bool:
     """Return whether a file or a folder is a well-known place for a key, or a small file has a key as its content."""
-    if _LOGIN_NAME.fullmatch(path.name):
+    name = os.path.basename(path)
+    if _LOGIN_NAME.fullmatch(name):
         return True
     if is_folder:
         return False
-    if _KEY_FILE_NAME.fullmatch(path.name):
+    if _KEY_FILE_NAME.fullmatch(name):
         return True
-    content = b"" if path.suffix.lower() in _NEVER_A_KEY else _small_content(path)
+    content = b"" if name.lower().endswith(_NEVER_A_KEY) else _small_content(path)
     return bool(content and (_KEY_CONTENT.match(content) or _TOKEN.fullmatch(content) or _is_keypair(content)))
 
 
@@ -58,10 +61,19 @@ def is_home(folder: Path) -> bool:
     return False
 
 
-def _small_content(path: Path) -> bytes:
+def first_bytes(path: str | Path, count: int) -> bytes:
+    """Return the beginning of a regular file, with fewer system calls than `open` needs. Raises OSError."""
+    descriptor = os.open(path, os.O_RDONLY | getattr(os, "O_BINARY", 0))
+    try:
+        return os.read(descriptor, count)
+    finally:
+        os.close(descriptor)
+
+
+def _small_content(path: str | Path) -> bytes:
     with suppress(OSError):
-        if path.is_file() and path.stat().st_size <= KEY_FILE_MAX_BYTES:
-            return path.read_bytes().strip()
+        if stat.S_ISREG((status := os.stat(path)).st_mode) and status.st_size <= KEY_FILE_MAX_BYTES:
+            return first_bytes(path, KEY_FILE_MAX_BYTES).strip()
     return b""
 
 

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from ....common.installer import shell_line
 from ....common.text import plain
 from ....protocol.errors import LocalError, file_errors
+from .keys import first_bytes
 from .selection import READ_FIX, Selection
-from .tokens import find_in_file, find_in_text
+from .tokens import HEAD_BYTES, find_in_file, find_in_text, may_hold_token
 
 FILES_SHOWN_MAX = 5
+_BATCH_FILES = 64
 SECRET_MIN_CHARS = 16  # A shorter secret, such as a user's name, may be an argument by chance.
 _ARGUMENT_FIX = (
     "pass it with --secret NAME, and read it from the environment, as in: sh -c 'python train.py --token $NAME'"
@@ -31,7 +33,7 @@ def check_command(words: Sequence[str], packages: Sequence[str], secrets: Mappin
 def check_files(selection: Selection) -> None:
     """Raise LocalError if an uploaded file holds a token, unless --include has named that very file."""
     findings = dict[str, str]()
-    for path in sorted(selection.sizes):
+    for path in sorted(_paths_to_search(selection)):
         file = selection.folder / path
         with file_errors(plain(str(file)), field="folder", fix=READ_FIX):
             finding = find_in_file(file)
@@ -48,3 +50,19 @@ def check_files(selection: Selection) -> None:
         )
         message = "; ".join(list(findings.values())[:FILES_SHOWN_MAX]) + more
         raise LocalError(plain(message), field="folder", fix=plain(fix))
+
+
+def _paths_to_search(selection: Selection) -> Iterator[str]:
+    """Yield the large files, and the small ones of each batch that one search of all its files does not clear."""
+    yield from (path for path, size in selection.sizes.items() if size >= HEAD_BYTES)
+    small_paths = [path for path, size in selection.sizes.items() if size < HEAD_BYTES]
+    folder = os.fspath(selection.folder)
+    for start in range(0, len(small_paths), _BATCH_FILES):
+        paths = small_paths[start : start + _BATCH_FILES]
+        try:
+            contents = [first_bytes(f"{folder}/{path}", HEAD_BYTES) for path in paths]
+        except OSError:  # The search of that file reports it.
+            yield from paths
+        else:
+            if list(map(len, contents)) != [selection.sizes[path] for path in paths] or may_hold_token(contents):
+                yield from paths

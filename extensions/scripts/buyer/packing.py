@@ -18,8 +18,9 @@ import tempfile
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from hashlib import sha256
+from operator import attrgetter
 from pathlib import Path
-from typing import IO
+from typing import IO, NamedTuple
 
 from ....common.text import plain
 from ....protocol.envelope import codec
@@ -37,6 +38,7 @@ OWN_BLOBS_MAX = (
 )  # The empty blob, two of generated files and the times come on top.
 SPLIT_MIN_BYTES = 32 * 1024
 READ_TRIES = 3  # of a file that changes while it is read
+_VERSION = attrgetter("st_size", "st_mtime_ns", "st_ctime_ns")
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +49,12 @@ class PackedFolder:
     blobs: Mapping[str, bytes | memoryview]
     modified_ns: tuple[int, ...]  # of each file in the manifest, or 0 for a generated one
     digests: tuple[bytes, ...]  # of each file in the manifest, as in `edits.py`
+
+
+class _CopiedFile(NamedTuple):
+    size: int
+    leaves: bytes  # the hashes of its chunks
+    status: os.stat_result
 
 
 def blob_groups(sizes: Mapping[str, int]) -> list[list[str]]:
@@ -74,20 +82,24 @@ def pack_folder(selection: Selection, scratch: Path, executables: Collection[str
     entries = list[FileEntry]()
     modified_ns = dict[str, int]()
     digests = dict[str, bytes]()
+    folder = os.fspath(selection.folder)
     with (
         file_errors(scratch, field="disk", fix="free some disk space"),
-        tempfile.TemporaryFile(dir=scratch) as copies,
+        tempfile.TemporaryFile(buffering=CHUNK_BYTES, dir=scratch) as copies,
     ):
         for paths in blob_groups(selection.sizes):
             start = copies.tell()
-            sizes = [_copy_unchanged(selection.folder / path, copies) for path in paths]
-            cid = _cid_of_range(copies, start, sum(sizes))
-            spans[cid] = slice(start, copies.tell())
+            files = [_copy_unchanged(f"{folder}{os.sep}{path}", copies) for path in paths]
+            end = copies.tell()
+            cid = (
+                cid_of_leaves(files[0].leaves, end - start)
+                if len(files) == 1
+                else _cid_of_range(copies, start, end - start)
+            )
+            spans[cid] = slice(start, end)
             offset = 0
-            for path, size in zip(paths, sizes, strict=True):
-                status = _status(selection.folder / path)
-                content_cid = cid if len(paths) == 1 else _cid_of_range(copies, start + offset, size)
-                digests[path] = file_digest(path, content_cid)
+            for path, (size, leaves, status) in zip(paths, files, strict=True):
+                digests[path] = file_digest(path, leaves)
                 modified_ns[path] = min(max(1, status.st_mtime_ns), 2**63 - 1)
                 is_executable = path in executables or bool(status.st_mode & stat.S_IXUSR)
                 entries.append(FileEntry(path=path, size=size, cid=cid, offset=offset, is_executable=is_executable))
@@ -121,29 +133,33 @@ def _generated_groups(paths: Collection[str]) -> list[list[str]]:
     return [sorted(group) for group in (objects, set(paths) - objects) if group]
 
 
-def _copy_unchanged(path: Path, copies: IO[bytes]) -> int:
-    """Copy a file and return its size. It is read again if it changes meanwhile: half of two versions is neither."""
-    start = copies.tell()
+def _copy_unchanged(path: str, copies: IO[bytes]) -> _CopiedFile:
+    """Copy a file. It is read again if it changes meanwhile: half of two versions is neither."""
     for _ in range(READ_TRIES):
-        before = _status(path)
-        copies.seek(start)
-        size = sum(map(copies.write, _read_chunks(path)))
-        after = _status(path)
-        if all(getattr(before, name) == getattr(after, name) for name in ("st_size", "st_mtime_ns", "st_ctime_ns")):
-            return size
+        statuses = list[os.stat_result]()
+        leaves = bytearray()
+        size = 0
+        for chunk in _read_chunks(path, statuses):
+            size += copies.write(chunk)
+            leaves += leaf_of(chunk)
+        before, after = map(_VERSION, statuses)
+        if before == after:
+            return _CopiedFile(size, bytes(leaves) or leaf_of(b""), statuses[1])
+        copies.seek(-size, os.SEEK_CUR)
     fix = "wait until it is complete, or leave it out with --exclude"
     raise LocalError(plain(f"{path} keeps changing while it is read"), field="folder", fix=fix)
 
 
-def _status(path: Path) -> os.stat_result:
-    with file_errors(plain(str(path)), field="folder", fix=READ_FIX):
-        return path.stat()
-
-
-def _read_chunks(path: Path) -> Iterator[bytes]:
-    with file_errors(plain(str(path)), field="folder", fix=READ_FIX), path.open("rb") as file:
-        while chunk := file.read(CHUNK_BYTES):
-            yield chunk
+def _read_chunks(path: str, statuses: list[os.stat_result]) -> Iterator[bytes]:
+    """Yield a file's chunks, and add its status before and after them to `statuses`."""
+    try:
+        with open(path, "rb", buffering=CHUNK_BYTES // 64) as file:
+            statuses.append(os.fstat(file.fileno()))
+            yield from iter(lambda: file.read(CHUNK_BYTES), b"")
+            statuses.append(os.fstat(file.fileno()))
+    except OSError:
+        with file_errors(plain(path), field="folder", fix=READ_FIX):
+            raise
 
 
 def _cid_of_range(file: IO[bytes], start: int, size: int) -> str:

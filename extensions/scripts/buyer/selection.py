@@ -8,6 +8,7 @@ import re
 import stat
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
+from operator import attrgetter
 from pathlib import Path
 
 from pathspec import GitIgnoreSpec
@@ -66,6 +67,10 @@ class Selection:
     generated: dict[str, bytes] = field(default_factory=dict)
     named_inputs: list[str] = field(default_factory=list)  # the paths that `add_input` has added
     included_files: set[str] = field(default_factory=set)  # the real paths of those that --include names one by one
+    _private_texts: frozenset[str] = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._private_texts = frozenset(map(os.path.normcase, self.private_paths))
 
     @property
     def is_large(self) -> bool:
@@ -146,7 +151,7 @@ class Selection:
             raise LocalError(f"nothing matches {plain(pattern)}", field="include", fix=fix)
         for match in matches:
             parts = [part for part in (match, *match.parents) if self.folder in part.parents]
-            reasons = {part: self._why_left_out(part, None) for part in reversed(parts)}
+            reasons = {part: self._why_left_out(part) for part in reversed(parts)}
             obstacles = [part for part, why in reasons.items() if why and not (why == LINKS and part in path.parents)]
             if not obstacles:
                 self.add_named(match)
@@ -180,7 +185,8 @@ class Selection:
                 raise LocalError(plain(problem), field="folder", fix=plain(exclusion))
 
     def sent_folders(self) -> set[str]:
-        return {path[: slash.start()] for path in self.sizes for slash in re.finditer("/", path)}
+        parents = {path.rpartition("/")[0] + "/" for path in self.sizes if "/" in path}
+        return {parent[: slash.start()] for parent in parents for slash in re.finditer("/", parent)}
 
     def add_input(self, text: str) -> None:
         """Add a path that the command names, if only global patterns ignore it or it is part of an earlier download.
@@ -193,7 +199,7 @@ class Selection:
         reasons = {self.left_out.get(self._relative(part)) for part in parts}
         if not ((IGNORED in reasons and os.path.isfile(path)) or (RESULTS in reasons and os.path.exists(path))):
             return
-        if self.has(self._relative(path)) or any(part.is_symlink() or self._why_left_out(part, None) for part in parts):
+        if self.has(self._relative(path)) or any(part.is_symlink() or self._why_left_out(part) for part in parts):
             return
         with file_errors(plain(str(path)), field="folder", fix=READ_FIX):
             if is_ignored_by_project(self.folder, path):
@@ -221,41 +227,50 @@ class Selection:
             folder, rules = pending.pop()
             with file_errors(plain(str(folder)), field="folder", fix=READ_FIX):
                 rules = rules if rules is None or folder == top else rules.inside(folder)
-                paths = sorted(folder.iterdir())
-                if not paths and folder != self.folder:
+                entries = sorted(os.scandir(folder), key=attrgetter("name"))
+                if not entries and folder != self.folder:
                     self.add_empty_folder(folder)
-                for path in paths:
-                    if reason := self._why_left_out(path, rules):
-                        self.left_out[self._relative(path)] = reason
-                    elif path.is_dir():
-                        pending.append((path, rules))
+                prefix = f"{self._relative(folder)}/".lstrip("/")
+                for entry in entries:
+                    relative_path = prefix + entry.name
+                    if reason := self._reason(entry, relative_path, rules):
+                        self.left_out[relative_path] = reason
+                    elif entry.is_dir():
+                        pending.append((Path(entry), rules))
                     else:
-                        self.add_file(path)
+                        self._add_file(relative_path, entry.stat())
 
-    def _why_left_out(self, path: Path, rules: IgnoreRules | None) -> str:
-        relative_path = self._relative(path)
+    def _why_left_out(self, path: Path) -> str:
+        """Return why a path is left out even if git does not ignore it, or an empty string."""
+        return self._reason(path, self._relative(path), None)
+
+    def _reason(self, entry: Path | os.DirEntry[str], relative_path: str, rules: IgnoreRules | None) -> str:
+        """A `DirEntry` knows its type without a system call, and paths stay strings, since this runs for each file."""
         if rules is not None and not self._is_wanted(relative_path):
             return UNNAMED
-        if reason := next((reason for reason, names in _NAMES.items() if names.fullmatch(path.name)), ""):
-            return reason
-        is_link = os.path.islink(path) or getattr(os.path, "isjunction", os.path.islink)(path)
-        is_folder = os.path.isdir(path)
-        if self.excluded.match_file(relative_path + "/" * is_folder):
+        for reason, names in _NAMES.items():
+            if names.fullmatch(entry.name):
+                return reason
+        path = os.fspath(entry)
+        is_link = entry.is_symlink() or getattr(entry, "is_junction", bool)()
+        is_folder = os.path.isdir(path) if is_link else entry.is_dir()
+        if self.excluded and self.excluded.match_file(relative_path + "/" * is_folder):
             return EXCLUDED
-        real_path = path.resolve() if rules is None and os.path.exists(path) else path
-        if is_folder and not is_link and (real_path in self.private_paths or _has_own_keys(path)):
+        real_path = os.path.realpath(path) if rules is None and os.path.exists(path) else path
+        is_private = os.path.normcase(real_path) in self._private_texts
+        if is_folder and not is_link and (is_private or _has_own_keys(Path(path))):
             return HOMES
-        if real_path in self.private_paths or holds_key(path, is_folder=is_folder):
+        if is_private or holds_key(path, is_folder=is_folder):
             return SECRETS
-        if is_folder and any(os.path.exists(path / marker) for marker in _ENVIRONMENT_MARKERS):
+        if is_folder and any(os.path.exists(Path(path, marker)) for marker in _ENVIRONMENT_MARKERS):
             return TOOLS
-        if rules is not None and is_folder and os.path.exists(path / DOWNLOAD_MARKER):
+        if rules is not None and is_folder and os.path.exists(Path(path, DOWNLOAD_MARKER)):
             return RESULTS
         if rules is not None and rules.ignores(path, is_folder=is_folder and not is_link):
             return IGNORED
         if is_link and (rules is not None or not os.path.isfile(path)):
             return LINKS
-        if is_link and (self._lies_in_private(path) or holds_key(real_path, is_folder=False)):
+        if is_link and (self._lies_in_private(Path(path)) or holds_key(real_path, is_folder=False)):
             return SECRETS
         return BAD_NAMES if path_problem(relative_path) else ""
 
@@ -274,10 +289,12 @@ class Selection:
     def add_file(self, path: Path) -> None:
         with file_errors(plain(str(path)), field="folder", fix=READ_FIX):
             status = path.stat()
+        self._add_file(self._checked(path) if stat.S_ISREG(status.st_mode) else self._relative(path), status)
+
+    def _add_file(self, relative_path: str, status: os.stat_result) -> None:
         if not stat.S_ISREG(status.st_mode):
-            self.left_out[self._relative(path)] = SPECIAL
+            self.left_out[relative_path] = SPECIAL
             return
-        relative_path = self._checked(path)
         self.left_out.pop(relative_path, None)
         self.sizes[relative_path] = status.st_size
         self._check_count()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import codecs
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -109,6 +109,16 @@ def find_in_file(path: Path) -> tuple[int, str] | None:
     return None
 
 
+def may_hold_token(contents: Sequence[bytes]) -> bool:
+    """Return False if `find_in_file` finds nothing in any of these small files. It searches all of them at once."""
+    texts = (
+        content.decode(encoding, "replace").encode() if (encoding := _wide_encoding(content)) else content
+        for content in contents
+    )
+    data = b"\n\0".join(texts)  # No token reaches across that.
+    return any(_tokens(data, 0, len(data)))
+
+
 def is_secret(name: str, value: str) -> bool:
     """Return whether a variable holds a credential, by its value or by a name that means nothing else."""
     if value.lower() in _SWITCH_VALUES:
@@ -169,6 +179,8 @@ def _text_pieces(path: Path) -> Iterator[bytes]:
 
 def _wide_encoding(head: bytes) -> str:
     """Return the encoding of UTF-16 or UTF-32 text, by its byte order mark or by the zeros of its ASCII characters."""
+    if b"\0" not in head and not head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return ""
     for encoding in ("utf-32-le", "utf-32-be", "utf-16-le", "utf-16-be"):
         if head.startswith("\ufeff".encode(encoding)):
             return encoding

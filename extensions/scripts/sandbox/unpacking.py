@@ -9,8 +9,9 @@ import json
 import os
 import shutil
 import tarfile
-from collections.abc import Collection
-from contextlib import suppress
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from operator import attrgetter
 from pathlib import Path
 from typing import BinaryIO
 
@@ -27,6 +28,10 @@ OUTSIDE_PREFIXES = {"home": HOME_FILES, "tmp": TMP_FILES}
 """The folder of a result that stands for each of a job's folders besides `files`."""
 _PARTIAL = "files.partial"
 _NAME_ERRORS = (errno.ENAMETOOLONG, errno.EEXIST, errno.EINVAL, errno.EILSEQ)
+_NEW_FILE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL
+_PIECE_BYTES = 4 * limits.PIECE_BYTES
+_BATCH_FILES_MAX = 256  # A cancellation waits for one batch.
+_Input = tuple[int, int, str]  # an entry of INPUTS
 
 
 async def unpack_files(
@@ -37,20 +42,21 @@ async def unpack_files(
     for name in (_PARTIAL, *OUTSIDE_PREFIXES):
         await trio.to_thread.run_sync(shutil.rmtree, job_folder / name, True)
     partial.mkdir()
-    inputs = {}
-    for entry in manifest.files:
-        path = partial / entry.path
-        try:
-            if entry.marks_empty_folder:
-                os.makedirs(path.parent, exist_ok=True)
-                inputs[entry.path] = 0, 0, ""  # So the collector knows that the folder is not new.
-                continue
-            digest = await _write_file(path, entry, blobs)
-        except OSError as error:
-            if error.errno in _NAME_ERRORS:
-                raise RemoteError(f"the file {entry.path!r:.80} cannot be created: {error.strerror}") from None
-            raise
-        inputs[entry.path] = entry.size, path.stat().st_ctime_ns, digest
+    inputs = dict[str, _Input]()
+    folders = {entry.path.rpartition("/")[0] for entry in manifest.files}
+    await trio.to_thread.run_sync(_make_folders, partial, folders)
+    for entries in _batches(entry for entry in manifest.files if not entry.marks_empty_folder):
+        first = entries[0]
+        if first.size > _PIECE_BYTES:
+            with _refusing_name(first.path):
+                digest = await _write_file(partial / first.path, first, blobs)
+            inputs[first.path] = first.size, (partial / first.path).stat().st_ctime_ns, digest
+        else:
+            count = max(entry.offset + entry.size for entry in entries) - first.offset
+            piece = await _read(blobs, first, 0, count)
+            inputs |= await trio.to_thread.run_sync(_write_small_files, partial, entries, memoryview(piece))
+    # So the collector knows that these folders are not new.
+    inputs |= {entry.path: (0, 0, "") for entry in manifest.files if entry.marks_empty_folder}
     if earlier is not None:
         await _restore(job_folder, earlier, blobs, edited_paths)
 
@@ -63,6 +69,57 @@ async def unpack_files(
             partial.rename(job_folder / "files")
 
     await trio.to_thread.run_sync(finish)
+
+
+def _batches(entries: Iterable[FileEntry]) -> Iterator[list[FileEntry]]:
+    """Group the files that one read of a blob gives, since a read verifies whole chunks. A large file stays alone."""
+    batch = list[FileEntry]()
+    for entry in sorted(entries, key=attrgetter("cid", "offset", "size")):
+        if batch and not (
+            entry.cid == batch[0].cid
+            and max(batch[0].size, entry.offset + entry.size - batch[0].offset) <= _PIECE_BYTES
+            and len(batch) < _BATCH_FILES_MAX
+        ):
+            yield batch
+            batch = []
+        batch.append(entry)
+    if batch:
+        yield batch
+
+
+def _make_folders(top: Path, folders: Iterable[str]) -> None:
+    for folder in sorted(folders):
+        with _refusing_name(folder):
+            os.makedirs(top / folder, exist_ok=True)
+
+
+def _write_small_files(top: Path, entries: Sequence[FileEntry], piece: memoryview) -> dict[str, _Input]:
+    """Write new files from a piece of their blob, which begins with the first one."""
+    inputs = {}
+    for entry in entries:
+        content = piece[entry.offset - entries[0].offset :][: entry.size]
+        with _refusing_name(entry.path):
+            descriptor = os.open(f"{top}/{entry.path}", _NEW_FILE_FLAGS, 0o755 if entry.is_executable else 0o644)
+        try:
+            rest = content
+            while rest:
+                rest = rest[os.write(descriptor, rest) :]
+            if entry.modified_ns:
+                os.utime(descriptor, ns=(entry.modified_ns, entry.modified_ns))
+            inputs[entry.path] = entry.size, os.fstat(descriptor).st_ctime_ns, hashlib.sha256(content).hexdigest()
+        finally:
+            os.close(descriptor)
+    return inputs
+
+
+@contextmanager
+def _refusing_name(path: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        if error.errno in _NAME_ERRORS:
+            raise RemoteError(f"the file {path!r:.80} cannot be created: {error.strerror}") from None
+        raise
 
 
 async def _restore(job_folder: Path, earlier: ScriptResult, blobs: Blobs, edited_paths: Collection[str]) -> None:
@@ -110,7 +167,7 @@ def _extract(job_folder: Path, archive: bytes | memoryview | BlobFile, edited_pa
 
 def _new_file(path: Path, *, is_executable: bool) -> BinaryIO:
     os.makedirs(path.parent, exist_ok=True)
-    return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o755 if is_executable else 0o644), "wb")
+    return os.fdopen(os.open(path, _NEW_FILE_FLAGS, 0o755 if is_executable else 0o644), "wb")
 
 
 async def _write_file(path: Path, entry: FileEntry, blobs: Blobs) -> str:
@@ -118,13 +175,18 @@ async def _write_file(path: Path, entry: FileEntry, blobs: Blobs) -> str:
     await trio.lowlevel.checkpoint()
     digest = hashlib.sha256()
     with _new_file(path, is_executable=entry.is_executable) as file:
-        for start in range(0, entry.size, 4 * limits.PIECE_BYTES):
-            count = min(4 * limits.PIECE_BYTES, entry.size - start)
-            piece = await blobs.read(entry.cid, entry.offset + start, count)
-            if piece is None or len(piece) != count:
-                raise RemoteError(f"the blob {entry.cid} lacks the file {entry.path!r:.80}")
+        for start in range(0, entry.size, _PIECE_BYTES):
+            piece = await _read(blobs, entry, start, min(_PIECE_BYTES, entry.size - start))
             file.write(piece)
             digest.update(piece)
     if entry.modified_ns:
         os.utime(path, ns=(entry.modified_ns, entry.modified_ns))
     return digest.hexdigest()
+
+
+async def _read(blobs: Blobs, entry: FileEntry, start: int, count: int) -> bytes:
+    """Read from a file's blob, with `start` counted from the file's beginning."""
+    piece = await blobs.read(entry.cid, entry.offset + start, count) if count else b""
+    if piece is None or len(piece) != count:
+        raise RemoteError(f"the blob {entry.cid} lacks the file {entry.path!r:.80}")
+    return piece

@@ -183,3 +183,12 @@ def test_a_file_of_variables_with_a_secret_stays_here_and_a_rerun_reads_it_again
 def test_a_password_with_signs_or_an_ordinary_word_is_found(tmp_path, password):
     with pytest.raises(LocalError, match="password in a URL"):
         checked(tmp_path, {"config.yaml": f"database: postgres://admin:{password}@db.corp.io/a"})
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "utf-16-le", "utf-32"])
+@pytest.mark.parametrize("place", [0, 63, 64, 199])
+def test_a_token_is_found_among_many_small_files_and_not_across_two(tmp_path, place, encoding):
+    files = {f"notes/{number:03}.md": TOKEN[:9] if number % 2 else TOKEN[9:] for number in range(200)}
+    assert len(checked(tmp_path, files).selection.sizes) == 201
+    message = refusal(tmp_path, files | {f"notes/{place:03}.md": TOKEN.encode(encoding)})
+    assert f"line 1 of notes/{place:03}.md" in message and message.count("holds") == 1

@@ -188,10 +188,11 @@ def test_a_file_that_changes_while_it_is_read_is_read_again_or_refuses_the_job(t
     versions = [b"new" * (1 + count) for count in range(change_count)]
     read_chunks = packing._read_chunks
 
-    def read_during_a_write(path):
-        yield from read_chunks(path)
-        if path.name == "model" and versions:
-            path.write_bytes(versions.pop())
+    def read_during_a_write(path, statuses):
+        for chunk in read_chunks(path, statuses):
+            yield chunk
+            if path.endswith("model") and versions:
+                (folder / "model").write_bytes(versions.pop())
 
     monkeypatch.setattr(packing, "_read_chunks", read_during_a_write)
     if change_count < packing.READ_TRIES:
