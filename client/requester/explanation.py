@@ -218,7 +218,7 @@ def _explain_running_script(job_log: JobLog, *, is_detached: bool) -> Explanatio
     name = job_log.name
     advice = (
         f"see its output: cyxnode job logs {name} --follow",
-        f"save its files so far: cyxnode job checkpoint {name} --output FOLDER",
+        f"save its files so far: cyxnode job checkpoint {name} --output so-far",
         *[f"wait for it and download its result: cyxnode job result {name}"] * is_detached,
     )
     why = "its worker runs the script, or collects its files"

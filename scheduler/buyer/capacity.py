@@ -97,7 +97,7 @@ def requirements(
         if traits(kind).counts_seconds:
             return (
                 "send less with --exclude, or free the node's disk: it keeps each earlier result until "
-                "`cyxnode job result JOB --checkpoints` or `cyxnode job discard JOB`"
+                "you download or discard it, and `cyxnode job list` shows your jobs"
             )
         if data_mb < offered_mb:
             return smaller_result

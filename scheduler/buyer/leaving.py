@@ -191,7 +191,7 @@ def _unclaimed_problem(leaving: Leaving, job_name: str) -> Problem:
     """Return why a script job ends without a claim. A worker that was given notice may still hold its files."""
     if not leaving.contract.notice_slot:
         return Problem(leaving.cause)
-    fix = f"if it had started, `cyxnode job checkpoint {job_name} --output FOLDER` fetches its files from its worker"
+    fix = f"if it had started, `cyxnode job checkpoint {job_name} --output so-far` fetches its files from its worker"
     return Problem.with_fix(leaving.cause, fix)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from ..sandbox.settings import DEFAULT_HOSTS
@@ -23,7 +24,6 @@ _HOSTS_OF_DATA_SETS = {  # of torchvision
     "CIFAR10": "www.cs.toronto.edu",
     "CIFAR100": "www.cs.toronto.edu",
 }
-_ASK_OWNER = "which the node's owner must allow with `cyxnode up --add-script-host HOST`"
 
 
 def host_warnings(
@@ -37,14 +37,20 @@ def host_warnings(
     is_offline = variables.get("WANDB_MODE") in ("offline", "disabled", "dryrun") or "WANDB_DISABLED" in variables
     if "wandb" in {*packages, *values} and not is_offline and "WANDB_BASE_URL" not in variables:
         key = "" if "WANDB_API_KEY" in variables else ", and --secret WANDB_API_KEY"
-        yield f"if the script logs to wandb, it needs api.wandb.ai, {_ASK_OWNER}{key}; or add --env WANDB_MODE=offline"
+        needs = _to_allow(["api.wandb.ai"])
+        yield f"if the script logs to wandb, it needs {needs}{key}; or add --env WANDB_MODE=offline"
     urls = [*(text for text in (*texts, *values) if text.startswith("http")), *requirements]
     hosts = {host for url in urls for host in _URL.findall(url) if not _is_default(host)}
     hosts |= {host for package, host in _HOSTS_OF_IMPORTS.items() if package in packages}
     for source in script if "torchvision" in packages else ():
         hosts |= {host for name, host in _HOSTS_OF_DATA_SETS.items() if re.search(rf"\b{name}\(", source.code)}
     if hosts:
-        yield f"the job may need {', '.join(sorted(hosts)[:HOSTS_SHOWN_MAX])}, {_ASK_OWNER}"
+        yield f"the job may need {_to_allow(sorted(hosts)[:HOSTS_SHOWN_MAX])}"
+
+
+def _to_allow(hosts: Sequence[str]) -> str:
+    command = shlex.join(["cyxnode", "up", *(word for host in hosts for word in ("--add-script-host", host))])
+    return f"{', '.join(hosts)}, which the node's owner must allow with `{command}`"
 
 
 def _is_default(host: str) -> bool:

@@ -17,6 +17,7 @@ from typing import Literal
 from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 
+from ....common.installer import shell_line
 from ....common.text import plain
 from ....protocol.causes import cause_of, shortened
 from ....protocol.errors import LocalError, file_errors
@@ -24,6 +25,7 @@ from .place import Place, choose_place, current_folder
 
 _FIRST_LINE_MAX_BYTES = 256  # Linux reads no more of a #! line.
 _RUNS: dict[str, Literal["script", "notebook"]] = {".py": "script", ".ipynb": "notebook"}
+_INTERPRETERS = {".r": "Rscript", ".jl": "julia", ".js": "node", ".pl": "perl", ".rb": "ruby", ".lua": "lua"}
 _METADATA_START = re.compile(r"(?m)^# /// script$")
 _METADATA = re.compile(r"(?m)^# /// script\n((?:#(?: .*)?\n)*?)# /// *$")
 
@@ -88,7 +90,8 @@ def find_program(name: str, folder: Path | None, place: Place | None = None) -> 
         return Program("command", (f"./{path}",), folder, file, start=start)
     if file.suffix == ".sh":
         return Program("command", ("bash", f"./{path}"), folder, file, start=start)
-    fix = f"begin it with a #! line, or name its interpreter: cyxnode submit script -- PROGRAM {plain(path)}"
+    example = shell_line("cyxnode", "submit", "script", "--", _INTERPRETERS.get(file.suffix.lower(), "bash"), path)
+    fix = plain(f"begin it with a #! line, or name its interpreter, as in: {example}")
     raise LocalError(f"{file} is not a Python file, a notebook or an executable", field="script", fix=fix)
 
 

@@ -23,6 +23,7 @@ from ....protocol.problems import Problem
 from ....scheduler.buyer.request import JobRequest, Stage
 from ....scheduler.buyer.terms import terms_of
 from .following import wait_with_output
+from .hints import result_hints
 from .job import ScriptJob, script_job_request
 from .logs import LogReader
 from .variables import Variables
@@ -82,6 +83,7 @@ def run_script(
     if result.exit_code is None:
         text = f"job {result.job} has not run: {result.reason or result.view.label}"
         raise Problem(text, result.fix).as_error(ExecutionFailed)
+    print_notes([plain(hint) for hint in result_hints(result)])
     return result
 
 

@@ -23,7 +23,7 @@ _SHELL_WORD = re.compile(r"""[^\s"'`=;|&<>()]+""")
 _NOTEBOOK_COMMAND = re.compile(r"(?m)^\s*([%!?]|\w+\s*=\s*[%!]|(pip|cd|ls|cat|pwd|mkdir|rm|cp|mv|env|run) ).*|.*\?$")
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Source:
     """One file. `imports` are absolute module names, and `texts` its short strings, or a shell script's words."""
 
@@ -31,6 +31,8 @@ class Source:
     imports: set[str] = field(default_factory=set)
     texts: set[str] = field(default_factory=set)
     neighbours: list[Path] = field(default_factory=list)  # the local files that it imports or starts
+    certain_imports: set[str] = field(default_factory=set)  # those that are in no function, `if` or `try`
+    certain_neighbours: list[Path] = field(default_factory=list)
     relative_import_line: int = 0  # of one that is always executed
     syntax_error: SyntaxError | None = None
     code: str = ""
@@ -60,7 +62,10 @@ def read_sources(entry: EntryPoint | None, folder: Path) -> list[Source]:
         else:
             _read_shell(source, content, folder)
         parsed_bytes += len(source.code)
-        source.neighbours += [file for name in sorted(source.imports) for file in module_files(name, roots)]
+        for name in sorted(source.imports):
+            files = module_files(name, roots)
+            source.neighbours += files
+            source.certain_neighbours += files if name in source.certain_imports else []
         pending += source.neighbours
     return list(sources.values())
 
@@ -112,6 +117,7 @@ def _read_shell(source: Source, content: bytes, folder: Path) -> None:
         source.imports = set(re.findall(r"python[\d.]* (?:-u )?-m ([\w.]+)", text))
         scripts = (word for word in sorted(source.texts) if word.endswith((".py", ".sh")) and not os.path.isabs(word))
         source.neighbours = [path for word in scripts if os.path.isfile(path := Path(os.path.abspath(folder / word)))]
+        source.certain_neighbours = list(source.neighbours)
 
 
 def _read_notebook(source: Source, content: bytes) -> None:
@@ -122,7 +128,7 @@ def _read_notebook(source: Source, content: bytes) -> None:
     for number, code in enumerate(cells, 1):
         commands = [match[0] for match in _NOTEBOOK_COMMAND.finditer(code)]
         source.texts |= {word for line in commands for word in _SHELL_WORD.findall(line)}
-        cell = Source(source.path, source.imports, source.texts)
+        cell = Source(source.path, source.imports, source.texts, certain_imports=source.certain_imports)
         _read_python(cell, _NOTEBOOK_COMMAND.sub("", code).strip().encode(errors="replace"))
         if cell.syntax_error is not None and not commands and source.syntax_error is None:
             source.syntax_error = cell.syntax_error
@@ -142,18 +148,24 @@ def _read_python(source: Source, content: bytes) -> None:
         return
     relative_imports = (node for node in tree.body if isinstance(node, ast.ImportFrom) and node.level)
     source.relative_import_line = next((node.lineno for node in relative_imports), 0)
+    top_level = set(tree.body)
     for node in ast.walk(tree):
-        if isinstance(node, ast.Import):
-            source.imports.update(alias.name for alias in node.names)
-        elif isinstance(node, ast.ImportFrom):
-            names = [".".join(filter(None, (node.module, alias.name))) for alias in node.names]
-            if not node.level:
-                source.imports.update(names)
-            elif node.level <= len(source.path.parents):
-                package = source.path.parents[node.level - 1]
-                source.neighbours += [file for name in names for file in module_files(name, [package])]
+        if isinstance(node, ast.Import | ast.ImportFrom):
+            _add_import(source, node, is_certain=node in top_level)
         elif isinstance(node, ast.Constant) and isinstance(node.value, str) and _may_be_name(node.value):
             source.texts.add(node.value)
+
+
+def _add_import(source: Source, node: ast.Import | ast.ImportFrom, *, is_certain: bool) -> None:
+    module, level = (node.module, node.level) if isinstance(node, ast.ImportFrom) else (None, 0)
+    names = [".".join(filter(None, (module, alias.name))) for alias in node.names]
+    if not level:
+        source.imports.update(names)
+        source.certain_imports.update(names if is_certain else ())
+    elif level <= len(source.path.parents):
+        files = [file for name in names for file in module_files(name, [source.path.parents[level - 1]])]
+        source.neighbours += files
+        source.certain_neighbours += files if is_certain else []
 
 
 def _may_be_name(text: str) -> bool:

@@ -21,13 +21,12 @@ from ....common.installer import shell_line
 from ....common.text import plain, size_text
 from ....protocol.scripts import HOME_FILES, LACKS, TMP_FILES, ScriptResult
 from ....scheduler.buyer.log.phases import Outcome
-from ..buyer.hints import failure_hints
+from ..buyer.hints import result_hints
 from ..buyer.job import shortened_list
 from ..buyer.terminal import OutputFilter
 
 INTERRUPTED = 130
 ADAPTERS_SHOWN_MAX = 3
-LOG_END_BYTES = 16_000  # of a failed script's log, searched for a known error. torchrun adds a long report.
 _CONTINUED = ("timeout", "interrupted", "stopped")  # the causes after which a script has more to do
 
 
@@ -88,7 +87,8 @@ def script_fields(result: Result) -> dict[str, Any]:
     stored_result = read_stored_result(result.files.get("manifest"))
     left_out = [] if stored_result is None else list(stored_result.left_out or ())
     checkpoints = dict(result.remote_checkpoints)
-    return {"exit_code": result.exit_code, **paths, "remote_checkpoints": checkpoints, "left_out": left_out}
+    fields = {"remote_checkpoints": checkpoints, "left_out": left_out, "hints": result_hints(result)}
+    return {"exit_code": result.exit_code, **paths, **fields}
 
 
 def script_lines(result: Result, display: Display) -> list[str]:
@@ -116,7 +116,7 @@ def script_lines(result: Result, display: Display) -> list[str]:
         rows.append(("to fetch it", f"cyxnode job result {result.job}"))
     elif result.exit_code is None:
         if result.money.contracts:
-            rows.append(("files", f"if it has started: cyxnode job checkpoint {result.job} --output FOLDER"))
+            rows.append(("files", f"if it has started: cyxnode job checkpoint {result.job} --output so-far"))
         rows.append(("more", f"cyxnode job explain {result.job}"))
     else:
         rows += _continuation_rows(stored_result, result.job)
@@ -129,7 +129,7 @@ def _file_rows(result: ScriptResult, job: str) -> list[tuple[str, str]]:
     """Say what a result lacks, and where the files are that the script has not written into its own folder."""
     rows = [("left out", line) for line in result.left_out or ()]
     if LACKS in result.exit.detail:
-        rows.append(("", f"what is still on the worker: cyxnode job sync {job} PATTERN --once"))
+        rows.append(("", f"what is still on the worker: cyxnode job sync {job} '*' --once"))
         rows.append(("", f"it takes the worker's disk until cyxnode job discard {job}"))
     elif not result.files and not rows:
         rows.append(("files", "none: the script has created or changed no file"))
@@ -155,11 +155,7 @@ def _continuation_rows(result: ScriptResult | None, job: str) -> list[tuple[str,
 
 
 def _hint_rows(result: Result) -> list[tuple[str, str]]:
-    if result.exit_code and (log_path := result.files.get("log")):
-        with suppress(OSError), open(log_path, "rb") as log:
-            log.seek(max(0, os.path.getsize(log_path) - LOG_END_BYTES))
-            return [("hint", hint) for hint in failure_hints(log.read().decode(errors="replace"))]
-    return []
+    return [("hint", hint) for hint in result_hints(result)]
 
 
 def exit_code_of(result: Result) -> int:

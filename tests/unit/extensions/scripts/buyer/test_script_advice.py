@@ -66,7 +66,7 @@ async def test_a_node_with_too_little_room_is_freed_by_the_same_commands(autojum
         peer.node.data.store._inventory.quota_bytes = 1_500_000
         await trio.sleep(100)
         async with group.command() as (service, _):
-            with pytest.raises(LocalError, match=r"offers 1 MB.*`cyxnode job discard JOB`"):
+            with pytest.raises(LocalError, match=r"offers 1 MB.*download or discard it, and `cyxnode job list`"):
                 await service.priced(sleeping_script(1))
 
 

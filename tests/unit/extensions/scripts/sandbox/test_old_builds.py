@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import re
+import shlex
 import tarfile
 import zipfile
+from itertools import pairwise
 
 import pytest
 
@@ -82,7 +83,7 @@ async def test_a_build_that_has_worked_at_its_second_try_gives_a_failed_script_n
     job = await node.job("raise ValueError", {"requirements.txt": "--prefer-binary\nold"})
     await job.run()
     assert "No module named 'pkg_resources'" in job.log and job.log.endswith("ValueError\n")
-    assert failure_hints(job.log) == []
+    assert failure_hints(job.log, "run") == []
 
 
 async def test_other_builds_keep_the_latest_setuptools(node) -> None:
@@ -95,43 +96,32 @@ async def test_the_jobs_own_build_constraints_still_apply(node) -> None:
     assert await node.versions("old", files=files, variables=variables) == "setuptools-70.0"
 
 
-@pytest.mark.parametrize("installer", ["pip", "uv"])
-async def test_the_hint_for_a_build_that_imports_the_nodes_package_works(node, installer) -> None:
-    failing_jobs = {
-        "pip": {"packages": ("kernel",)},
-        "uv": {"runs": "command", "command": ("uv", "pip", "install", "kernel")},
-    }
-    job = await node.job(VERSIONS, **failing_jobs[installer])
+@pytest.mark.parametrize("installer", ["pip", "uv pip"])
+@pytest.mark.parametrize(("package", "version"), [("kernel", "82.0"), ("old", "80.9")])
+async def test_the_hint_for_a_build_in_the_users_own_command_works(node, installer, package, version) -> None:
+    command = ("sh", "-c", f"{installer} install {package} && python main.py {package}")
+    job = await node.job(VERSIONS, runs="command", command=command)
     assert not (await job.run()).has_succeeded
-    (hint,) = failure_hints(job.log)
-    command = "uv pip install --no-build-isolation PACKAGE"
-    assert command in hint and "imports torch" in hint
-    line = command.replace("PACKAGE", "kernel") + " && python main.py kernel"
-    log = await node.output(VERSIONS, runs="command", command=("sh", "-c", line), packages=("setuptools",))
-    assert log.endswith("setuptools-82.0\n")
-
-
-async def test_the_hint_for_an_old_build_in_the_users_own_command_works(node) -> None:
-    job = await node.job(VERSIONS, runs="command", command=("uv", "pip", "install", "old"))
-    assert not (await job.run()).has_succeeded
-    (hint,) = failure_hints(job.log)
-    line, package = re.findall(r"(?:--with|sh -c) '(.+?)'", hint)
-    line = line.replace("PACKAGE", "old").replace("...", "python main.py old")
-    log = await node.output(VERSIONS, runs="command", command=("sh", "-c", line), packages=(package,))
-    assert log.endswith("setuptools-80.9\n")
+    (hint,) = failure_hints(job.log, "run")
+    assert f"imports {BUILD_IMPORTS[package]}: " in hint
+    options = list(pairwise(shlex.split(hint.partition("cyxnode job rerun run")[2])))
+    packages = tuple(value for option, value in options if option == "--with")
+    variables = tuple(tuple(value.split("=")) for option, value in options if option == "--env")
+    log = await node.output(VERSIONS, runs="command", command=command, packages=packages, variables=variables)
+    assert log.endswith(f"setuptools-{version}\n")
 
 
 @pytest.mark.parametrize(
     ("log", "expected_hints"),
     [
-        (r"RuntimeError: b'Traceback\nModuleNotFoundError: No module named `apex`'", ["--with PACKAGE"]),
+        (r"RuntimeError: b'Traceback\nModuleNotFoundError: No module named `apex`'", ["--with apex"]),
         (f"{MISSING_IN_BUILD}cyxnode: {OLD_BUILD_NOTICE}\nerror: command 'gcc' failed", []),
-        (MISSING_IN_BUILD, ["lacks pkg_resources, add --with 'setuptools<81'"]),
+        (MISSING_IN_BUILD, ["=0 --with 'setuptools<81'"]),
         (MISSING_IN_BUILD + "ValueError: numpy.dtype size changed", ["build imports", "numpy<2"]),
-        ("Warning: numpy.dtype size changed\nModuleNotFoundError: No module named 'apex'", ["PACKAGE", "numpy<2"]),
+        ("Warning: numpy.dtype size changed\nModuleNotFoundError: No module named 'apex'", ["--with apex", "numpy<2"]),
     ],
     ids=["quoted", "overcome", "package name", "tolerated", "earlier warning"],
 )
 def test_the_hints_follow_the_order_of_a_logs_errors(log, expected_hints) -> None:
-    hints = failure_hints(log)
+    hints = failure_hints(log, "run")
     assert len(hints) == len(expected_hints) and all(map(str.__contains__, hints, expected_hints))
