@@ -56,6 +56,7 @@ from .selection import IGNORED, SECRETS, UNNAMED, Selection
 from .sources import read_sources
 from .tokens import is_secret
 from .typed_paths import excluded_patterns, included_path, package_from_top
+from .unprovided import unprovided_warnings
 from .variables import Variables, check_text, read_variables, separate_secrets
 
 PATHS_SHOWN_MAX = 5
@@ -357,6 +358,7 @@ def _find_mistakes(
     return (
         *check_program(entry, sources, selection),
         *check_dependencies(program, paths, selection),
+        *unprovided_warnings(program, arguments, packages, sources, selection),
         *host_warnings(sources, arguments, requirements, variables),
         *missing_files(sources, arguments, selection, program.start),
     )

@@ -21,9 +21,11 @@ from ....common.installer import shell_line
 from ..sandbox.inside.imports import WELL_KNOWN_PACKAGES
 from ..sandbox.inside.lookup import lookup_folders
 from .dependencies import dependency_files, requirement_lines
+from .place import is_personal
+from .preflight import PARENTS_SEARCHED
 from .program import Program
 from .selection import Selection
-from .sources import Source
+from .sources import Source, module_files
 
 MODULES_SHOWN_MAX = 10
 _NODE_MODULES = ("torch", "numpy", "cyxnode", "__main__")
@@ -77,7 +79,12 @@ def _foreign_imports(program: Program, sources: Sequence[Source], selection: Sel
     for source in started:
         files = (file for file in source.certain_neighbours if file in by_path)
         started += [by_path[file] for file in dict.fromkeys(files) if by_path[file] not in started]
-    modules = {name.partition(".")[0] for source in started for name in source.certain_imports}
+    # Other checks name the user's own modules that are not sent. A package of that name would be a stranger's.
+    folders = {*(source.path.parent for source in started), selection.folder, selection.folder / program.start}
+    folders |= {parent for parent in selection.folder.parents[:PARENTS_SEARCHED] if not is_personal(parent)}
+    roots = [*folders, *(folder / "src" for folder in folders)]
+    names = {name for source in started for name in source.certain_imports}
+    modules = {name.partition(".")[0] for name in names if not module_files(name, roots)}
     modules -= {*sys.stdlib_module_names, *_NODE_MODULES}
     if program.runs == "notebook":
         modules -= set(_KERNEL_MODULES)
