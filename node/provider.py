@@ -23,6 +23,7 @@ from ..executor.device.sensors import Sensors
 from ..executor.inprocess.simulated import SimulatedCompute
 from ..executor.local_slots import SlotPlan, open_local_slots
 from ..executor.sandbox.capacity import default_memory_bytes
+from ..executor.sandbox.kept_checkpoints import SCRATCH_FOLDER
 from ..executor.sandbox.runner import ProcessRunner
 from ..executor.sandbox.sandbox_layers import LAYER_RISKS
 from ..executor.slot_set import SlotSet
@@ -240,7 +241,7 @@ async def _open_compute(
         config,
         cpu_slots=config.slots,
         memory_bytes=memory_bytes,
-        scratch=folder / "scratch",
+        scratch=folder / SCRATCH_FOLDER,
         scratch_bytes=owner.disk_share,
     )
     for layer in dict.fromkeys(config.disable_gpu_sandbox):

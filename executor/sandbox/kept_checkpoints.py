@@ -13,6 +13,7 @@ from typing import IO
 from ...protocol.ports.compute import ComputeMode
 from ..device.failures import write_failure
 
+SCRATCH_FOLDER = "scratch"  # in the node's folder
 SUFFIX = ".checkpoints"
 
 

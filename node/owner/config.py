@@ -87,8 +87,8 @@ class OwnerConfig:
         None,
         "Maximum disk space for the data, checkpoints and results of jobs, as in 200G. With less space, verified "
         "jobs write fewer checkpoints to the disk and take longer to replay steps for jurors. "
-        "Checkpoints get half, and downloaded or converted weights count towards the other half. The folders and "
-        "caches of scripts have a separate limit of one half. The journal, logs, "
+        "Checkpoints and the folders and caches of scripts share one half. Data, results and downloaded or converted "
+        "weights share the other. The journal, the node's logs, "
         "added models and a checkpoint in transit are not counted.",
         metavar="SIZE",
         parse=partial(parse_size, field="max-disk", min_mb=DISK_MIN_MB),
@@ -107,5 +107,5 @@ class OwnerConfig:
 
     @property
     def disk_share(self) -> int | None:
-        """The bytes that the blob store and the checkpoints may each use, or None without a limit."""
+        """The bytes for the blob store, and again for checkpoints and scripts, or None without a limit."""
         return None if self.max_disk is None else self.max_disk // 2

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 
+from ....executor.sandbox.kept_checkpoints import SCRATCH_FOLDER
 from ....node.config import ProviderConfig
 from ....node.extension import KindHosting
 from ....node.script_options import ScriptConfig
@@ -51,7 +52,9 @@ async def open_script_host(
 
     def settings() -> SandboxSettings:
         hosts = (*DEFAULT_HOSTS, *limits.read().hosts)
-        return SandboxSettings(hosts=hosts, disk_bytes=disk_bytes, cyxnode_home=folder.parent)
+        return SandboxSettings(
+            hosts=hosts, disk_bytes=disk_bytes, checkpoints=folder / SCRATCH_FOLDER, cyxnode_home=folder.parent
+        )
 
     sandbox = BubblewrapScripts(folder / SCRIPTS_FOLDER, settings, store)
     grants = ScriptGrants.of(folder, members)

@@ -28,7 +28,9 @@ class GrowthJudge:
     after a measurement has found none. What it had at its start, or wrote while there was room, never counts.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, start_bytes: int | None = None) -> None:
+        """`start_bytes` is the size of its folder and cache before its start, if that was measured."""
+        self._start_bytes = start_bytes
         self._reference: DiskUse | None = None
         self._excuses = 0
 
@@ -36,9 +38,12 @@ class GrowthJudge:
         reference = self._reference
         if reference is None or use.room_bytes >= 0:
             self._reference = use
-            # The first measurement comes after the start, so only the count of its writes shows what the script added.
-            added_bytes = min(use.written_bytes or 0, use.folder_bytes + use.cache_bytes)
-            return use.room_bytes < 0 and added_bytes > max(-use.room_bytes, _NEGLIGIBLE_BYTES)
+            # The first measurement comes after the start, and the count of writes lacks what `fallocate` has taken.
+            total_bytes = use.folder_bytes + use.cache_bytes
+            growth_bytes = 0 if self._start_bytes is None else total_bytes - self._start_bytes
+            added_bytes = max(growth_bytes, min(use.written_bytes or 0, total_bytes))
+            has_used_room = added_bytes > max(-use.room_bytes, _NEGLIGIBLE_BYTES)
+            return use.room_bytes < 0 and (has_used_room or growth_bytes > limits.GROWTH_MAX_BYTES)
         had_room = reference.room_bytes >= 0
         allowed_bytes = max(reference.room_bytes, _NEGLIGIBLE_BYTES) if had_room else limits.GROWTH_MAX_BYTES
         folder_growth = use.folder_bytes - reference.folder_bytes

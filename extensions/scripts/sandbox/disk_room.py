@@ -1,22 +1,35 @@
 """Decides how much scripts may still write, and deletes what may go when that is too little.
 
-Two things limit them: the disk's free space, and their share of `--max-disk`. Results that their buyers have yet to
-fetch may exceed the blob store's share, and then take that excess from the scripts' share. So the two together stay
-within `--max-disk`, however many scripts run at a time.
+Two things limit them: the disk's free space, and their half of `--max-disk`, which the checkpoints of captured jobs use
+too. Results that their buyers have yet to fetch may exceed the blob store's half, and then take that excess from the
+scripts' half. So all together stay within `--max-disk`, however many scripts run at a time.
 
 A folder that is too large for `--max-disk` fails at once. One that only lacks room now waits for up to 12 hours.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from ....protocol.ports.machine import Store
+from ....protocol.scripts import FileEntry
+from . import limits
 from .job_files import JobFiles
 from .settings import SandboxSettings
 from .storage import Storage
+
+
+def size_on_disk(files: Sequence[FileEntry]) -> int:
+    """Return the space that files take once they are unpacked. Many small ones take far more than their content."""
+    folders = set[str]()
+    for entry in files:
+        path = entry.path
+        while (path := path.rpartition("/")[0]) and path not in folders:
+            folders.add(path)
+    return limits.BLOCK_BYTES * (len(folders) + sum(-(-entry.size // limits.BLOCK_BYTES) for entry in files))
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +49,32 @@ class DiskRoom:
         if excess_bytes:  # A result's blobs are hard links to the files of its folder, and must not count twice.
             folders = map(self.storage.job_folder, self.storage.jobs())
             excess_bytes -= sum(JobFiles(folder).result_bytes() for folder in folders if folder in sizes)
-        return limit_bytes - sum(filter(None, sizes.values())) - max(0, excess_bytes)
+        return limit_bytes - sum(filter(None, sizes.values())) - max(0, excess_bytes) - self._checkpoint_bytes()
+
+    def _checkpoint_bytes(self) -> int:
+        size = 0
+        for path in folder.glob("*") if (folder := self.settings().checkpoints) else ():
+            with suppress(FileNotFoundError):
+                size += 512 * path.stat().st_blocks
+        return size
+
+    async def overdraft_bytes(self) -> int:
+        """Return by how much the node exceeds all of `--max-disk`, if it gives up all that it only caches."""
+        await self.storage.wait_for_empty_trash()
+        if self.settings().disk_bytes is None:
+            return 0
+        sizes = await self.storage.measure()
+        await self.trim_caches()
+        share_left = self.share_left({path: size for path, size in sizes.items() if path.exists()}) or 0
+        return max(0, -share_left - (self.store.room() if self.store else 0))
+
+    async def trim_caches(self) -> None:
+        """Delete idle caches while the share is exceeded. It is cheap, because it uses the last measurement."""
+        while (
+            self.share_left({path: size for path, size in self.storage.last_sizes.items() if path.exists()}) or 0
+        ) < 0:
+            if not await self.storage.evict_cache():
+                return
 
     async def evict(self, size: int = 0) -> bool:
         """Delete something that can be had again, and return whether there was any.

@@ -9,8 +9,8 @@ A result leaves these out:
   them, and a continued job gets the links.
 - Unreadable files, and sparse files or hard links beyond 1 GiB of apparent size. The result names them and is no
   success, and the job's folder stays, so that `job sync` can read them.
-- The large files written last, if the script itself has left less than 256 MiB of the disk. The result names them and
-  is no success, and the files are deleted.
+- The large files written last, if the script itself has left less than 256 MiB of the disk, or has taken the node
+  beyond all of `--max-disk`. The result names them and is no success, and the files are deleted.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ from ....protocol.scripts import FileEntry, Manifest, ScriptExit, ScriptResult
 from ....protocol.units import JobId
 from ..ports import CollectedFiles, ScriptLaunch
 from . import limits
-from .disk_room import DiskRoom
+from .disk_room import DiskRoom, size_on_disk
 from .job_files import JobFiles
 from .job_log import JobLog
 from .probe import why_sandbox_fails
@@ -94,11 +94,11 @@ class BubblewrapScripts:
             folder = self._storage.create(job)
             if (folder / "files").exists():
                 return
-            size = sum(entry.size for entry in (*manifest.files, *(earlier.files if earlier else ())))
+            size = size_on_disk((*manifest.files, *(earlier.files if earlier else ())))
             limit_bytes = self._settings().disk_bytes
             if limit_bytes is not None and size > limit_bytes:
                 problem = (
-                    f"the script's folder has {size_text(size)}, and scripts may use {size_text(limit_bytes)} here"
+                    f"the script's folder takes {size_text(size)}, and scripts may use {size_text(limit_bytes)} here"
                 )
                 raise RemoteError(with_fix(problem, "send fewer files, or ask the node's owner to raise --max-disk"))
             async with self._unpacking:
@@ -133,7 +133,7 @@ class BubblewrapScripts:
         finally:
             del self._runs[launch.job]
             self._suspended_jobs.discard(launch.job)
-        if script_exit.cause == "disk" and folder.exists():
+        if (script_exit.cause == "disk" or script_run.has_filled_disk) and folder.exists():
             # A cache that is too large would end each later job of this home too.
             self._storage.delete(*set(self._storage.idle_caches()) & {self._storage.cache(launch.home)})
             if script_run.has_filled_disk:
@@ -162,8 +162,8 @@ class BubblewrapScripts:
             (folder / _SECRETS).unlink(missing_ok=True)
             excess_bytes = 0
             if job in self._filling_jobs:
-                await self._storage.wait_for_empty_trash()
-                excess_bytes = limits.DISK_FLOOR_BYTES - shutil.disk_usage(folder).free
+                overdraft_bytes = await self._room.overdraft_bytes()
+                excess_bytes = max(overdraft_bytes, limits.DISK_FLOOR_BYTES - shutil.disk_usage(folder).free)
             collected = await self._files(job).collect(
                 blobs, self._log(job).note, until_ms=until_ms, excess_bytes=excess_bytes
             )
@@ -233,7 +233,12 @@ class BubblewrapScripts:
             self._storage.expire_caches()
             with suppress(OSError):
                 await self._measure_for_limit()
-            await trio.sleep(limits.UPKEEP_INTERVAL_S)
+            with trio.move_on_after(limits.UPKEEP_INTERVAL_S):
+                while self._settings().disk_bytes is not None:
+                    with suppress(OSError):
+                        await self._room.trim_caches()
+                    await trio.sleep(limits.SHARE_POLL_S)
+                await trio.sleep_forever()
 
     def _log(self, job: JobId) -> JobLog:
         return self._logs.setdefault(job, JobLog(self._log_path(job)))

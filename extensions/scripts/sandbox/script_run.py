@@ -87,6 +87,10 @@ class ScriptRun:
         self._first_room_bytes = self._storage.free_bytes()
         with ExitStack() as resources:
             cache = resources.enter_context(self._storage.using_cache(self._launch.home))
+            if self._settings().disk_bytes is not None:
+                self._growth = GrowthJudge(
+                    sum([await self._storage.size_of(path) or 0 for path in (self._folder, cache)])
+                )
             seccomp = resources.enter_context(memory_file(script_program()))
             terminal = Terminal(resources)
             resources.callback(self._output.close)
@@ -186,8 +190,11 @@ class ScriptRun:
             watchers.cancel_scope.cancel()
         code = int(report.get("code", script_limits.KILLED_CODE))
         with trio.CancelScope(shield=True):
-            if code and self._ending is None:
+            has_failed = bool(code) and self._ending is None
+            self._deleted_bytes = 0
+            if has_failed:
                 await self._check_usage(meter, sandbox)
+            if has_failed or self._settings().disk_bytes is not None:  # Else a quick script would escape the limit.
                 await self._check_disk(meter)
         if report.get("was_installing") and self._ending is not None and self._ending[0] == "timeout":
             problem = "the script has not started, because installing its packages reached the time limit after {}"

@@ -27,5 +27,6 @@ class SandboxSettings:
 
     hosts: tuple[str, ...] = DEFAULT_HOSTS  # the complete list, in the syntax of `check_host`
     disk_bytes: int | None = None  # for all jobs' folders and caches together; None: the free disk, less a reserve
+    checkpoints: Path | None = None  # the folder of captured jobs' checkpoints, which count towards `disk_bytes`
     memory_bytes: int | None = None  # per job; None: the free RAM of its slots
     cyxnode_home: Path = field(default_factory=default_home)  # that of the node, which no lent folder may hold

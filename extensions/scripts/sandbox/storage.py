@@ -98,12 +98,15 @@ class Storage:
         """Return the disk usage of each job's folder and each cache, or None for one that its script keeps locked."""
         sizes = dict[Path, int | None]()
         for folder in (*self.folder.glob("jobs/*"), *self.folder.glob("caches/*")):
-            sizes[folder] = await _disk_usage(folder)
-            if sizes[folder] is None:
-                await trio.to_thread.run_sync(self._unlock, folder, "u+rX")
-                sizes[folder] = await _disk_usage(folder)
+            sizes[folder] = await self.size_of(folder)
         self.last_sizes = sizes
         return sizes
+
+    async def size_of(self, folder: Path) -> int | None:
+        if (size := await _disk_usage(folder)) is None:
+            await trio.to_thread.run_sync(self._unlock, folder, "u+rX")
+            size = await _disk_usage(folder)
+        return size
 
     def delete(self, *folders: Path) -> None:
         """Move folders away at once, and delete them in the background with whatever else is left in the trash."""

@@ -9,10 +9,11 @@ import pytest
 import trio
 
 from cyxnode.extensions.scripts.sandbox import limits
+from cyxnode.extensions.scripts.sandbox.script_run import ScriptRun
 from cyxnode.extensions.scripts.sandbox.storage import Storage
 from cyxnode.p2p.store.inventory import SPACE_COUNTED_BLOBS_MAX, BlobInventory
 from cyxnode.p2p.store.store import memory_store
-from cyxnode.protocol.errors import DiskFull
+from cyxnode.protocol.errors import DiskFull, RemoteError
 from support.processes.script_sandbox import FOREVER_MS, HOME, ScriptNode, needs_bubblewrap
 
 pytestmark = [needs_bubblewrap, pytest.mark.slow]
@@ -172,3 +173,61 @@ async def test_many_small_results_do_not_each_count_the_whole_store_and_the_quot
     assert len(counts) <= SPACE_COUNTED_BLOBS_MAX + 1 and store.size(cached)
     await store.put_result([bytes(6 * MB)], until_ms=FOREVER_MS)
     assert store.size(cached) is None
+
+
+def allocating(megabytes: int, path: str = "model") -> str:
+    return f"import os; os.posix_fallocate(os.open({path!r}, os.O_CREAT | os.O_RDWR), 0, {megabytes * MB})"
+
+
+@pytest.mark.parametrize("path", ["model", "/cache/model", "/tmp/model", "/home/job/model"])
+async def test_a_script_that_exits_before_any_measurement_does_not_escape_the_limit(
+    tmp_path, monkeypatch, path
+) -> None:
+    async def never_measure(*_) -> None:
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(ScriptRun, "_watch_disk", never_measure)
+    node = ScriptNode(tmp_path, store_bytes=10 * MB, disk_bytes=10 * MB)
+    job = await node.job(f"open('small', 'w').close(); {allocating(40, path)}")
+    script_exit = await job.run()
+    assert script_exit.cause == "disk" and "--max-disk" in script_exit.detail
+    assert list(await job.collect(is_final=True)) == ["small"]
+    assert ("deleted, because" in job.collected.lacking) == (path != "/cache/model")
+    assert sum((await Storage(node.folder).measure()).values()) < MB
+
+
+async def test_a_script_beyond_its_half_keeps_the_files_that_fit_all_of_the_limit(tmp_path) -> None:
+    node = ScriptNode(tmp_path, store_bytes=10 * MB, disk_bytes=10 * MB)
+    job = await node.job(allocating(15))
+    assert (await job.run()).cause == "disk"
+    assert len((await job.collect(is_final=True))["model"]) == 15 * MB
+
+
+async def test_many_small_files_count_with_the_space_that_they_take(tmp_path) -> None:
+    node = ScriptNode(tmp_path, disk_bytes=2 * MB)
+    with pytest.raises(RemoteError, match=r"takes 2\.5 MB, and scripts may use 2\.0 MB"):
+        await node.job(files={f"{number}/file": "x" for number in range(300)})
+    assert await node.output(files={f"{number}/file": "x" for number in range(200)}) == ""
+    node.sandbox.discard(lambda _: True)
+    job = await node.job("for number in range(1_000): open(str(number), 'w').write('x')")
+    assert (await job.run()).cause == "disk"
+
+
+async def test_a_log_counts_towards_the_limit(tmp_path) -> None:
+    job = await ScriptNode(tmp_path, disk_bytes=2 * MB).job("while True: print('x' * 999)")
+    assert (await job.run()).cause == "disk"
+
+
+async def test_checkpoints_of_captured_jobs_take_room_from_caches_and_then_from_scripts(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(limits, "SHARE_POLL_S", 0.01)
+    (scratch := tmp_path / "scratch").mkdir()
+    node = ScriptNode(tmp_path, disk_bytes=10 * MB, checkpoints=scratch)
+    await node.output(writing(6, "/cache/model"))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(node.sandbox.run_upkeep)
+        (scratch / "job.checkpoints").write_bytes(os.urandom(6 * MB))
+        while (node.folder / "caches" / HOME.hex()).exists():  # noqa: ASYNC110
+            await trio.sleep(0.01)
+        nursery.cancel_scope.cancel()
+    assert await node.output(writing(2)) == ""
+    assert (await (await node.job(writing(4))).run()).cause == "disk"
