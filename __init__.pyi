@@ -14,6 +14,10 @@ from .client.requester.queue import NetworkQueue as NetworkQueue
 from .client.requester.queue import ProviderQueue as ProviderQueue
 from .client.requester.queue import QueuedJob as QueuedJob
 from .client.requester.result import Result as Result
+from .client.requester.script_views import FileList as FileList
+from .client.requester.script_views import GpuUsage as GpuUsage
+from .client.requester.script_views import JobFile as JobFile
+from .client.requester.script_views import JobUsage as JobUsage
 from .client.requester.session import Balance as Balance
 from .client.requester.summary import JobSummary as JobSummary
 from .client.runs.sweep_table import Sweep as Sweep
@@ -93,10 +97,14 @@ __all__ = [
     "ExecutionFailed",
     "ExportedModel",
     "FailedClaim",
+    "FileList",
+    "GpuUsage",
     "Job",
     "JobActivity",
+    "JobFile",
     "JobState",
     "JobSummary",
+    "JobUsage",
     "LocalError",
     "LocalNetwork",
     "Measured",

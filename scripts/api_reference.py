@@ -51,6 +51,10 @@ RECORDS = (
     "AcceptedWork",
     "Delay",
     "Study",
+    "JobUsage",
+    "GpuUsage",
+    "FileList",
+    "JobFile",
 )
 # AsyncClient's methods are Client's, and those of the others are for internal use.
 WITHOUT_METHODS = {"AsyncClient", "Job", "PredictJob", "Recipe", "ScriptJob"}
@@ -65,6 +69,10 @@ WITH_FIELDS = (
     "BlockerCause",
     "NetworkQueue",
     "Money",
+    "JobUsage",
+    "GpuUsage",
+    "FileList",
+    "JobFile",
 )
 
 

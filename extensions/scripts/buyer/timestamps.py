@@ -19,7 +19,7 @@ _MOVE = r"\x1b\[[012]?[KA]"
 _COLOUR = r"\x1b\[[0-9;:]*m"
 _CODE = re.compile(f"{_MOVE}|{_COLOUR}")
 # The start of a line, or of a progress bar's next state. The time follows the codes that would erase it.
-_LINE_START = re.compile(rf"[\r\n](?:(?:{_COLOUR})*+{_MOVE})*+(?=(?:{_COLOUR})*+[^\r\n\x1b])|\n(?=\r?\n)")
+_LINE_START = re.compile(rf"[\r\n](?:(?:{_COLOUR})*{_MOVE})*(?=(?:{_COLOUR})*[^\r\n\x1b])|\n(?=\r?\n)")
 
 
 class Timestamps:

@@ -11,7 +11,7 @@ import os
 import socket
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 import trio
@@ -101,14 +101,15 @@ class ScriptRun:
             request = resources.enter_context(memory_file(self._request(secrets)))
             async with open_sandbox(command, terminal.script_end, [seccomp]) as sandbox, trio.open_nursery() as nursery:
                 sandbox.send("start", [request])
-                nursery.start_soon(self._copy_output, terminal.node_end)
+                nursery.start_soon(self._copy_output, terminal)
                 nursery.start_soon(self._flush_output)
                 nursery.start_soon(_end_waiting_reads, terminal)
                 nursery.start_soon(self._stop_on_request, wait_for_stop)
                 with self._lifetime:
                     code = await self._supervise(sandbox, resources, nursery)
                 nursery.cancel_scope.cancel()
-            while self._read_output(terminal.node_end):
+            while output := terminal.read_burst():
+                self._output.write(output)
                 await trio.lowlevel.checkpoint()
         cause, detail = self._ending or ("exited", "")
         return ScriptExit(cause=cause, code=code, detail=shortened(detail))
@@ -209,25 +210,14 @@ class ScriptRun:
         await wait_for_stop()
         self._terminate("stopped", "the script was stopped")
 
-    async def _copy_output(self, terminal: int) -> None:
+    async def _copy_output(self, terminal: Terminal) -> None:
         while True:
-            await trio.lowlevel.wait_readable(terminal)
-            if self._read_output(terminal) < limits.OUTPUT_BUSY_BYTES:
-                await trio.sleep(limits.OUTPUT_PAUSE_S)
+            self._output.write(await terminal.read())
 
     async def _flush_output(self) -> None:
         while True:
             await trio.sleep(script_limits.LOG_REDRAW_S - time.time() % script_limits.LOG_REDRAW_S)
             self._output.tick()
-
-    def _read_output(self, terminal: int) -> int:
-        """Move the waiting output to the log, and return its size."""
-        output = b""
-        with suppress(BlockingIOError):
-            while len(output) < limits.PIECE_BYTES and (piece := os.read(terminal, limits.PIECE_BYTES)):
-                output += piece
-        self._output.write(output)
-        return len(output)
 
     async def _watch_time_and_processes(self, meter: UsageMeter) -> None:
         running_s = 0.0

@@ -1,10 +1,16 @@
 """A long log loses overwritten progress bars, and then its middle, but never its end."""
 
+import re
+from bisect import bisect_right
+from types import SimpleNamespace
+
 import pytest
 
+from cyxnode.extensions.scripts.sandbox import job_log, log_thinning
 from cyxnode.extensions.scripts.sandbox.job_log import JobLog
 from cyxnode.extensions.scripts.sandbox.log_thinning import LogThinner
 from cyxnode.protocol.limits import scripts as limits
+from cyxnode.protocol.log_times import MARK
 
 START = b"\rstart 1\rstart 2\n"
 
@@ -70,3 +76,31 @@ def test_slow_output_loses_nothing_in_a_full_log(path):
 def test_the_samples_of_the_longest_job_and_the_ends_of_all_its_starts_fit():
     samples_bytes = limits.TIME_LIMIT_MAX_S / limits.LOG_SAMPLE_S * (limits.LOG_SAMPLE_BYTES + 64)
     assert samples_bytes < limits.LOG_MAX_BYTES / 2 > (limits.RESTARTS_MAX + 2) * limits.LOG_END_BYTES
+
+
+def test_a_long_log_without_progress_bars_is_what_was_written(path):
+    thinner = started(path)
+    for line in (b"plain\n", b"windows\r\n", b"last"):
+        thinner.write(line)
+        thinner.tick()
+    thinner.close()
+    assert path.read_bytes() == START + b"plain\nwindows\r\nlast"
+
+
+@pytest.mark.parametrize("line", [b"at %d\n", b"\rbar\rat %d\n"])
+def test_output_that_is_stored_late_keeps_its_time(path, monkeypatch, line):
+    clock = SimpleNamespace(time=lambda: now_s)
+    monkeypatch.setattr(log_thinning, "time", clock)
+    monkeypatch.setattr(job_log, "time", clock)
+    now_s = 1
+    thinner = started(path)
+    while now_s < 3_000:
+        thinner.write(line % now_s * 2)
+        now_s += 1
+        thinner.tick()
+    thinner.close()
+    log = path.read_bytes()
+    offsets, seconds = zip(*MARK.iter_unpack(JobLog(path).read_times(0, 10**6)), strict=True)
+    lines = list(re.finditer(rb"at (\d+)\n", log))
+    assert b"left out" in log and int(lines[-1][1]) == 2_999
+    assert all(seconds[bisect_right(offsets, match.start()) - 1] == int(match[1]) for match in lines)
