@@ -9,6 +9,7 @@ import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from support.harness.patience import HANG_S
+from support.harness.script_folders import git, needs_git
 from support.processes.commands import in_process, started, until
 from support.processes.script_pair import answer, file_names, output_of, script_pair
 from support.processes.script_sandbox import needs_bubblewrap
@@ -151,13 +152,14 @@ def test_tensorboard_sees_the_curve_of_a_running_job_grow(group, project):
     assert "exists" in in_process(group.laptop, "job", "sync", job, "--output", ".").stderr
 
 
-def test_a_command_that_is_typed_in_a_subfolder_runs_and_is_repeated_there(group, project, monkeypatch):
+@needs_git
+def test_a_script_that_is_typed_in_a_subfolder_runs_and_is_repeated_there(group, project, monkeypatch):
+    git(project, "init")
     (project / "rows.txt").write_text("rows")
     (project / "trainer").mkdir()
     (project / "trainer/fit.py").write_text("print(open('../rows.txt').read()); open('model.txt', 'a').write('step')")
     monkeypatch.chdir(project / "trainer")
-    options = "--folder", "..", "--run-name", "nested"
-    assert output_of(group.laptop, "submit", "script", *options, "--", "python", "fit.py") == "rows\n"
+    assert output_of(group.laptop, "submit", "script", "fit.py", "--run-name", "nested") == "rows\n"
     monkeypatch.chdir(project.parent)
     second = answer(group.laptop, "job", "rerun", "nested", "--continue")
     assert Path(second["folder"], "trainer/model.txt").read_text() == "stepstep"

@@ -5,29 +5,29 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping, Sequence
 
-from ....common.installer import shell_line
 from ....common.text import plain
 from ....protocol.errors import LocalError, file_errors
 from .keys import first_bytes
-from .selection import READ_FIX, Selection
+from .selection import READ_FIX, Selection, exclude_option
 from .tokens import HEAD_BYTES, find_in_file, find_in_text, may_hold_token
 
 FILES_SHOWN_MAX = 5
 _BATCH_FILES = 64
 SECRET_MIN_CHARS = 16  # A shorter secret, such as a user's name, may be an argument by chance.
 _ARGUMENT_FIX = (
-    "pass it with --secret NAME, and read it from the environment, as in: sh -c 'python train.py --token $NAME'"
+    "pass it with --secret {0}, and read it from the environment, as in: sh -c 'python train.py --token ${0}'"
 )
+_PACKAGE_FIX = "write the package into requirements.txt with ${{{0}}} for the token, and add --secret {0}"
 
 
 def check_command(words: Sequence[str], packages: Sequence[str], secrets: Mapping[str, str]) -> None:
     """Raise LocalError if a command or a package's URL holds a token, or the value of a secret."""
-    package_fix = "write the package into requirements.txt with ${NAME} for the token, and add --secret NAME"
-    for texts, field, fix in ((words, "args", _ARGUMENT_FIX), (packages, "packages", package_fix)):
+    for texts, field, fix in ((words, "args", _ARGUMENT_FIX), (packages, "packages", _PACKAGE_FIX)):
         line = " ".join(texts)
-        names = (name for name, value in secrets.items() if len(value) >= SECRET_MIN_CHARS and value in line)
-        if subject := next((f"the value of {name}" for name in names), find_in_text(line)):
-            raise LocalError(f"they hold {subject}, which the job's records would keep", field=field, fix=fix)
+        name = next((name for name, value in secrets.items() if len(value) >= SECRET_MIN_CHARS and value in line), "")
+        if subject := f"the value of {name}" if name else find_in_text(line):
+            problem = f"they hold {subject}, which the job's records would keep"
+            raise LocalError(problem, field=field, fix=fix.format(name or "TOKEN"))
 
 
 def check_files(selection: Selection) -> None:
@@ -43,10 +43,10 @@ def check_files(selection: Selection) -> None:
             break
     if findings:
         more = "; further files hold one too" if len(findings) > FILES_SHOWN_MAX else ""
-        path = shell_line(next(iter(findings)))
+        path = next(iter(findings))
         fix = (
-            f"remove it and pass it with --secret, leave the file out with --exclude {path}, "
-            f"or let the node's owner read it with --include {path}"
+            f"remove it and pass it with --secret, leave the file out with {exclude_option(path)}, "
+            f"or let the node's owner read it with {selection.include_option(path)}"
         )
         message = "; ".join(list(findings.values())[:FILES_SHOWN_MAX]) + more
         raise LocalError(plain(message), field="folder", fix=plain(fix))

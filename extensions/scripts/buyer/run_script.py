@@ -35,6 +35,7 @@ class ScriptOptions(TypedDict, total=False):
     folder: str | PathLike[str]
     include: Sequence[str]
     exclude: Sequence[str]
+    lent: Sequence[str]
     packages: Sequence[str]
     env: Variables
     env_file: str | PathLike[str]
