@@ -1,8 +1,10 @@
-"""A job starts in its order's subfolder."""
+"""A job starts in its order's subfolder, and finds its requirements from its script's folder upwards."""
 
 import pytest
+from msgspec import UNSET
 
-from support.processes.script_sandbox import ScriptNode, needs_bubblewrap
+from support.processes.script_packages import indexed_node, use_tiny_packages
+from support.processes.script_sandbox import needs_bubblewrap
 
 pytestmark = [needs_bubblewrap, pytest.mark.slow]
 SCRIPT = "import os, helper\nprint(os.getcwd(), os.environ['PWD'], open('../data.txt').read())"
@@ -10,8 +12,10 @@ FILES = {"data.txt": "rows", "code/helper.py": "", "code/run.sh": "#!/bin/sh\npy
 
 
 @pytest.fixture
-def node(tmp_path):
-    return ScriptNode(tmp_path)
+def node(tmp_path, monkeypatch):
+    use_tiny_packages(tmp_path, monkeypatch)
+    with indexed_node(tmp_path) as node:
+        yield node
 
 
 @pytest.mark.parametrize(
@@ -26,6 +30,25 @@ def node(tmp_path):
 async def test_a_job_starts_in_its_subfolder(node, runs, command, header) -> None:
     log = await node.output(files=FILES | {"code/train.py": header + SCRIPT}, runs=runs, command=command, start="code")
     assert log.endswith("/job/code /job/code rows\n")
+
+
+@pytest.mark.parametrize(
+    ("runs", "command", "start", "version"),
+    [
+        ("script", ("a/b/train.py",), UNSET, "1.0"),
+        ("command", ("python", "train.py"), "a/b", "1.0"),
+        ("command", ("python", "a/b/train.py"), UNSET, "2.0"),
+    ],
+)
+async def test_the_nearest_requirements_are_followed(node, runs, command, start, version) -> None:
+    script = "import tool\nprint(tool.version)"
+    files = {"a/b/train.py": script, "a/requirements.txt": "tool<2", "requirements.txt": "tool>=2"}
+    assert (await node.output(files=files, runs=runs, command=command, start=start)).endswith(f"\n{version}\n")
+
+
+async def test_a_script_in_a_subfolder_gets_its_well_known_imports(node) -> None:
+    log = await node.output(files={"a/train.py": "import einops\nprint('ran')"}, command=("train.py",), start="a")
+    assert log.endswith("\nran\n")
 
 
 async def test_a_start_folder_that_is_not_uploaded_fails_the_job(node) -> None:
