@@ -37,6 +37,7 @@ OWN_BLOBS_MAX = (
     INPUT_BLOBS_MAX - SHARED_BLOBS_MAX - 4
 )  # The empty blob, two of generated files and the times come on top.
 SPLIT_MIN_BYTES = 32 * 1024
+SPLIT_MIN_BYTES_PER_FILE = 32  # Each edit resends the manifest, so blobs that are far smaller than it save nothing.
 READ_TRIES = 3  # of a file that changes while it is read
 _VERSION = attrgetter("st_size", "st_mtime_ns", "st_ctime_ns")
 
@@ -68,8 +69,9 @@ def blob_groups(sizes: Mapping[str, int]) -> list[list[str]]:
         if paths:
             heapq.heappush(heap, (-sum(map(sizes.__getitem__, paths)) if len(paths) > 1 else 0, bit, paths))
 
+    split_min_bytes = max(SPLIT_MIN_BYTES, SPLIT_MIN_BYTES_PER_FILE * len(sizes))
     push(sorted(digests), 0)
-    while heap and len(heap) < SHARED_BLOBS_MAX and -heap[0][0] >= SPLIT_MIN_BYTES:
+    while heap and len(heap) < SHARED_BLOBS_MAX and -heap[0][0] >= split_min_bytes:
         _, bit, paths = heapq.heappop(heap)
         for value in (0, 1):
             push([path for path in paths if digests[path] >> bit & 1 == value], bit + 1)
