@@ -11,6 +11,7 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from support.harness.patience import HANG_S
 from support.harness.script_folders import git, needs_git
 from support.processes.commands import in_process, started, until
+from support.processes.script_packages import write_wheel
 from support.processes.script_pair import answer, file_names, output_of, script_pair
 from support.processes.script_sandbox import needs_bubblewrap
 
@@ -165,3 +166,22 @@ def test_a_script_that_is_typed_in_a_subfolder_runs_and_is_repeated_there(group,
     assert Path(second["folder"], "trainer/model.txt").read_text() == "stepstep"
     output = in_process(group.laptop, "job", "sync", "nested-v2", "*.txt", "--once", "--output", "live")
     assert output.returncode == 0 and Path("live/trainer/model.txt").read_text() == "stepstep"
+
+
+def test_a_rerun_gets_the_recorded_versions_from_the_result_or_from_the_worker(group, project):
+    (project / "show.py").write_text("import tool\nprint('version', tool.version)")
+    (project / "requirements.txt").write_text("--no-index\n-f wheels\ntool")
+    write_wheel(project / "wheels", "tool", "1.0")
+    first = answer(group.laptop, "submit", "script", "show.py", "--run-name", "fetched")
+    assert "\ntool==1.0\n" in Path(first["environment"]).read_text()
+    answer(group.laptop, "submit", "script", "show.py", "--run-name", "remote", "--detach")
+    assert output_of(group.laptop, "job", "logs", "remote", "--follow").endswith("version 1.0\n")
+
+    write_wheel(project / "wheels", "tool", "2.0")
+    for name in ("fetched", "remote"):
+        assert output_of(group.laptop, "job", "rerun", name).endswith("version 1.0\n")
+    assert output_of(group.laptop, "job", "rerun", "fetched", "--upgrade").endswith("version 2.0\n")
+    refusal = in_process(group.laptop, "job", "rerun", "fetched", "--secret", "TOKEN=abc")
+    assert refusal.returncode == 2 and "desktop has recorded the packages" in refusal.stderr
+    trusting = "--secret", "TOKEN=abc", "--node", "desktop"
+    assert output_of(group.laptop, "job", "rerun", "fetched", *trusting).endswith("version 1.0\n")

@@ -5,31 +5,32 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
+from typing import Any
 
-from . import JOB_ENVIRONMENT, JOB_FOLDER
+from . import JOB_FOLDER
 from .environment import (
     NOTEBOOK_PACKAGES,
     SetupFailed,
-    create_environment,
-    is_set,
-    write_launchers,
+    skips_project,
     write_poetry_stand_in,
     write_stty_wrapper,
-    write_uv_wrapper,
 )
-from .imports import entry_scripts, missing_modules, needs_pkg_resources
+from .imports import entry_scripts
+from .job_environment import Needs, set_up
 from .lookup import lookup_folders, script_path
 
 _METADATA_START = "# /// script"
 _PROJECT_FILES = ("pyproject.toml", "setup.py")
 
 
-def prepare_command(
-    runs: str, command: list[str], packages: list[str], node_folders: list[str], start: str
-) -> list[str]:
-    """Set up the job's environment, and return the command line that runs the job in it, in the subfolder `start`."""
+def prepare_command(request: dict[str, Any]) -> list[str]:
+    """Set up the job's environment, and return the command line that runs the job in it, in its start folder."""
+    runs = request["runs"]
+    command = request["command"]
+    packages = request["packages"]
+    node_folders = request["package_folders"]
+    start = request["start"]
     if runs == "command" and not start:
         start, command = _split_start_folder(command)
     start_folder = Path(start)
@@ -48,8 +49,6 @@ def prepare_command(
     if runs == "notebook":
         missing_names = [name for name in NOTEBOOK_PACKAGES if not _is_installed(name, node_folders)]
         packages = [*packages, *(NOTEBOOK_PACKAGES if missing_names or packages or file or project_folder else ())]
-    layers = node_folders
-    followed_file = file
     sys.path += node_folders  # for `packaging`
     scripts = entry_scripts(runs, command, start_folder) if metadata is None and not skips_project() else []
     project = None
@@ -57,52 +56,21 @@ def prepare_command(
         from .project import find_project
 
         project = find_project(project_folder)
-    may_need_other_python = metadata is not None or project or "UV_PYTHON" in os.environ
-    if may_need_other_python and runs != "notebook" and not _is_uv_command(runs, command):
-        from .other_python import find_python, install_on, python_requests, remove_earlier_environment
-
-        remove_earlier_environment()
-        files = [*([] if metadata is None else [script]), *([file] if file else [])]
-        find_missing = partial(missing_modules, scripts, command=command, start_folder=start_folder)
-        interpreter = find_python(python_requests(project, metadata))
-        if python := interpreter and install_on(interpreter, project, files, packages, find_missing):
-            return _command_line(python, runs, command, start_folder, has_project=project_folder is not None)
-    if metadata is not None or file or packages or project_folder:
-        from .plan import imports_instead_of, install_layers
-        from .project import default_selection
-        from .requirements import UnbuildableFile, read_requirements
-
-        requirements = read_requirements(metadata, file, packages)
-        try:
-            layers = install_layers(requirements, project, default_selection(), node_folders)
-        except UnbuildableFile:  # Many such files are a `pip freeze` of years ago, which their README does not use.
-            if file is None or not scripts:
-                raise
-            modules = missing_modules(scripts, node_folders, command, start_folder)
-            requirements = imports_instead_of(file, modules, packages)
-            packages = requirements.packages
-            layers = install_layers(requirements, project, default_selection(), node_folders)
-            followed_file = None
-    modules = missing_modules(scripts, layers, command, start_folder)
-    if not skips_project() and needs_pkg_resources(layers, node_folders):
-        modules.add("pkg_resources")
-    if layers != node_folders and not skips_project():
-        from .conflicts import modules_lost_to_numpy_1
-
-        modules |= modules_lost_to_numpy_1(layers, node_folders)
-    if modules:
-        from .plan import add_undeclared
-
-        layers = add_undeclared(scripts, modules, file, layers, node_folders)
-    python = create_environment(Path(JOB_ENVIRONMENT), layers)
-    state = {
-        "file": followed_file and str(followed_file),
-        "packages": packages,
-        "node_folders": node_folders,
-        "layers": layers,
-    }
-    write_uv_wrapper(python, {**state, "folder": os.getcwd()})
-    write_launchers(python, layers)
+    needs = Needs(
+        command=command,
+        start_folder=start_folder,
+        scripts=scripts,
+        metadata=metadata,
+        file=file,
+        packages=packages,
+        project=project,
+        may_leave_python=runs != "notebook" and not _is_uv_command(runs, command),
+        node_folders=node_folders,
+        settings=request["settings"],
+        earlier_record=request["environment"],
+        has_gpu=request["has_gpu"],
+    )
+    python = set_up(needs)
     return _command_line(python, runs, command, start_folder, has_project=project_folder is not None)
 
 
@@ -116,10 +84,6 @@ def _command_line(python: Path, runs: str, command: list[str], start_folder: Pat
     if runs == "notebook":
         return [str(python), "-P", str(Path(__file__).with_name("notebook.py")), *command]
     return command if runs == "command" else [str(python), "--", *command]
-
-
-def skips_project() -> bool:
-    return is_set("UV_NO_SYNC")
 
 
 def _split_start_folder(command: list[str]) -> tuple[str, list[str]]:

@@ -44,10 +44,12 @@ def without_conflicts(own_layers: list[str], lower_layers: list[str], required_n
         lower_packages = installed_packages(lower_layers)
         hidden_names = _unfit_packages(own_packages, lower_packages, required_names, modules)
         known_modules = {*modules, *WELL_KNOWN_PACKAGES, "torch"}  # The others are mostly the node's own tools.
-        if names := ", ".join(sorted(name for name in hidden_names if _modules(lower_packages[name]) & known_modules)):
+        if names := ", ".join(
+            sorted(name for name in hidden_names if modules_of(lower_packages[name]) & known_modules)
+        ):
             say(f"The node's packages that do not fit these versions are hidden, unless you require them: {names}")
         # Python asks the finder of an editable installation last, so a package of the same name would win.
-        editable_names = {name for name, package in own_packages.items() if _is_editable(package)}
+        editable_names = {name for name, package in own_packages.items() if is_editable(package)}
         hidden_names |= editable_names & lower_packages.keys()
         if not hidden_names:
             return lower_layers
@@ -102,11 +104,11 @@ def _unfit_packages(
     excluded_names = {
         name
         for package in own_packages.values()
-        for name, requirements in _companions(package).items()
+        for name, requirements in companions(package).items()
         if name in optional_names and not any(accepts(each, node_packages[name].version) for each in requirements)
     }
     if excluded_names:
-        imported_names = {name for name in optional_names if _modules(node_packages[name]) & modules}
+        imported_names = {name for name in optional_names if modules_of(node_packages[name]) & modules}
         broken_names |= excluded_names - _with_needs(imported_names, all_needs)
     while dependents := {name for name in optional_names - broken_names if all_needs[name].keys() & broken_names}:
         broken_names |= dependents
@@ -119,21 +121,21 @@ def _with_needs(names: set[str], all_needs: _Needs) -> set[str]:
     return names
 
 
-def _companions(package: Distribution) -> dict[str, list[Requirement]]:
+def companions(package: Distribution) -> dict[str, list[Requirement]]:
     """Return what the extras of a package require, by name."""
     extras = [name for name in package.metadata.get_all("Provides-Extra") or () if not _DEVELOPMENT_EXTRA.search(name)]
-    companions = dict[str, list[Requirement]]()
+    requirements = dict[str, list[Requirement]]()
     for requirement in parse_requirements(package.requires):
         if applies(requirement, extras):
-            companions.setdefault(name_of(requirement), []).append(requirement)
-    return companions
+            requirements.setdefault(name_of(requirement), []).append(requirement)
+    return requirements
 
 
-def _is_editable(package: Distribution) -> bool:
+def is_editable(package: Distribution) -> bool:
     return bool(re.search(r'"editable": *true', package.read_text("direct_url.json") or ""))
 
 
-def _modules(package: Distribution) -> set[str]:
+def modules_of(package: Distribution) -> set[str]:
     return {entry.partition(".")[0] for entry in _entries([package])}
 
 

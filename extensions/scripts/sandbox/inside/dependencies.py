@@ -2,7 +2,8 @@
 
 A `uv.lock` is followed file by file, except for PyTorch. That stays the node's if the project and the locked packages
 accept its version, because another one is a download of several GB, and the lock's build was chosen for the author's
-GPU. If the lock's files cannot be installed, its versions are tried, and then the project's own ranges.
+GPU. Another version comes in the node's build (`pytorch.py`). If the lock's files cannot be installed, its
+versions are tried, and then the project's own ranges.
 
 A default dependency group is installed without its entries from a missing path, and without those from Git whose names
 no file imports. `UV_NO_DEV`, `UV_NO_GROUP` and `UV_NO_DEFAULT_GROUPS` leave out whole groups.
@@ -28,14 +29,13 @@ from .old_projects import Unlocked, install_unlocked
 from .packages import accepts, installed_packages, name_of, needs, parse_requirements
 from .poetry import poetry_pins
 from .project import Project, shown
-from .pytorch import TORCH_COMPANIONS, TORCH_FAMILY, names_unreachable_index, without_build
+from .pytorch import TORCH_COMPANIONS, TORCH_FAMILY, TORCH_LIBRARIES, names_unreachable_index, without_build
 from .requirements import depends_on_job, index_options, source_options
 from .resolver import Resolver
 from .upload_dates import PinnedProject, pinned_project
 from .uv import UvFailed, run_uv
 
 _FREED_PINS_MAX = 5
-_TORCH_LIBRARIES = ("nvidia-", "cuda-", "triton")  # A lock has those of its own PyTorch.
 
 
 def dependency_layer(
@@ -65,7 +65,7 @@ def dependency_layer(
     settings = [root.get("tool", "uv"), root.get("project", "requires-python"), declared.extras, declared.groups]
     inputs = [sorted(map(str, requirements)), sources, other_lines, sorted(local_names), project.folder, settings]
     inputs += [lock and file_digest(lock), list(map(file_digest, files)), installer_inputs(layers)]
-    inputs += [pinned and [pinned.commit_day]]
+    inputs += [pinned is None]
     has_branch = any("git" in source and not source.keys() & {"rev", "tag"} for source in sources.values())
     is_reusable = lock is not None or not (has_branch or any(depends_on_job(str(each)) for each in requirements))
     layer, followed = cached_layer(["dependencies", inputs], build, is_reusable=is_reusable)
@@ -148,10 +148,12 @@ class _Installation:
             )
         unlocked = replace(unlocked, requirements=requirements, sources=sources)
         attempts[file] = lambda: install_unlocked(self._resolver, unlocked)
+        failure = UvFailed()
         for followed, attempt in attempts.items():
             try:
                 attempt()
-            except UvFailed:
+            except UvFailed as error:
+                failure = error
                 if lock is not None and followed == shown(lock):
                     say(f"uv could not install the very files that {followed} names, so it tries their versions.")
                 else:
@@ -162,7 +164,7 @@ class _Installation:
             if lock is not None and self._keeps_torch(requirements):
                 followed += f" with the node's PyTorch {self._torch_version}"
             return [self._own_layer, followed]
-        raise SetupFailed("uv has failed")
+        raise SetupFailed(failure.reason)
 
     def _keeps_torch(self, requirements: list[Requirement]) -> bool:
         packages = installed_packages([self._own_layer])
@@ -179,12 +181,15 @@ class _Installation:
         torch_requirements = list[Requirement]()
         is_torch_chosen = "torch" in map(name_of, self._others)  # The lock's CUDA libraries would then hide its own.
         if self._torch_version is not None and (is_torch_chosen or "torch" in map(name_of, locked)):
-            self._install_locked(self._locked(project, TORCH_FAMILY))
+            if is_torch_chosen or self._lock_accepts_torch(self._torch_version, requirements, locked):
+                self._install_locked(self._locked(project, TORCH_FAMILY))
             if is_torch_chosen or self._lock_accepts_torch(self._torch_version, requirements, locked):
                 names = [name for name in map(name_of, locked) if name in TORCH_COMPANIONS]
                 torch_requirements = [Requirement(name) for name in (*names, f"torch=={self._torch_version}")]
                 torch_requirements += [each for each in requirements if name_of(each) in TORCH_FAMILY]
                 locked = []
+            else:
+                locked = self._install_locked_torch(project, locked)
         self._install_locked(locked)
         installed = installed_packages([self._own_layer, *self._layers])
         lacking = [
@@ -195,8 +200,18 @@ class _Installation:
         if lacking or torch_requirements or self._others:
             self._resolver.install([*lacking, *torch_requirements], sources, [])
 
+    def _install_locked_torch(self, project: Project, locked: list[Requirement]) -> list[Requirement]:
+        """Begin anew with the lock's PyTorch, in the node's build if possible. Return the other packages to install."""
+        self._resolver.clear()
+        family = [pin for pin in locked if name_of(pin) in TORCH_FAMILY]
+        if not any(pin.url for pin in family) and self._resolver.install_torch([without_build(str(p)) for p in family]):
+            return self._locked(project, TORCH_FAMILY)
+        others = self._locked(project, TORCH_FAMILY)
+        self._install_locked([pin for pin in locked if pin not in others])
+        return others
+
     def _lock_accepts_torch(self, version: str, requirements: list[Requirement], locked: list[Requirement]) -> bool:
-        """Return whether the project and the locked packages, which are installed, work with the node's PyTorch."""
+        """Return whether the project and the locked packages that are installed work with the node's PyTorch."""
         if any(re.search(r"torch\w*-?\d", each.url or "") for each in locked):
             return False  # Wheels of flash-attn and its like name their PyTorch only in the file's name.
         installed = installed_packages([self._own_layer]).values()
@@ -241,7 +256,7 @@ class _Installation:
         return [
             str(pin)
             for pin in parse_requirements(texts)
-            if name_of(pin) not in free_names and not name_of(pin).startswith(_TORCH_LIBRARIES)
+            if name_of(pin) not in free_names and not name_of(pin).startswith(TORCH_LIBRARIES)
             if name_of(pin) not in torch_needs or accepts(torch_needs[name_of(pin)], version_of(pin))
         ]
 

@@ -13,7 +13,7 @@ import subprocess
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from .environment import create_environment, say, site_packages
+from .environment import PATH_FILE, create_environment, say, site_packages
 from .layers import cached_layer, file_digest
 from .packages import metadata_folders, name_of, parse_requirements
 from .project import Project, shown
@@ -81,12 +81,11 @@ def _build_with_pip(python: Path, project: Project, options: list[str], variable
     return run_pip(python, *arguments, is_quiet=False, **variables)
 
 
-def path_layer(projects: Sequence[Project]) -> str:
-    """Return a layer that only puts the folders of these projects on Python's path, each with its `src`."""
-    folders = [str(path) for project in projects for path in (project.folder / "src", project.folder)]
+def path_layer(folders: Sequence[str]) -> str:
+    """Return a layer that only puts these folders on Python's path."""
 
     def write(layer: Path) -> str:
-        (layer / "projects.pth").write_text("".join(f"{folder}\n" for folder in folders))
+        (layer / PATH_FILE).write_text("".join(f"{folder}\n" for folder in folders))
         return str(layer)
 
     return cached_layer(["paths", folders], write)

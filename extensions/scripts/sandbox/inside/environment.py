@@ -27,10 +27,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from . import TERMINAL_SIZE
+from . import CACHE, HOME, TERMINAL_SIZE
 
 NOTEBOOK_PACKAGES = ("nbclient", "ipykernel")
 UV_STATE = "uv-state.json"  # in the job's environment: what the wrapper of uv must know of it
+PATH_FILE = "projects.pth"  # of a layer that only puts folders on Python's path
 _NUMPY_ALIASES = "_cyxnode_numpy_aliases"  # the name of `numpy_aliases.py` in an environment
 _FIRST_LINE_MAX_BYTES = 256
 _ENTRY_POINT = re.compile(r"^([\w.+-]+) *= *([\w.]+) *: *([\w.]+)", re.MULTILINE)
@@ -63,6 +64,14 @@ class SetupFailed(Exception):
     """The script cannot be started. The message says why, and what to do."""
 
 
+class ProjectFailed(SetupFailed):
+    """The layers cannot hold a project, which plain uv may still install. The message is the reason."""
+
+
+class FinalFailure(SetupFailed):
+    """No other way of installing may be tried, since the job would get other versions or lose its GPU."""
+
+
 def say(line: str) -> None:
     print(f"cyxnode: {line}", flush=True)
 
@@ -70,6 +79,22 @@ def say(line: str) -> None:
 def is_set(variable: str) -> bool:
     """Return whether a variable switches an option of uv on."""
     return os.environ.get(variable, "").lower() in ("1", "true", "t", "yes", "y", "on")
+
+
+def skips_project() -> bool:
+    return is_set("UV_NO_SYNC")
+
+
+def is_installed_by_job(layer: str) -> bool:
+    """Return whether a layer has packages of its own, and is neither the node's nor a folder of links to it."""
+    return layer.startswith((CACHE, HOME)) and Path(layer).parent.name.startswith("python")
+
+
+def visible_folders(python: Path) -> list[str]:
+    """Return the folders of packages of an environment, the highest first."""
+    folders = list(python.parents[1].glob("lib/*/site-packages"))
+    files = filter(Path.is_file, (folder / "zz-layers.pth" for folder in folders))
+    return [*map(str, folders), *(line for file in files for line in file.read_text().splitlines() if line[:1] == "/")]
 
 
 def site_packages(environment: Path) -> Path:

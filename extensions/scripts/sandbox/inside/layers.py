@@ -28,7 +28,7 @@ def cached_layer(inputs: object, build: Callable[[Path], T], *, is_reusable: boo
 
     A layer that is not reusable lies in the job's home, where only a restart finds it again.
     """
-    key = hashlib.sha256(json.dumps([inputs, sys.version], default=str).encode()).hexdigest()[:32]
+    key = _key(inputs)
     folder = Path(CACHE, "environments", key) if is_reusable else Path(HOME, ".environments", key)
     folder.parent.mkdir(exist_ok=True)
     with folder.with_suffix(".lock").open("w") as lock:
@@ -47,6 +47,27 @@ def cached_layer(inputs: object, build: Callable[[Path], T], *, is_reusable: boo
                 (folder / _PROVISIONAL).write_text("\n".join(_passing_failures[failures_before:]))
             (folder / "complete.new").replace(folder / _COMPLETE)
         return cast(T, json.loads((folder / _COMPLETE).read_text()))
+
+
+def keep_shortcut(inputs: object, layers: Sequence[str]) -> None:
+    """Remember that these layers also serve other inputs, unless only this job has one of them."""
+    is_shared = all(layer.startswith(CACHE) for layer in layers)
+    file = Path(CACHE if is_shared else HOME, "environments" if is_shared else ".environments", f"{_key(inputs)}.json")
+    (new_file := file.with_suffix(f".{os.urandom(4).hex()}")).write_text(json.dumps(list(layers)))
+    new_file.replace(file)
+
+
+def find_shortcut(inputs: object) -> list[str]:
+    """Return the layers that `keep_shortcut` has named for these inputs, or none if one is gone."""
+    for folder in (Path(HOME, ".environments"), Path(CACHE, "environments")):
+        if (file := folder / f"{_key(inputs)}.json").is_file():
+            layers: list[str] = json.loads(file.read_text())
+            return layers if all(map(os.path.isdir, layers)) else []
+    return []
+
+
+def _key(inputs: object) -> str:
+    return hashlib.sha256(json.dumps([inputs, sys.version], default=str).encode()).hexdigest()[:32]
 
 
 def _unshare_small_files(folder: Path) -> None:

@@ -1,7 +1,7 @@
 """Runs a project that excludes the node's Python on another one, which uv finds on the machine or downloads.
 
 The node's packages are built for its own Python, so such a job has no layers. uv fills its environment as in the
-author's shell, from the cache of the buyer's home. If any of that fails, the job goes on with the node's Python.
+author's shell (`plain.py`). If any of that fails, the job is installed on the node's Python.
 
 The range is `requires-python` in `pyproject.toml` or inline metadata; Poetry's and `setup.py`'s are not read. uv takes
 a Python from /usr, or downloads one from GitHub. `.python-version` alone changes nothing, because another Python costs
@@ -13,26 +13,22 @@ from __future__ import annotations
 import os
 import platform
 import re
-import shutil
 import subprocess
 import sys
 import tomllib
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from packaging.specifiers import SpecifierSet
 
 from . import JOB_ENVIRONMENT
-from .environment import SetupFailed, say
-from .imports import WELL_KNOWN_PACKAGES
+from .environment import FinalFailure, SetupFailed, say
 from .project import Project
-from .requirements import local_project
-from .uv import UvFailed, find_uv, run_uv
+from .uv import find_uv
 
 _MINOR_VERSIONS = range(8, 30)  # uv has no Python before 3.8.
 _PATCH_VERSIONS = range(40)
-_PACKAGES = WELL_KNOWN_PACKAGES | {"torch": "torch", "numpy": "numpy"}  # Other jobs get these two from the node.
 
 
 def python_requests(project: Project | None, metadata: str | None = None, chosen: str = "") -> list[str]:
@@ -71,10 +67,7 @@ def find_python(requests: Sequence[str]) -> Path | None:
     verdict = Path(JOB_ENVIRONMENT, "no-other-python")  # A failed download is not repeated for each command.
     if verdict.exists() and verdict.read_text() == requests[0]:
         return None
-    python = _installed_python(requests[0])
-    if python is None:
-        _uv_python("install", "--no-bin", "--no-progress", "--", requests[0], is_quiet=False)
-        python = next(filter(None, map(_installed_python, requests)), None)
+    python = _get_python(requests)
     if python is None:
         say(
             f"The job asks for Python {requests[-1]}, which uv can neither find nor download from GitHub, "
@@ -83,6 +76,13 @@ def find_python(requests: Sequence[str]) -> Path | None:
         verdict.parent.mkdir(exist_ok=True)
         verdict.write_text(requests[0])
     return python
+
+
+def _get_python(requests: Sequence[str]) -> Path | None:
+    if python := _installed_python(requests[0]):
+        return python
+    _uv_python("install", "--no-bin", "--no-progress", "--", requests[0], is_quiet=False)
+    return next(filter(None, map(_installed_python, requests)), None)
 
 
 def _installed_python(request: str) -> Path | None:
@@ -101,60 +101,17 @@ def _uv_python(*arguments: str, is_quiet: bool = True) -> str:
     return ""
 
 
-def remove_earlier_environment() -> None:
-    """Delete the environment that an earlier start of the job has made from another Python, which may be gone."""
-    with suppress(OSError):
-        if "\nuv = " in Path(JOB_ENVIRONMENT, "pyvenv.cfg").read_text():
-            shutil.rmtree(JOB_ENVIRONMENT)
+def recorded_python(version: str, *, is_plain: bool) -> Path | None:
+    """Return the interpreter for a snapshot, or None if layers on the node's will do. Raises FinalFailure.
 
-
-def install_on(
-    interpreter: Path,
-    project: Project | None,
-    files: Sequence[Path],
-    packages: Sequence[str],
-    missing_modules: Callable[[list[str]], set[str]],
-) -> Path | None:
-    """Make the job's environment from an interpreter, and return its Python, or None if uv fails.
-
-    `files` have requirements, and `missing_modules` returns the imports that the given folders of packages lack.
+    Any patch release of the recorded version serves, since they all run the same wheels.
     """
-    environment = Path(JOB_ENVIRONMENT)
-    python = environment / "bin" / "python"
-    version = subprocess.run([interpreter, "-V"], capture_output=True, text=True).stdout.strip()
-    say(
-        f"The job gets {version}, and so none of the node's packages. "
-        f"`--env UV_PYTHON=3.{sys.version_info.minor}` would keep the node's Python."
-    )
-
-    def uv(*arguments: str | Path, folder: Path = Path(), is_quiet: bool = False) -> None:
-        variables = {"UV_PROJECT_ENVIRONMENT": JOB_ENVIRONMENT, "UV_LINK_MODE": "copy"}  # The cache is another mount.
-        target = interpreter if arguments[0] == "venv" else python
-        run_uv(target, *arguments, folder=folder, is_quiet=is_quiet, **variables)
-
-    try:
-        shutil.rmtree(environment, ignore_errors=True)
-        uv("venv", "--quiet", "--no-project", environment)
-        arguments = [f"--requirements={file}" for file in files]
-        if project is not None and project.get("project"):
-            if arguments and (project.workspace().folder / "uv.lock").is_file():  # The lock comes later, and wins.
-                uv("pip", "install", *arguments)
-                arguments = []
-            uv("sync", "--inexact", folder=project.folder)
-        elif project is not None:
-            packages = [f"{project.folder}/", *packages]
-        for line in packages:
-            local = local_project(line)
-            arguments.append(f"--editable={local[0]}[{','.join(local[1])}]".removesuffix("[]") if local else line)
-        if arguments:
-            uv("pip", "install", *arguments)
-        folders = [str(path) for path in environment.glob("lib/*/site-packages")]
-        if names := sorted(_PACKAGES[module] for module in missing_modules(folders) & _PACKAGES.keys()):
-            uv("pip", "install", *names)
-    except UvFailed:
-        say(f"uv could not install the packages for {version}, so the job gets the node's {platform.python_version()}.")
-        shutil.rmtree(environment, ignore_errors=True)
+    minor_version = ".".join(version.split(".")[:2])
+    is_nodes = minor_version == f"3.{sys.version_info.minor}"
+    if is_nodes and not is_plain:
         return None
-    with suppress(UvFailed):  # Only a script that installs packages by itself needs pip.
-        uv("pip", "install", "pip", is_quiet=True)
-    return python
+    python = None if version == platform.python_version() else _installed_python(version)
+    if python := python or (Path(sys.executable) if is_nodes else _get_python([minor_version])):
+        return python
+    problem = f"the earlier run had Python {minor_version:.20}, which uv can neither find nor download from GitHub"
+    raise FinalFailure(f"{problem}, and a rerun can choose the versions anew; add --upgrade")

@@ -2,7 +2,7 @@
 
 What the inline metadata, `requirements.txt` and `--with` name comes first, and a failure ends the job, unless the
 file's pins cannot be built (`command.py`). uv then adds the dependencies of the script's project, and the project's own
-code. If that fails, the script starts anyway, because it may need none of them.
+code. If that fails, plain uv may still install them (`job_environment.py`).
 """
 
 from __future__ import annotations
@@ -14,22 +14,18 @@ from pathlib import Path
 
 from packaging.utils import canonicalize_name
 
-from . import CACHE, HOME
 from .conflicts import without_conflicts
 from .declared import Declared
 from .dependencies import dependency_layer, find_lock
 from .editable import editable_layer, path_layer
-from .environment import SetupFailed, say
+from .environment import ProjectFailed, SetupFailed, is_installed_by_job, say
 from .imports import WELL_KNOWN_PACKAGES, provided_modules
 from .packages import installed_packages, metadata_folders, name_of, parse_requirements
-from .project import Project, Selection, read_project, shown
+from .project import PROJECT_ERRORS, Project, Selection, read_project, shown
 from .project_bounds import following_lock, project_bounds
 from .pytorch import TORCH_FAMILY
 from .requirements import Requirements, UnbuildableFile, install_requirements, read_requirements
 from .uv import find_uv
-
-# A project's files can hold values of any type, which nothing has checked.
-_PROJECT_ERRORS = (SetupFailed, ValueError, TypeError, LookupError, AttributeError, NotImplementedError)
 
 
 def install_layers(
@@ -38,7 +34,6 @@ def install_layers(
     selection: Selection,
     node_folders: list[str],
     *,
-    is_project_required: bool = False,
     kept_names: Collection[str] = (),
 ) -> list[str]:
     """Install what is missing, and return the job's layers, the highest first. Raises SetupFailed.
@@ -48,7 +43,7 @@ def install_layers(
     named_projects = requirements.local_projects()
     if project is not None and _has_lock(project):
         requirements = replace(requirements, may_be_dated=False)
-        with suppress(*_PROJECT_ERRORS):  # The project's own installation reports an unreadable lock.
+        with suppress(*PROJECT_ERRORS):  # The project's own installation reports an unreadable lock.
             requirements = following_lock(requirements, project)
     installer = _Installer(node_folders)
     try:
@@ -57,17 +52,12 @@ def install_layers(
             installer.install_projects(project, selection, named_projects)
     except UnbuildableFile:
         raise
-    except _PROJECT_ERRORS as error:
-        if is_project_required or not (named_projects or installer.has_requirements):
-            raise SetupFailed(str(error)) from None
-        if named_projects:
-            say(f"pip now installs the project together with the other requirements, because {error}.")
-            installer = _Installer(node_folders)
-            installer.install_requirements(requirements)
-        elif project is not None:
-            say(f"The script starts without the project's dependencies, because {error}.")
-            with suppress(*_PROJECT_ERRORS):
-                installer.add_own_code([project], ())
+    except PROJECT_ERRORS as error:
+        if not named_projects:
+            raise (ProjectFailed if installer.has_requirements else SetupFailed)(str(error)) from None
+        say(f"pip now installs the project together with the other requirements, because {error}.")
+        installer = _Installer(node_folders)
+        installer.install_requirements(requirements)
     return installer.finish(requirements.origins, kept_names)
 
 
@@ -81,27 +71,22 @@ def imports_instead_of(file: Path, modules: set[str], packages: list[str]) -> Re
     return replace(requirements, packages=[*names, *packages], origins=origins)
 
 
-def add_undeclared(
-    scripts: list[Path], modules: set[str], followed_file: Path | None, layers: list[str], node_folders: list[str]
-) -> list[str]:
-    """Return the layers with more on top, for modules that the scripts import and that are still missing.
+def add_undeclared(modules: set[str], file: Path | None, layers: list[str], node_folders: list[str]) -> list[str]:
+    """Return the layers with more on top, for imported modules that are still missing. Raises SetupFailed.
 
-    They come from a `requirements.txt` nearer to a script, and then from the list of well-known packages. These
+    They come from `file`, a `requirements.txt` nearer to a script, and then from the list of well-known packages. These
     must fit the versions that the project has chosen.
     """
-    files = (folder / "requirements.txt" for script in scripts for folder in script.parents)
-    file = next((path for path in files if path.is_file()), None)
 
     def add(requirements: Requirements) -> list[str]:
-        own_names = metadata_folders([layer for layer in layers if _is_installed_by_job(layer)]).keys()
-        try:
-            return install_layers(requirements, None, Selection(), layers, kept_names=own_names)
-        except SetupFailed as error:
-            say(f"The script starts without some of the modules that it imports, because {error}.")
-            return layers
+        own_names = metadata_folders(list(filter(is_installed_by_job, layers))).keys()
+        return install_layers(requirements, None, Selection(), layers, kept_names=own_names)
 
-    if file not in (None, followed_file) and modules - {"pkg_resources", "tensorboard"}:
-        layers = add(replace(read_requirements(None, file, ()), may_be_dated=False))
+    if file is not None and modules - {"pkg_resources", "tensorboard"}:
+        try:
+            layers = add(replace(read_requirements(None, file, ()), may_be_dated=False))
+        except UnbuildableFile:
+            layers = add(imports_instead_of(file, modules, []))
         modules = modules - provided_modules(layers)
     if names := sorted({WELL_KNOWN_PACKAGES[module] for module in modules & WELL_KNOWN_PACKAGES.keys()}):
         setuptools = WELL_KNOWN_PACKAGES["pkg_resources"]
@@ -114,14 +99,9 @@ def add_undeclared(
 
 
 def _has_lock(project: Project) -> bool:
-    with suppress(*_PROJECT_ERRORS):
+    with suppress(*PROJECT_ERRORS):
         return find_lock(project.workspace()) is not None
     return False
-
-
-def _is_installed_by_job(layer: str) -> bool:
-    """Return whether a layer has packages of its own, and is neither the node's nor a folder of links to it."""
-    return layer.startswith((CACHE, HOME)) and Path(layer).parent.name.startswith("python")
 
 
 def _pins(layers: list[str]) -> set[str]:
@@ -151,7 +131,7 @@ class _Installer:
     def install_within_project(self, requirements: Requirements, project: Project | None) -> None:
         """Install the requirements in the project's versions where they leave a choice, or else as they are."""
         bounds = list[str]()
-        with suppress(*_PROJECT_ERRORS):
+        with suppress(*PROJECT_ERRORS):
             bounds = list(project_bounds(requirements, project)) if project else []
         if bounds:
             with suppress(SetupFailed):
@@ -168,7 +148,7 @@ class _Installer:
         selection = replace(selection, extras=[*selection.extras, *named.get(project.folder, ())])
         try:
             declared = self._declare(project, selection, named)
-        except _PROJECT_ERRORS as error:
+        except PROJECT_ERRORS as error:
             selection = replace(selection, default_groups=False)
             declared = self._declare(project, selection, named)
             say(f"The default dependency groups are left out, because {error}.")
@@ -211,7 +191,8 @@ class _Installer:
         if self._layers:
             lower_layers = without_conflicts(self._layers, self._node_folders, {*self._required_names, *kept_names})
         # The last place keeps a project's own `datasets.py` from hiding the package of that name.
-        path_layers = [path_layer(self._unbuilt_projects)] if self._unbuilt_projects else []
+        folders = [str(path) for project in self._unbuilt_projects for path in (project.folder / "src", project.folder)]
+        path_layers = [path_layer(folders)] if folders else []
         return [*self._layers, *lower_layers, *path_layers]
 
     def _declare(self, project: Project, selection: Selection, named: dict[Path, list[str]]) -> Declared:

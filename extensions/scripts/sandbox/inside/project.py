@@ -13,8 +13,10 @@ from typing import Any
 from packaging.utils import canonicalize_name
 
 from . import JOB_FOLDER
-from .environment import SetupFailed, is_set, say
+from .environment import SetupFailed, is_set
 
+# A project's files can hold values of any type, which nothing has checked.
+PROJECT_ERRORS = (SetupFailed, ValueError, TypeError, LookupError, AttributeError, NotImplementedError)
 _BUILD_LIBRARY = re.compile(rb"(?m)^\s*(?:from|import)\s+(?:setuptools|distutils|skbuild)\b")
 
 
@@ -57,6 +59,17 @@ class Project:
         keys = [("project",), ("tool", "poetry"), ("tool", "uv", "workspace"), ("dependency-groups",)]
         has_setup_table = self.get("build-system") and (self.folder / "setup.cfg").is_file()
         return any(self.get(*key) for key in keys) or bool(has_setup_table) or self.has_setup_script
+
+    @property
+    def is_for_uv(self) -> bool:
+        """Whether `uv sync` can install it, which reads neither Poetry's tables nor a `setup.py` alone."""
+        return any(self.get(*keys) for keys in [("project",), ("tool", "uv", "workspace"), ("dependency-groups",)])
+
+    @property
+    def uv_settings(self) -> dict[str, Any]:
+        """Its settings for uv. A `uv.toml` hides those of `pyproject.toml`."""
+        file = self.folder / "uv.toml"
+        return _read_toml(file) if file.is_file() else dict(self.get("tool", "uv") or {})
 
     @property
     def groups(self) -> dict[str, list[Any]]:
@@ -123,20 +136,21 @@ def default_selection() -> Selection:
 
 def read_project(folder: Path) -> Project:
     file = folder / "pyproject.toml"
+    return Project(folder, _read_toml(file) if file.is_file() else {})
+
+
+def _read_toml(file: Path) -> dict[str, Any]:
     try:
-        return Project(folder, tomllib.loads(file.read_text(encoding="utf-8-sig")) if file.is_file() else {})
+        return tomllib.loads(file.read_text(encoding="utf-8-sig"))
     except ValueError as error:
-        raise SetupFailed(f"{shown(file)} cannot be read: {error}") from None
+        problem = f"{shown(file)} cannot be read ({error})"
+        raise SetupFailed(f"{problem}, but the script can start without it; add --env UV_NO_SYNC=1") from None
 
 
 def find_project(folder: Path) -> Project | None:
-    """Return the nearest project in or above a folder of the job."""
-    try:
-        projects = map(read_project, _up_to_job_folder(folder.resolve()))
-        return next((project for project in projects if project.declares_anything), None)
-    except SetupFailed as error:
-        say(f"The project is not installed, because {error}.")
-        return None
+    """Return the nearest project in or above a folder of the job. Raises SetupFailed."""
+    projects = map(read_project, _up_to_job_folder(folder.resolve()))
+    return next((project for project in projects if project.declares_anything), None)
 
 
 def shown(path: Path) -> str:

@@ -13,6 +13,7 @@ import subprocess
 import tempfile
 import tomllib
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -21,14 +22,16 @@ from packaging.specifiers import InvalidSpecifier, SpecifierSet
 from packaging.utils import canonicalize_name
 
 from . import JOB_FOLDER
-from .environment import NOTEBOOK_PACKAGES, SetupFailed, create_environment, say, site_packages
+from .environment import NOTEBOOK_PACKAGES, SetupFailed, create_environment, say, site_packages, visible_folders
 from .layers import cached_layer, installer_inputs
 from .old_builds import OLD_BUILD_NOTICE, needs_old_setuptools, old_build_variables
 from .old_projects import Unlocked, install_unlocked
-from .packages import accepts, applies, installed_packages, parse_requirements
-from .pytorch import TORCH_COMPANIONS, match_torch_build, names_unreachable_index, without_build
+from .packages import accepts, applies, installed_packages, name_of, parse_requirements
+from .pytorch import TORCH_COMPANIONS, TORCH_FAMILY, match_torch_build, names_unreachable_index, without_build
+from .record import SOURCE_OPTIONS
 from .refusals import note_refusal, retry_variables
 from .resolver import Resolver
+from .torch_builds import build_variables, lacks_torch
 from .upload_dates import PinnedProject, pinned_project
 from .uv import UvFailed
 
@@ -50,8 +53,9 @@ _REAL_NAMES = {
     "sklearn": "scikit-learn",
     "yaml": "pyyaml",
 }
-_AS_PIP = {"UV_INDEX_STRATEGY": "unsafe-best-match"}  # It takes the best version of all indexes.
+AS_PIP = {"UV_INDEX_STRATEGY": "unsafe-best-match"}  # It takes the best version of all indexes.
 _RELATIVE_CONSTRAINTS = re.compile(r"(?m)^(-c\s*|--constraint[\s=]+)(?![\s/]|\w+:)")
+_RELATIVE_PATH = re.compile(r"(-[efc]\s*|--(?:editable|find-links|constraint)[\s=]+)?([\w.][\w./+-]*)([\[;\s].*)?")
 _INCLUDE = re.compile(r"(?:-r\s*|--requirement[\s=]+)(\S+)")
 _LOCAL_PROJECT = re.compile(r"""(?:-e\s*|--editable[\s=]+)?["']?(?:file:)?([^\s"'\[;]+)(?:\[([\w\s,.-]*)\])?["']?""")
 
@@ -100,13 +104,28 @@ def read_requirements(metadata: str | None, file: Path | None, packages: Sequenc
     has_runner = tuple(packages[-len(NOTEBOOK_PACKAGES) :]) == NOTEBOOK_PACKAGES
     added_packages = packages[: -len(NOTEBOOK_PACKAGES)] if has_runner else packages
     packages = [*([] if metadata is None else _dependencies(metadata)), *packages]
+    folder = file.parent if file else Path()
     written_lines = list(_read_lines(file, ())) if file else []
     has_own_source = not all(map(_PUBLIC_INDEX.fullmatch, source_options(written_lines)))  # It may have such names.
     file_lines = written_lines if has_own_source else list(map(_with_real_name, written_lines))
     if renamings := [f"{old} read as {new}" for old, new in zip(written_lines, file_lines, strict=True) if old != new]:
         origins[origins.index(str(file))] += f" ({', '.join(renamings)})"
         file = None
+    if (moved_lines := [_from_top(line, folder) for line in file_lines]) != file_lines:
+        file_lines = moved_lines
+        file = None
     return Requirements(packages, file_lines, file, origins, added_packages=added_packages, may_be_dated=True)
+
+
+def _from_top(line: str, folder: Path) -> str:
+    """Return a line of a subfolder's file with its path from the top of the job, if the subfolder has that path."""
+    if folder == Path() or (match := _RELATIVE_PATH.fullmatch(line)) is None:
+        return line
+    option, text, rest = match.groups("")
+    path = folder / text
+    is_path = bool(option) or text.startswith(".") or "/" in text or text.endswith((".whl", ".tar.gz", ".zip"))
+    is_there = path.is_file() or (path.is_dir() if option.startswith(("-f", "--f")) else local_project(f"./{path}"))
+    return f"{option}./{os.path.normpath(path)}{rest}" if is_path and is_there else line
 
 
 def _with_real_name(line: str) -> str:
@@ -130,7 +149,7 @@ def install_requirements(requirements: Requirements, node_folders: list[str]) ->
     def build(environment: Path) -> str:
         say("Installing the script's requirements.")
         lines = _reachable_lines(requirements.file_lines)
-        if _needs_pip([*requirements.packages, *lines]):
+        if needs_pip([*requirements.packages, *lines]):
             _install_with_pip(environment, requirements, lines, node_folders)
         elif (failure := _install_with_uv(environment, requirements, lines, project, node_folders)) is not None:
             say("uv could not install the requirements, so pip tries them as they are written.")
@@ -145,13 +164,13 @@ def install_requirements(requirements: Requirements, node_folders: list[str]) ->
         return str(site_packages(environment))
 
     inputs: list[object] = ["requirements", requirements.lines, installer_inputs(node_folders)]
-    inputs += [project and [project.commit_day], requirements.added_packages, *requirements.held_versions]
+    inputs += [project is None, requirements.added_packages, *requirements.held_versions]
     if layer := cached_layer(inputs, build, is_reusable=not any(map(depends_on_job, requirements.lines))):
         return [layer]
     raise UnbuildableFile("the script's requirements cannot be installed, because a pinned version cannot be built")
 
 
-def _needs_pip(lines: Sequence[str]) -> bool:
+def needs_pip(lines: Sequence[str]) -> bool:
     """Return whether a line or a variable may mean something else to uv than to pip."""
     if any(name.startswith("PIP_") and name not in _VARIABLES_FOR_BOTH for name in os.environ):
         return True
@@ -178,7 +197,7 @@ def _install_with_uv(
 ) -> Exception | None:
     """Install the requirements with uv. If that fails, empty the environment and return the error."""
     lines = [*requirements.packages, *file_lines]
-    resolver = Resolver(environment, layers, [line for line in lines if not _is_named(line)], variables=_AS_PIP)
+    resolver = Resolver(environment, layers, [line for line in lines if not _is_named(line)], variables=AS_PIP)
     own_lines = [line for line in lines if line not in requirements.added_packages]
     project = Unlocked(
         requirements=[Requirement(line) for line in own_lines if _is_named(line)],
@@ -196,14 +215,21 @@ def _install_with_uv(
 
 
 def _install_with_pip(environment: Path, requirements: Requirements, file_lines: list[str], layers: list[str]) -> None:
-    python = create_environment(environment, layers)
+    resolver = Resolver(environment, layers, source_options(file_lines), variables=AS_PIP)
+    python = resolver.python
+    named = filter(applies, parse_requirements([*requirements.packages, *file_lines]))
+    torch_requirements = [each for each in named if name_of(each) in TORCH_FAMILY and not each.url]
+    version = resolver.torch_version
+    if version and not all(accepts(each, version) for each in torch_requirements if name_of(each) == "torch"):
+        with suppress(UvFailed, SetupFailed):  # Only uv chooses its build, and other packages may be built against it.
+            resolver.install(torch_requirements, {}, [])
     file = requirements.file
     if file is None or file_lines != requirements.file_lines:
         file = environment / "requirements.txt"  # pip would look for a file of constraints beside this one.
         file.write_text(_RELATIVE_CONSTRAINTS.sub(f"-c {JOB_FOLDER}/", "\n".join(file_lines)))
     (held_file := environment / "held.txt").write_text("\n".join(requirements.held_versions))
     arguments = ["-c", str(held_file), "-r", str(file), "--", *requirements.packages]
-    _install(python, arguments, layers)
+    _install(python, arguments, visible_folders(python))
 
 
 def _pinned_project(requirements: Requirements) -> PinnedProject | None:
@@ -221,8 +247,7 @@ def index_options(lines: Sequence[str]) -> list[str]:
 
 def source_options(lines: Sequence[str]) -> list[str]:
     """Return the lines that say where packages come from."""
-    options = ("-i ", "--index-url", "--extra-index-url", "-f ", "--find-links", "--no-index")
-    return [line for line in lines if line.startswith(options)]
+    return [line for line in lines if line.startswith(SOURCE_OPTIONS)]
 
 
 def _reachable_lines(lines: Sequence[str]) -> list[str]:
@@ -254,8 +279,6 @@ def _dependencies(metadata: str) -> list[str]:
     dependencies = table.get("dependencies", [])
     if not isinstance(dependencies, list) or not all(isinstance(text, str) for text in dependencies):
         raise SetupFailed("`dependencies` in the script's `# /// script` block must be a list of strings")
-    if "uv" in table.get("tool", ()):
-        say("The script's [tool.uv] settings are ignored.")
     return dependencies
 
 
@@ -284,13 +307,13 @@ def depends_on_job(line: str) -> bool:
     return not re.fullmatch(r"https?://[^$]+\.whl|git\+https://[^$]+@[0-9a-f]{40}", requirement.url)
 
 
-def _install(python: Path, arguments: list[str], node_folders: list[str]) -> None:
+def _install(python: Path, arguments: list[str], layers: list[str]) -> None:
     """Install with the node's PyTorch if possible. pip alone would replace it to get the latest torchvision."""
 
     def install_from(index: str, requirement: str) -> bool:
         return run_pip(python, "--no-deps", "--retries=1", f"--index-url={index}", requirement)
 
-    torch = installed_packages(node_folders).get("torch")
+    torch = installed_packages(layers).get("torch")
     if torch is not None and _accepts_torch(python, arguments, torch.version):
         constraints = python.parent.parent / "constraints.txt"
         constraints.write_text(f"torch=={torch.version}\n")
@@ -302,8 +325,8 @@ def _install(python: Path, arguments: list[str], node_folders: list[str]) -> Non
             say(
                 f"pip has failed with the node's PyTorch {torch.version}, as it says above, and may now choose another."
             )
-    if not run_pip(python, *arguments):
-        raise SetupFailed("pip could not install the script's requirements; its messages are in the job's log")
+    if reason := _pip_failure(python, *arguments):
+        raise SetupFailed(f"pip could not install the script's requirements ({reason})")
 
 
 def _accepts_torch(python: Path, arguments: list[str], version: str) -> bool:
@@ -328,7 +351,12 @@ def _accepts_torch(python: Path, arguments: list[str], version: str) -> bool:
 
 
 def run_pip(python: Path, *arguments: str, is_quiet: bool = False, **variables: str) -> bool:
-    """Run `pip install`, and return whether it has succeeded. Its lines about what it leaves unchanged are dropped."""
+    """Run `pip install`, and return whether it has succeeded."""
+    return not _pip_failure(python, *arguments, is_quiet=is_quiet, **variables)
+
+
+def _pip_failure(python: Path, *arguments: str, is_quiet: bool = False, **variables: str) -> str:
+    """Run `pip install`, and return its last error, or "". Its lines about what it leaves unchanged are dropped."""
     command = [
         str(python),
         "-P",
@@ -339,7 +367,9 @@ def run_pip(python: Path, *arguments: str, is_quiet: bool = False, **variables: 
         "--no-warn-conflicts",
         *arguments,
     ]
-    environment = dict(os.environ) | variables | retry_variables()
+    environment = build_variables(python, dict(os.environ) | variables | retry_variables())
+    if "--no-build-isolation" in arguments or "PIP_NO_BUILD_ISOLATION" in environment:
+        environment.pop("PIP_BUILD_CONSTRAINT", None)  # pip refuses the two together.
     output = ""
     with subprocess.Popen(
         command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace"
@@ -348,12 +378,17 @@ def run_pip(python: Path, *arguments: str, is_quiet: bool = False, **variables: 
             output += line
             if line.startswith("WARNING: Retrying") and note_refusal(line):
                 pip.kill()  # It is still downloading, and has installed nothing.
-                return run_pip(python, *arguments, is_quiet=is_quiet, **variables)
+                return _pip_failure(python, *arguments, is_quiet=is_quiet, **variables)
             if not is_quiet and not re.match(r"\s*(Requirement already|Not uninstalling|Can't uninstall)", line):
                 print(line, end="", flush=True)
+    if pip.returncode and lacks_torch(output) and "--no-build-isolation" not in arguments:
+        if not is_quiet:
+            say("A package needs PyTorch to be built, so it is built against the job's.")
+        return _pip_failure(python, "--no-build-isolation", *arguments, is_quiet=is_quiet, **variables)
     if pip.returncode and needs_old_setuptools(output, variables):
         if not is_quiet:
             say(OLD_BUILD_NOTICE)
         with old_build_variables() as limits:
-            return run_pip(python, *arguments, is_quiet=is_quiet, **variables | limits)
-    return not pip.returncode
+            return _pip_failure(python, *arguments, is_quiet=is_quiet, **variables | limits)
+    errors = re.findall(r"(?m)^(?:ERROR|error): (?!ResolutionImpossible)(.{1,200})", output)
+    return (errors[-1] if errors else f"exit code {pip.returncode}") if pip.returncode else ""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from importlib.metadata import Distribution
 from pathlib import Path
 from typing import Any
@@ -18,7 +19,7 @@ from packaging.requirements import Requirement
 from .environment import create_environment, say, site_packages
 from .packages import PYARROW_FOR_NUMPY_1, has_numpy_1, installed_packages, name_of
 from .project import Project
-from .pytorch import TORCH_FAMILY, match_torch_build
+from .pytorch import TORCH_FAMILY, match_torch_build, reaches_index, suitable_builds
 from .uv import UvFailed, planned_versions, run_uv, stand_ins, toml_text
 
 
@@ -77,6 +78,9 @@ class Resolver:
                 names = set(map(name_of, requirements)) - set(TORCH_FAMILY)
                 if held_plan is None or any(held_plan.get(name) != plan.get(name) for name in names):
                     say(f"The requirements exclude the node's PyTorch {version}, so {plan['torch']} is installed.")
+                    self._install_other_torch(plan, requirements, sources, pins)
+                    pins = [*pins, f"torch=={self.own_packages()['torch'].version}"]
+                    sources = other_sources
                 else:
                     plan = held_plan
             if plan is not None and "torch" not in plan:
@@ -87,6 +91,25 @@ class Resolver:
                 requirements.append(Requirement(f"torch==={version.partition('+')[0]}"))
                 sources = other_sources
         self._run(*self._request(requirements, sources, pins))
+
+    def _install_other_torch(
+        self, plan: dict[str, str], requirements: list[Requirement], sources: dict[str, Any], pins: Sequence[str]
+    ) -> None:
+        """Install PyTorch before the packages that are built against it, in the node's build unless one is chosen."""
+        torch_sources = {name: source for name, source in sources.items() if name in TORCH_FAMILY}
+        has_own_source = bool(torch_sources) and "//download.pytorch.org/" not in str(self.indexes(torch_sources))
+        versions = {name: plan[name] for name in TORCH_FAMILY if name in plan}
+        is_chosen = has_own_source or any("+" in version or ":" in version for version in versions.values())
+        if is_chosen or not self.install_torch([f"{name}=={version}" for name, version in versions.items()]):
+            plan = (self.plan(requirements, sources, pins) if torch_sources else None) or plan
+            texts = (
+                f"{name} {'@' if ':' in plan[name] else '=='} {plan[name]}" for name in TORCH_FAMILY if name in plan
+            )
+            self._run(*self._request(list(map(Requirement, texts)), torch_sources, pins, self._index_lines()))
+
+    def install_torch(self, pins: Sequence[str]) -> bool:
+        with stand_ins(self._environment, self.layers):
+            return install_torch(self.python, pins, self.layers)
 
     def install_bounded(
         self, requirements: list[Requirement], sources: dict[str, Any], pins: Sequence[str], bounds: list[str]
@@ -208,6 +231,18 @@ class Resolver:
     def _uv(self, *arguments: str, is_quiet: bool) -> str:
         folder = self._projects[0].folder if self._projects else self._environment
         return run_uv(self.python, "pip", *arguments, folder=folder, is_quiet=is_quiet, **self._variables)
+
+
+def install_torch(python: Path, pins: Sequence[str], node_folders: Sequence[str]) -> bool:
+    """Install versions of PyTorch and its companions in a build that the node runs. Return whether there is one."""
+    builds = suitable_builds(node_folders)
+    for build in builds if builds and reaches_index() else ():
+        arguments = ("pip", "install", f"--torch-backend={build}", *(f"{pin}+{build}" for pin in pins))
+        with suppress(UvFailed):
+            run_uv(python, *arguments, "--dry-run", folder=python.parent, is_quiet=True)
+            run_uv(python, *arguments, folder=python.parent)
+            return True
+    return False
 
 
 def _without_torch(sources: dict[str, Any]) -> dict[str, Any]:

@@ -88,9 +88,7 @@ def _become_script(request: dict[str, Any], problem_writer: int) -> NoReturn:
         _limit_tasks(request["tasks_max"])
         _allow_open_files()
         os.chdir(JOB_FOLDER)
-        command = prepare_command(
-            request["runs"], request["command"], request["packages"], request["package_folders"], request["start"]
-        )
+        command = prepare_command(request)
         try:
             os.execvp(command[0], command)
         except OSError as error:

@@ -1,12 +1,12 @@
 """Limits the packages that a project leaves open to the versions that its author has had.
 
 A project that pins `numpy==1.26.4` and `datasets==3.6.0` says nothing of pyarrow, whose later releases refuse NumPy 1
-without declaring that. The project's day is that of its commit or of its newest pin, whichever is later. uv resolves
-the requirements as of that day, and each version that it finds becomes an upper bound for the installer. The
-installer's own option for a date would not do, because it keeps whatever version the node has.
+without declaring that. The project's day is that of its newest pin. uv resolves the requirements as of that day,
+and each version that it finds becomes an upper bound for the installer. The installer's own option for a date would not
+do, because it keeps whatever version the node has.
 
-PyTorch is never bounded. Neither are the packages of `--with`, nor what they need in a newer version. Without a commit,
-the pins may be far older than the code, so the packages that the project names without a pin are treated like those.
+PyTorch is never bounded. Neither are the packages of `--with`, nor what they need in a newer version. The pins may be
+far older than the code, so the packages that the project names without a pin are treated like those.
 
 Today's versions are taken if the day is less than 30 days ago, has no solution, or would cost the node's PyTorch, and
 if the project has its own index or the index states no upload times.
@@ -17,7 +17,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import subprocess
 import sys
 import tempfile
 from collections.abc import Collection, Sequence
@@ -32,7 +31,6 @@ from packaging.requirements import Requirement
 from packaging.tags import Tag, sys_tags
 from packaging.utils import parse_sdist_filename, parse_wheel_filename
 
-from . import JOB_FOLDER
 from .environment import SetupFailed, say
 from .layers import note_passing_failure
 from .packages import accepts, applies, installed_packages, is_pin, name_of, needs
@@ -60,10 +58,9 @@ class _Release:
 
 @dataclass(frozen=True, slots=True)
 class PinnedProject:
-    """Requirements of which some are exact versions, and the day of the uploaded commit if there is one."""
+    """Requirements of which some are exact versions."""
 
     requirements: list[Requirement]
-    commit_day: date | None
 
     def with_requirements(self, requirements: Sequence[Requirement]) -> PinnedProject:
         indexed = (each for each in requirements if applies(each) and not each.url)
@@ -82,12 +79,11 @@ class PinnedProject:
         """Return constraints for the open packages, or none if the project is recent or its day cannot be resolved."""
         pins = list(filter(is_pin, self.requirements))
         releases = self._releases()
-        day = max(_WHEELS_EXIST, self.commit_day or date.min, *(release.day for release in releases.values()))
+        day = max([_WHEELS_EXIST, *(release.day for release in releases.values())])
         if not releases or _is_recent(day):
             return []
         free = [each for each in free_requirements if applies(each) and not each.url]
-        if self.commit_day is None:
-            free += [each for each in self.requirements if not is_pin(each)]
+        free += [each for each in self.requirements if not is_pin(each)]
         # uv would have to compile such a version to learn what it needs.
         unbuilt_names = self.names_for_other_pythons()
         requirements = [each for each in self.requirements if name_of(each) not in unbuilt_names]
@@ -105,7 +101,7 @@ class PinnedProject:
             if name not in exempt_names and (name not in torch_needs or accepts(torch_needs[name], version))
         ]
         if bounds:
-            say(f"The project pins versions, so its other packages are those of {day}. `--with NAME` exempts one.")
+            say(f"The project pins versions, so the packages that it does not name are those of {day}.")
         return bounds
 
 
@@ -118,20 +114,11 @@ def pinned_project(requirements: Sequence[Requirement], index_settings: Collecti
     has_own_index = any("//download.pytorch.org/" not in str(setting) for setting in index_settings)
     if has_own_index or not any(map(is_pin, requirements)) or any(map(os.environ.get, _OVERRIDING_VARIABLES)):
         return None
-    commit_day = _commit_day()
-    return None if commit_day and _is_recent(commit_day) else PinnedProject(requirements, commit_day)
+    return PinnedProject(requirements)
 
 
 def _is_recent(day: date) -> bool:
     return date.today() - day < _RECENT
-
-
-def _commit_day() -> date | None:
-    with suppress(OSError, ValueError, OverflowError):
-        command = ["git", "--no-replace-objects", f"--git-dir={JOB_FOLDER}/.git", "cat-file", "commit", "HEAD"]
-        if match := re.search(rb"(?m)^committer .*> (\d+) ", subprocess.run(command, capture_output=True).stdout):
-            return date.fromtimestamp(int(match[1]))
-    return None
 
 
 def _release(pin: Requirement) -> _Release | None:

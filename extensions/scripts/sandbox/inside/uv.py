@@ -13,14 +13,16 @@ import os
 import re
 import shutil
 import subprocess
+import tempfile
+import textwrap
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from . import JOB_ENVIRONMENT
+from . import CACHE, JOB_ENVIRONMENT
 from .environment import SetupFailed, say, site_packages
 from .layers import note_passing_failure
 from .old_builds import OLD_BUILD_NOTICE, needs_old_setuptools, old_build_variables
@@ -28,6 +30,7 @@ from .packages import accepts, is_pin, metadata_folders, name_of
 from .project import read_project
 from .pytorch import names_unreachable_index
 from .refusals import note_refusal, retry_variables
+from .torch_builds import BUILD_TOOLS, build_tools, build_variables, lacks_torch, no_torch_file, tool_variables
 
 _STAND_IN = "STAND_IN"  # the name of the file that marks one
 _PROJECT_KEYS = (  # of [tool.uv], which a uv.toml may not have
@@ -39,6 +42,8 @@ _PASSING_FAILURE = re.compile(
     r"|tunnel error"
 )
 _INDEX_VARIABLES = {"PIP_INDEX_URL": "UV_INDEX_URL", "PIP_EXTRA_INDEX_URL": "UV_EXTRA_INDEX_URL"}
+_REASON_MAX_CHARS = 240
+_built_against_torch = list[str]()
 
 
 def find_uv() -> str:
@@ -61,19 +66,29 @@ def run_uv(python: Path, *arguments: str | Path, folder: Path, is_quiet: bool = 
     command = [find_uv(), *map(str, arguments), f"--python={python}", "--color=never", "--no-python-downloads"]
     if os.environ.get("PIP_NO_INDEX", "").lower() in ("1", "true", "yes", "on") and arguments[0] == "pip":
         command.append("--no-index")
-    if arguments[0] == "pip" and names_unreachable_index(settings := read_project(folder).get("tool", "uv")):
-        (file := python.parent.with_name("uv.toml")).write_text(toml_text(_reachable_settings(settings)))
-        command.append(f"--config-file={file}")
-    environment = indexes | dict(os.environ) | {"UV_LINK_MODE": "hardlink"}  # Layers lie beside uv's cache.
-    environment |= variables | retry_variables()
+    environment = indexes | dict(os.environ) | variables | retry_variables()
+    environment["UV_LINK_MODE"] = "hardlink" if python.is_relative_to(CACHE) else "copy"  # The cache is one mount.
+    if arguments[0] in ("pip", "sync"):
+        environment = build_variables(python, environment) | (tool_variables() if _built_against_torch else {})
+        command += [f"--no-build-isolation-package={name}" for name in _built_against_torch]
     output = ""
-    with subprocess.Popen(
-        command, cwd=folder, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace"
-    ) as uv:
+    with (
+        _settings_options(folder, arguments) as options,
+        subprocess.Popen(
+            [*command, *options],
+            cwd=folder,
+            env=environment,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            errors="replace",
+        ) as uv,
+    ):
         for line in uv.stdout or ():
             output += line
             if not is_quiet and not line.startswith(("Using Python", "Checked ", "Audited ", "Uninstalled ", " - ")):
                 print(line, end="", flush=True)
+    if uv.returncode and _prepare_build_against_torch(python, output, folder):
+        return run_uv(python, *arguments, folder=folder, is_quiet=is_quiet, **variables)
     if uv.returncode and needs_old_setuptools(output, variables):
         if not is_quiet:
             say(OLD_BUILD_NOTICE)
@@ -93,14 +108,39 @@ def planned_versions(output: str) -> dict[str, str]:
     return dict(re.findall(r"(?m)^(?: \+ )?([\w.-]+)(?:==| @ )(\S+)", output))
 
 
-def _reachable_settings(settings: dict[str, object]) -> dict[str, object]:
-    """Return a project's settings for uv without PyTorch's index, which uv may ask for any package."""
+def _prepare_build_against_torch(python: Path, output: str, folder: Path) -> bool:
+    """Return whether a further package's build has lacked PyTorch. It then gets the job's (`torch_builds.py`)."""
+    match = re.search(r"Failed to (?:download and )?build\s+`([\w.-]+)(?:==|\s+@)", output)
+    if match is None or match[1] in _built_against_torch or not lacks_torch(output):
+        return False
+    _built_against_torch.append(match[1])
+    say(f"{match[1]} needs PyTorch to be built, so it is built against the job's.")
+    with suppress(UvFailed):  # The job's environment may have them.
+        options = (f"--target={BUILD_TOOLS}", f"--excludes={no_torch_file()}")
+        run_uv(python, "pip", "install", *options, *build_tools(output), folder=folder, is_quiet=True)
+    return True
+
+
+@contextmanager
+def _settings_options(folder: Path, arguments: Sequence[str | Path]) -> Iterator[list[str]]:
+    """Yield the option that hides some of a project's settings from the commands that fill a layer.
+
+    `uv run` ignores `[tool.uv.pip]`, the version of uv is the node's, and uv may ask PyTorch's index for any package.
+    """
+    has_settings = arguments[0] in ("pip", "export") and "--no-config" not in arguments
+    all_settings = read_project(folder).uv_settings if has_settings else {}
+    settings = {key: value for key, value in all_settings.items() if key not in _PROJECT_KEYS}
     kept_settings = {
         key: [item for item in value if not names_unreachable_index(item)] if isinstance(value, list) else value
         for key, value in settings.items()
-        if key not in _PROJECT_KEYS
+        if key not in ("pip", "required-version") and (isinstance(value, list) or not names_unreachable_index(value))
     }
-    return {key: value for key, value in kept_settings.items() if not names_unreachable_index(value)}
+    if kept_settings == settings:
+        yield []
+        return
+    with tempfile.NamedTemporaryFile("w", prefix=".uv-", suffix=".toml", dir=folder) as file:  # Its paths begin there.
+        print(toml_text(kept_settings), file=file, flush=True)
+        yield [f"--config-file={file.name}"]
 
 
 class UvFailed(Exception):
@@ -110,6 +150,12 @@ class UvFailed(Exception):
     def is_passing(self) -> bool:
         """Whether the network or the index has failed, so that the same command may work later."""
         return bool(_PASSING_FAILURE.search(" ".join(str(self).split())))
+
+    @property
+    def reason(self) -> str:
+        """The start of uv's error, on one line."""
+        text = re.split(r"(?m)^\s*(?:error:|\u00d7) ", str(self), maxsplit=1)[-1].partition("\n\n")[0]
+        return textwrap.shorten(re.sub(r"\s*\bcause:", ":", text), _REASON_MAX_CHARS) or "uv has failed"
 
     @property
     def unbuilt(self) -> tuple[str, str] | None:

@@ -2,40 +2,19 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 import tarfile
 import zipfile
 
 import pytest
-from uv import find_uv_bin
 
 from cyxnode.extensions.scripts.sandbox.inside import declared
 from cyxnode.extensions.scripts.sandbox.inside.project import Selection, read_project
 from support.processes.script_packages import VERSIONS, indexed_node, use_tiny_packages, write_wheel
+from support.processes.script_projects import BUILD_SYSTEM, locked, package, pyproject
 from support.processes.script_sandbox import needs_bubblewrap
 
 pytestmark = [needs_bubblewrap, pytest.mark.slow]
-BUILD_SYSTEM = '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]\n'
-BACKEND = """
-import os, tomllib, zipfile
-
-def build_editable(wheel_directory, config_settings=None, metadata_directory=None):
-    project = tomllib.load(open("pyproject.toml", "rb"))["project"]
-    name = project["name"]
-    needs = open("needs.list").read().split() if "dynamic" in project else project.get("dependencies", [])
-    open("src/built.py", "w").write("version = 'built'")
-    information = f"{name}-1.dist-info"
-    metadata = f"Metadata-Version: 2.1\\nName: {name}\\nVersion: 1\\n"
-    metadata += "".join(f"Requires-Dist: {x}\\n" for x in needs)
-    with zipfile.ZipFile(f"{wheel_directory}/{name}-1-py3-none-any.whl", "w") as wheel:
-        wheel.writestr(f"{name}.pth", os.path.abspath("src"))
-        wheel.writestr(f"{information}/METADATA", metadata)
-        wheel.writestr(f"{information}/WHEEL", "Wheel-Version: 1.0\\nRoot-Is-Purelib: true\\nTag: py3-none-any\\n")
-        wheel.writestr(f"{information}/entry_points.txt", f"[console_scripts]\\n{name}-tool = {name}:main\\n")
-        wheel.writestr(f"{information}/RECORD", "")
-    return f"{name}-1-py3-none-any.whl"
-"""
 
 
 @pytest.fixture
@@ -43,31 +22,6 @@ def node(tmp_path, monkeypatch):
     use_tiny_packages(tmp_path, monkeypatch)
     with indexed_node(tmp_path) as node:
         yield node
-
-
-def pyproject(*dependencies: str, more: str = "", name: str = "study") -> str:
-    return f'[project]\nname = "{name}"\nversion = "1"\ndependencies = {list(dependencies)}\n{more}\n'
-
-
-def package(text: str, name: str = "study", folder: str = "", version: str = "own") -> dict[str, str]:
-    files = {
-        "pyproject.toml": text + BUILD_SYSTEM,
-        "backend.py": BACKEND,
-        f"src/{name}.py": f"version = {version!r}\ndef main(): print('tool', version)",
-    }
-    return {folder + path: content for path, content in files.items()}
-
-
-def locked(node, files: dict[str, str], *options: str) -> dict[str, str]:
-    """Add the lock that uv writes on the author's machine."""
-    folder = node.folder.with_name("author")
-    for path, text in files.items():
-        (folder / path).parent.mkdir(parents=True, exist_ok=True)
-        (folder / path).write_text(text)
-    command = [find_uv_bin(), "lock", "-q", "--no-cache", f"--python={sys.executable}", f"--default-index={node.index}"]
-    subprocess.run([*command, *options], cwd=folder, env={}, check=True)
-    node.requests.clear()
-    return files | {"uv.lock": (folder / "uv.lock").read_text()}
 
 
 def downloads(node) -> list[str]:
@@ -221,19 +175,45 @@ async def test_a_poetry_project_gets_the_versions_of_its_lock(node) -> None:
 @pytest.mark.parametrize(
     ("text", "line"),
     [
-        (pyproject("absent"), "starts without the project's dependencies"),
         (pyproject("tool", more='requires-python = "<3"'), "asks for Python <3"),
         (pyproject("tool", more='[dependency-groups]\ndev = ["absent"]'), "without the default dependency groups"),
-        (pyproject("not a requirement"), "starts without the project's dependencies"),
-        ('[project]\nname = 1\ndependencies = "tool"', "starts without the project's dependencies"),
-        ("[project", "pyproject.toml cannot be read"),
         (pyproject() + BUILD_SYSTEM, "cannot be built, and is only put on Python's path"),
     ],
-    ids=["absent", "python", "group", "requirement", "types", "syntax", "build"],
+    ids=["python", "group", "build"],
 )
-async def test_a_script_starts_although_its_project_cannot_be_installed(node, text, line) -> None:
+async def test_a_script_starts_with_its_dependencies_although_the_rest_of_its_project_fails(node, text, line) -> None:
     log = await node.output(VERSIONS, {"pyproject.toml": text}, command=("main.py", "torch"))
     assert line in log and log.endswith("\n2.0\n")
+
+
+@pytest.mark.parametrize(
+    ("script", "text", "reason"),
+    [
+        ("", pyproject("absent"), "absent was not found"),
+        ("", pyproject("not a requirement"), "project's dependencies cannot be installed"),
+        ("", '[project]\nname = 1\ndependencies = "tool"', "project's dependencies cannot be installed"),
+        ("", "[project", "pyproject.toml cannot be read"),
+        ("", '[tool.poetry.dependencies]\nabsent = "*"', "absent was not found"),
+        ("print('ran')\nraise SystemExit\nimport lpips", "", "packages that the script imports cannot be installed"),
+    ],
+    ids=["absent", "requirement", "types", "syntax", "poetry", "import"],
+)
+async def test_a_job_does_not_start_without_its_dependencies_unless_it_is_told_to(node, script, text, reason) -> None:
+    script = script or "print('ran')"
+    job = await node.job(script, {"pyproject.toml": text})
+    script_exit = await job.run()
+    assert (script_exit.cause, "ran" in job.log.splitlines()) == ("setup", False)
+    assert reason in script_exit.detail and script_exit.detail.endswith("; add --env UV_NO_SYNC=1")
+    assert await node.output(script, {"pyproject.toml": text}, variables=(("UV_NO_SYNC", "1"),)) == "ran\n"
+
+
+@pytest.mark.parametrize("line", ["-e .", "./lib", "-f wheels\nvendored", "wheels/vendored-7.0-py3-none-any.whl"])
+async def test_a_path_in_a_subfolders_requirements_begins_in_that_folder(node, tmp_path, line) -> None:
+    wheel = write_wheel(tmp_path, "vendored", "7.0")
+    files = {"in/run.py": VERSIONS, "in/requirements.txt": line, f"in/wheels/{wheel.name}": wheel.read_bytes()}
+    if "vendored" not in line:
+        files |= package(pyproject(name="vendored"), "vendored", "in/lib/" if "lib" in line else "in/", "7.0")
+    assert (await node.output("", files, command=("in/run.py", "vendored"))).endswith("\n7.0\n")
 
 
 @pytest.mark.parametrize(
@@ -264,6 +244,8 @@ async def test_inline_metadata_stands_for_the_project(node) -> None:
         ("uv sync --all-extras; uv run main.py", "2.0 2.0"),
         ("uv venv -q; uv sync --extra=more; source .venv/bin/activate; study-tool; python main.py", "2.0 2.0"),
         ("uv pip install torch 'tool<2'; python main.py", "2.0 1.0"),
+        ("uv pip install --system torch 'tool<2'; python main.py", "2.0 1.0"),
+        ("UV_SYSTEM_PYTHON=1 uv pip install torch 'tool<2'; python main.py", "2.0 1.0"),
         ("echo A=1 > vars; cd src; uv run --env-file ../vars python ../main.py", "2.0 None"),
         ("(printf '# /// script\\n# dependencies = [\"tool\"]\\n# ///'; cat main.py) > a.py; uv run a.py", "2.0 2.0"),
     ],
@@ -408,7 +390,9 @@ async def test_only_a_bound_that_is_too_old_for_the_nodes_python_is_lifted(node,
 
 async def test_a_version_that_does_not_exist_yet_fails_the_job(node) -> None:
     job = await node.job("", {"requirements.txt": "tool==9"})
-    assert (await job.run()).cause == "setup"
+    script_exit = await job.run()
+    assert script_exit.cause == "setup" and "No matching distribution found for tool==9" in script_exit.detail
+    assert script_exit.detail.endswith("; add --exclude /requirements.txt")
 
 
 async def test_a_command_in_a_subfolder_gets_its_requirements_its_project_and_its_imports(node) -> None:

@@ -20,6 +20,8 @@ RELEASES = [  # The node has numbers2 2.0 and torch 2.0.
     (100, "addon", "1.0"),
     (100, "trainer", "1.0", "torch<2"),
     (90, "frames", "1.0", "numbers2", "helper", "torch"),
+    (90, "hopeful", "1.0", "newcomer"),
+    (90, "runner", "1.0", "trainer"),
     (70, "helper", "2.0"),
     (10, "helper", "3.0"),
     (10, "numbers2", "2.0"),
@@ -69,25 +71,30 @@ def declaring(file: str, *requirements: str) -> dict[str, str]:
 
 @pytest.mark.parametrize("file", ["requirements.txt", "pyproject.toml"])
 class TestAProjectWithPins:
-    async def test_it_gets_the_versions_of_its_commit_also_where_the_node_has_newer_ones(self, node, commit, file):
-        files = declaring(file, "frames==1.0", "addon") | commit(60)
-        assert await node.versions(NAMES, files=files) == "1.0 2.0 1.0 2.0"
+    @pytest.mark.parametrize("age_days", [1, 60])
+    async def test_it_gets_the_versions_of_its_pins_whatever_its_commit(self, node, commit, file, age_days):
+        files = declaring(file, "frames==1.0")
+        assert await node.versions(NAMES, files=files | commit(age_days)) == "1.0 1.0 None 2.0"
         node.requests.clear()
-        assert await node.versions(NAMES, files=files) == "1.0 2.0 1.0 2.0"
+        assert await node.versions(NAMES, files=files) == "1.0 1.0 None 2.0"
         assert node.requests == []
 
-    async def test_without_a_commit_its_newest_pin_dates_only_what_it_does_not_name(self, node, file):
+    async def test_its_newest_pin_dates_only_what_it_does_not_name(self, node, file):
         assert await node.versions(NAMES, files=declaring(file, "frames==1.0", "numbers2")) == "2.0 1.0 None 2.0"
 
-    async def test_a_recent_commit_gets_todays_versions(self, node, commit, file):
-        assert await node.versions(NAMES, files=declaring(file, "frames==1.0") | commit(1)) == "2.0 3.0 None 2.0"
+    async def test_what_it_names_without_a_pin_is_the_newest_with_what_it_needs(self, node, commit, file):
+        files = declaring(file, "frames==1.0", "addon") | commit(60)
+        assert await node.versions(NAMES, files=files) == "1.0 3.0 2.0 2.0"
+
+    async def test_a_recent_pin_gives_todays_versions(self, node, file):
+        assert await node.versions(NAMES, files=declaring(file, "frames==1.0", "newcomer==1.0")) == "2.0 3.0 None 2.0"
 
     async def test_an_added_package_is_the_newest_with_what_it_needs(self, node, commit, file):
         files = declaring(file, "frames==1.0") | commit(60)
         assert await node.versions(NAMES, files=files, packages=("addon",)) == "1.0 3.0 2.0 2.0"
 
     async def test_todays_versions_stand_in_if_its_day_has_no_solution(self, node, commit, file):
-        files = declaring(file, "frames==1.0", "newcomer") | commit(60)
+        files = declaring(file, "frames==1.0", "hopeful==1.0") | commit(60)
         assert await node.versions(NAMES, files=files) == "2.0 3.0 None 2.0"
 
     async def test_what_is_installed_while_the_index_fails_is_not_reused(self, node, commit, file, monkeypatch):
@@ -100,12 +107,12 @@ class TestAProjectWithPins:
         with monkeypatch.context() as patch:
             patch.setattr(SimpleHTTPRequestHandler, "do_GET", fail_for_dates)
             assert await node.versions("helper", files=files) == "3.0"
-        assert await node.versions("helper", files=files) == "2.0"
+        assert await node.versions("helper", files=files) == "1.0"
         node.requests.clear()
-        assert (await node.versions("helper", files=files), node.requests) == ("2.0", [])
+        assert (await node.versions("helper", files=files), node.requests) == ("1.0", [])
 
     async def test_its_day_does_not_cost_the_nodes_pytorch(self, node, commit, file):
-        files = declaring(file, "frames==1.0", "trainer") | commit(60)
+        files = declaring(file, "frames==1.0", "runner==1.0") | commit(60)
         assert await node.versions("trainer torch", files=files) == "2.0 2.0"
 
 
