@@ -7,7 +7,7 @@ from cyxnode.gateway.studio.runs.managing import NAME_MAX_CHARS
 from cyxnode.prepare import limits as prepare
 from cyxnode.prepare.jobs.optimizers import SCHEDULE_MAX_BYTES
 from cyxnode.prepare.readers import archives, compression, parquet
-from cyxnode.protocol.limits import compute, data, deal, hosting, job, scripts, trade
+from cyxnode.protocol.limits import compute, data, deal, hosting, job, trade
 
 from .units import duration, size
 
@@ -49,17 +49,6 @@ TABLES: dict[str, dict[str, str]] = {
         "Your upload on an open network": (
             f"About {_upload(trade.BUYER_MIN_BYTES_PER_S, trade.SLOW_UPLOAD_MAX_MS / 1_000)}, "
             f"or {_upload(trade.DATA_MIN_BYTES_PER_S, trade.LARGE_UPLOAD_MAX_MS / 1_000)}"
-        ),
-    },
-    "Script jobs": {
-        "A script's upload": f"{scripts.INPUT_FILES_MAX:,} files",
-        "A script's log, as it was written": f"The first {size(scripts.LOG_VERBATIM_BYTES)}",
-        "A script's log, with every line and one state of a progress bar per second": (
-            f"Up to {size(scripts.LOG_MAX_BYTES)}"
-        ),
-        "A longer log, which never ends its script": (
-            f"The latest {size(scripts.LOG_SAMPLE_BYTES)} every {duration(scripts.LOG_SAMPLE_S)}, with a marker for "
-            f"each gap, and the last {size(scripts.LOG_END_BYTES)} of output"
         ),
     },
     "Training": {

@@ -24,6 +24,7 @@ from ....protocol.envelope.cid import cid_of
 from ....protocol.errors import LocalError, file_errors
 from ....protocol.limits import scripts as limits
 from ....protocol.limits.compute import GPUS_MAX
+from ....protocol.limits.data import STORED_MAX_BYTES
 from ....protocol.limits.shared import SPEC_MAX_BYTES
 from ....protocol.messages.lending import LentMount
 from ....protocol.order import ScriptOrder, encode_order
@@ -52,7 +53,7 @@ from .program import Program, find_program
 from .recipe import EarlierJob, Recipe
 from .request import script_request
 from .script_command import COMMIT_VARIABLE
-from .selection import IGNORED, SECRETS, UNNAMED, Selection
+from .selection import IGNORED, SECRETS, UNNAMED, Selection, exclude_option
 from .sources import read_sources
 from .tokens import is_secret
 from .typed_paths import excluded_patterns, included_path, package_from_top
@@ -269,6 +270,7 @@ def check_script(
     if secret_env_file is not None:
         selection.withhold(secret_env_file)
     selection.check_whole()
+    _check_file_sizes(selection)
     check_files(selection)
     _texts(arguments, "args", limits.ARGUMENTS_MAX - len(program.words))
     warnings = _find_mistakes(program, arguments, packages, variables | secrets, selection)
@@ -343,6 +345,13 @@ def _named_paths(program: Program, arguments: Sequence[str]) -> set[str]:
         for path in paths
         if program.folder in path.parents and os.path.exists(path) and not is_personal(path)
     }
+
+
+def _check_file_sizes(selection: Selection) -> None:
+    for path in (path for path, size in selection.sizes.items() if size > STORED_MAX_BYTES):
+        problem = f"{path} has {size_text(selection.sizes[path])}, and a file may have {size_text(STORED_MAX_BYTES)}"
+        fix = f"split it, or leave it out with {exclude_option(path)} and read it from a lent folder"
+        raise LocalError(plain(problem), field="folder", fix=plain(fix))
 
 
 def _find_mistakes(

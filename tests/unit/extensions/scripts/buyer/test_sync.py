@@ -57,3 +57,11 @@ async def test_the_last_listing_finds_a_change_that_has_kept_the_size_and_the_ti
     await synchronise(b"abc", modified_ns=1)
     await synchronise(b"xyz", modified_ns=1, is_final=True)
     assert (tmp_path / PATH).read_bytes() == b"xyz"
+
+
+async def test_a_file_beyond_the_limit_for_appending_is_fetched_whole(synchronise, tmp_path, monkeypatch):
+    monkeypatch.setattr(sync.limits, "APPENDED_FILE_MAX_BYTES", 2)
+    await synchronise(b"abc")
+    with (tmp_path / PATH).open("rb") as reader:
+        await synchronise(b"abcd")
+        assert (reader.read(), (tmp_path / PATH).read_bytes()) == (b"abc", b"abcd")

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from cyxnode.executor.device.usage import Usage
-from cyxnode.extensions.scripts.buyer.output import fetch_script_result
+from cyxnode.extensions.scripts.buyer.output import ask_listing, fetch_script_result
 from cyxnode.node.owner.enforcer import RuleEnforcer
 from cyxnode.node.owner.rules import HoursRule, IdleRule
 from cyxnode.protocol.contract.footprint import disk_mb
@@ -305,3 +305,15 @@ async def test_a_script_that_is_cancelled_while_its_worker_is_off_keeps_its_file
 
 def test_a_bid_counts_a_scripts_folder_as_uploaded_and_as_unpacked():
     assert disk_mb("script", 30_000, 0, 60) == 2 * disk_mb("predict", 30_000, 0, 60) == 60_000
+
+
+async def test_a_worker_gives_up_a_listing_that_takes_too_long(autojump_clock):
+    async def list_for_ever(*_):
+        await trio.sleep_forever()
+
+    async with open_script_group() as (group, peer):
+        job = await start(group, sleeping_script(500))
+        peer.kind_host.sandbox.list_files = list_for_ever
+        async with group.command() as (service, _):
+            with pytest.raises(Refusal, match="listing the files takes too long"):
+                await ask_listing(service.party.wire, peer.node_id, job.id, ("*",))
