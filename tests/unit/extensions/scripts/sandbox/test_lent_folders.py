@@ -71,6 +71,7 @@ async def printed(node, data, expression):
     return json.loads(await (await lent_job(node, data, f"print(json.dumps({expression}))")).output())
 
 
+@pytest.mark.ordinary_account(also_as_root=True)
 async def test_a_script_reads_the_folder_and_cannot_change_it(node, data):
     (data / "latest").symlink_to("train")
     changes = [
@@ -86,6 +87,7 @@ async def test_a_script_reads_the_folder_and_cannot_change_it(node, data):
     assert found == ["sample", ["set"], *["OSError"] * len(changes)]
 
 
+@pytest.mark.ordinary_account(also_as_root=True)
 async def test_the_sandbox_is_as_strict_as_without_a_folder(node, data):
     script = """
 print([line for line in open('/proc/self/status') if line.startswith(('Cap', 'Seccomp:', 'NoNewPrivs', 'SigIgn'))])
@@ -101,6 +103,7 @@ async def test_at_a_path_of_the_upload_it_hides_what_is_there_and_is_no_part_of_
     assert await job.collect(is_final=True) == {"out.txt": b"labelsFileNotFoundError"}
 
 
+@pytest.mark.ordinary_account(also_as_root=True)
 async def test_no_link_socket_or_fifo_leads_out(node, data, tmp_path, monkeypatch):
     (data / "absolute").symlink_to(tmp_path / "private")
     (data / "relative").symlink_to("../private")
@@ -202,6 +205,7 @@ async def test_a_link_or_a_file_at_the_mount_point_is_not_followed(node, data, t
     assert os.listdir(tmp_path / "private") == ["diary"]
 
 
+@pytest.mark.ordinary_account(also_as_root=True)
 async def test_a_stop_reaches_the_script_and_no_process_is_left(node, data):
     script = """
 import signal, subprocess, sys
