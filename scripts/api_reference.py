@@ -29,6 +29,7 @@ RECORDS = (
     "NetworkQueue",
     "ProviderQueue",
     "QueuedJob",
+    "OfferedFolder",
     "Money",
     "ContractMoney",
     "Balance",
