@@ -56,8 +56,8 @@ class KindCommands(ABC):
         """Return the keys that the result adds to `job status --json`."""
 
     @abstractmethod
-    def live_facts(self, account: Callable[[], Account], script: StoredScript, *, is_running: bool) -> LiveFacts:
-        """Return what `job status` adds. The worker is asked only if the job `is_running`."""
+    def live_facts(self, account: Callable[[], Account], script: StoredScript, *, may_run: bool) -> LiveFacts:
+        """Return what `job status` adds. The worker is asked only if the job `may_run`."""
 
     @abstractmethod
     async def follow_facts(self, account: Account, script: StoredScript, show: Callable[[LiveFacts], None]) -> None:

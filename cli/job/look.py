@@ -98,9 +98,8 @@ def _status_text(job_index: JobIndex, job: ShownJob, program: str | None, *, as_
     if job_log is not None and job.details is not None and (commands := part_for_kind(KindCommands, job_log.kind)):
         job_result = logged_result(job_log, files)
         account = partial(asking_account, job_index.folder, job_index.rpc, program, job_log)
-        facts_now = commands.live_facts(
-            account, job_index.script(job_log), is_running=summary.state is JobState.RUNNING
-        )
+        may_run = summary.job_state in (JobState.RUNNING, JobState.PAUSED)  # A script runs on while the chain is off.
+        facts_now = commands.live_facts(account, job_index.script(job_log), may_run=may_run)
         fields |= commands.status_fields(job_result) | job.details.fields | facts_now.fields
         lines += job.details.lines + [f"{label:13} {text}" for label, text in facts_now.rows]
         lines += commands.status_lines(job_result)

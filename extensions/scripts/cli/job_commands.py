@@ -46,10 +46,10 @@ class ScriptJobCommands(KindCommands):
 
         return script_fields(result)
 
-    def live_facts(self, account: Callable[[], Account], script: StoredScript, *, is_running: bool) -> LiveFacts:
+    def live_facts(self, account: Callable[[], Account], script: StoredScript, *, may_run: bool) -> LiveFacts:
         from .usage import current_usage, usage_facts
 
-        return current_usage(account, script) if is_running else usage_facts(None)
+        return current_usage(account, script) if may_run else usage_facts(None)
 
     async def follow_facts(self, account: Account, script: StoredScript, show: Callable[[LiveFacts], None]) -> None:
         from .usage import follow_usage
