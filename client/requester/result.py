@@ -14,7 +14,7 @@ from ...protocol.errors import DamagedRecord, LocalError
 from ...protocol.evidence.verification import Verification
 from ...protocol.limits.shared import MICRO
 from ...scheduler.buyer.log.account import Money
-from ...scheduler.buyer.log.job_log import JobLog, read_submissions
+from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.buyer.log.phases import Outcome
 from ...scheduler.contract.start_comparison import StartComparison
 from ..record.activity import JobActivity
@@ -85,7 +85,7 @@ class Result:
     remote_checkpoints: Mapping[str, int] = field(default_factory=dict)
     """The size in bytes of each `checkpoint-N` folder of a script that is not downloaded, by its path."""
     name: str = ""
-    """A script job's `run_name` if no other job has it, so that a command finds the job by it."""
+    """A script job's `run_name`, if that was seen to find no other job when the result was fetched."""
 
     @property
     def view(self) -> RunView:
@@ -140,16 +140,7 @@ def logged_result(job_log: JobLog, files: Mapping[str, str], *, running: bool = 
         fix="" if job_log.is_deleted else plain(job_log.cause_facts.fix),
         exit_code=None if script_result is None else script_result.exit.code,
         remote_checkpoints=missing_checkpoints(script_result, files.get("folder")),
-        name="" if script_result is None else _unique_name(job_log),
     )
-
-
-def _unique_name(job_log: JobLog) -> str:
-    name = job_log.placed.name if job_log.placed else ""
-    if not name or name.startswith("-"):
-        return ""
-    namesakes = (number for number, placed in read_submissions(job_log.journal) if placed.name == name)
-    return name if set(namesakes) == {job_log.number} else ""
 
 
 def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True) -> Result:

@@ -466,6 +466,9 @@ class JobSession:
         answers = next((job.encoded_answers for job in self.jobs if job.name == job_log.name), None)
         adapter = adapter or plan_of_job(job_log, self.folder)
         result = read_result(job_log, self.job_index.results(job_log))
+        run_name = job_log.placed.name if job_log.placed and result.exit_code is not None else ""
+        if not run_name.startswith("-") and len(self.job_index.named(run_name)) == 1:
+            result = replace(result, name=run_name)
         folder = self.job_index.results_folder(job_log)
         if adapter or pin:
             result = await trio.to_thread.run_sync(
