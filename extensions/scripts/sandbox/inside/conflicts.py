@@ -142,4 +142,4 @@ def modules_of(package: Distribution) -> set[str]:
 def _entries(packages: Iterable[Distribution]) -> set[str]:
     """Return the names of the files and folders that these packages have in site-packages."""
     records = (package.read_text("RECORD") or "" for package in packages)
-    return {re.split("[/,]", line)[0] for record in records for line in record.splitlines()}
+    return {entry for record in records for entry in set(re.findall(r"\n([^/,\n]+)", f"\n{record}"))}

@@ -23,10 +23,8 @@ from .environment import (
     ProjectFailed,
     SetupFailed,
     create_environment,
-    is_installed_by_job,
     say,
     skips_project,
-    visible_folders,
     write_launchers,
     write_uv_wrapper,
 )
@@ -92,10 +90,10 @@ def set_up(needs: Needs) -> Path:
         record_plain(declaration, recorded, python)
     write_uv_wrapper(python, state | {"layers": layers})
     write_launchers(python, layers)
-    if needs.has_gpu and (own_layers := list(filter(is_installed_by_job, visible_folders(python)))):
+    if needs.has_gpu and layers != needs.node_folders:
         from .pytorch import check_gpu
 
-        check_gpu(python, own_layers, needs.node_folders)
+        check_gpu(python, needs.node_folders)
     return python
 
 

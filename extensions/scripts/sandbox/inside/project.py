@@ -118,6 +118,14 @@ class Selection:
     default_groups: bool = True
     all_packages: bool = False
 
+    def options(self) -> list[str]:
+        """Return the options of `uv sync` that make this selection."""
+        values = {"--extra": self.extras, "--group": self.groups, "--no-group": self.no_groups}
+        flags = {"--all-extras": self.all_extras, "--all-groups": self.all_groups, "--all-packages": self.all_packages}
+        flags["--no-default-groups"] = not self.default_groups
+        options = (f"{name}={value}" for name, items in values.items() for value in items)
+        return [*("--no-dev" if each == "--no-group=dev" else each for each in options), *filter(flags.get, flags)]
+
     def groups_of(self, project: Project) -> list[str]:
         defaults = project.get("tool", "uv", "default-groups")
         if self.all_groups or (self.default_groups and defaults == "all"):

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from pathlib import Path
 
-from .environment import FinalFailure, say, site_packages
+from .environment import FinalFailure, is_installed_by_job, say, site_packages, visible_folders
 from .packages import installed_packages, metadata_folders
 
 TORCH_COMPANIONS = ("torchvision", "torchaudio")  # Each release works with one release and one build of PyTorch.
@@ -42,9 +42,10 @@ def suitable_builds(node_folders: Sequence[str]) -> list[str]:
     return list(_CUDA_BUILDS[_CUDA_BUILDS.index(build) :]) if build in _CUDA_BUILDS else [build]
 
 
-def check_gpu(python: Path, own_layers: Sequence[str], node_folders: Sequence[str]) -> None:
+def check_gpu(python: Path, node_folders: Sequence[str]) -> None:
     """Raise FinalFailure if the job has installed a PyTorch that cannot use its GPU, and so would train on the CPU."""
-    torch = installed_packages(own_layers).get("torch")
+    own_folder, *layers = visible_folders(python)
+    torch = installed_packages([own_folder, *filter(is_installed_by_job, layers)]).get("torch")
     if torch is None or os.environ.get("CUDA_VISIBLE_DEVICES") in ("", "-1"):
         return
     test = subprocess.run([python, "-I", "-c", _GPU_TEST], stderr=subprocess.PIPE, errors="replace")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import platform
 import re
 from collections.abc import Sequence
@@ -49,7 +50,11 @@ def _lines(
 ) -> list[str]:
     words = {*declaration.words, *imported_modules(Path(JOB_FOLDER)), *re.findall(r"\w+", " ".join(command[:3]))}
     words.update(NOTEBOOK_PACKAGES if "".join(command[:1]).endswith(".ipynb") else ())
+    entries = {re.sub(r"\W.*", "", entry).lower() for layer in layers for entry in os.listdir(layer)}
+    words = {word for word in words if {re.sub(r"[-.]", "_", word).lower(), word.partition(".")[0].lower()} & entries}
     recorded_lines = recorded.lines if recorded else []
+    if not (words or own_layers or recorded_lines):
+        return []
 
     def list_packages(_: Path) -> list[str]:
         from .used_packages import used_lines, with_variables  # Most jobs find the list in the cache.

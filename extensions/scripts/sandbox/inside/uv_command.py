@@ -18,48 +18,33 @@ import shutil
 import signal
 import subprocess
 import sys
-from contextlib import chdir
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, NoReturn
 
 from . import HOME, JOB_ENVIRONMENT
 from .command import inline_metadata
-from .declaration import read_declaration
 from .environment import (
     UV_STATE,
     FinalFailure,
-    ProjectFailed,
     create_environment,
-    is_installed_by_job,
     is_set,
     say,
     site_packages,
     skips_project,
-    visible_folders,
     write_launchers,
 )
-from .layers import file_digest
-from .other_python import find_python, python_requests, recorded_python
-from .plain import empty_environment, inexpressible_setting, install_plain
-from .plan import install_layers
 from .project import PROJECT_ERRORS, Project, Selection, default_selection, find_project
 from .pytorch import check_gpu
-from .record import find_snapshot
-from .recording import record_layers, record_plain
-from .replay import replay_layers, replay_plain
-from .requirements import read_requirements
 from .uv import UvFailed, find_uv, stand_ins
+from .uv_request import UvRequest, install_request
 
 _ENVIRONMENT = Path(JOB_ENVIRONMENT)
 _VALUE_OPTIONS = (
     *("--extra", "--group", "--no-group", "--package", "--project", "--directory", "--with", "-w", "--python", "-p"),
     *("--env-file", "--color", "--link-mode"),
 )
-_SYNC_OPTIONS = (  # Plain `uv sync` gets them.
-    *("--extra", "--group", "--no-group", "--all-extras", "--all-groups", "--all-packages", "--no-dev", "--dev"),
-    *("--no-default-groups", "--frozen", "--locked", "--no-editable"),
-)
+_SYNC_FLAGS = ("--frozen", "--locked", "--no-editable")  # Plain `uv sync` gets them.
 _RUN_OPTIONS = ("--env-file", "--no-env-file", "-m", "--module")  # They are passed on.
 _FLAGS = (
     *("--all-extras", "--all-groups", "--all-packages", "--no-dev", "--dev", "--no-default-groups", "--no-sync"),
@@ -100,7 +85,7 @@ def main() -> None:
     if command is not None:
         try:
             python = _prepare(command)
-        except UvFailed:
+        except UvFailed:  # uv has printed why.
             sys.exit(1)
         except FinalFailure as error:
             sys.exit(f"cyxnode: {error}")
@@ -144,9 +129,7 @@ def _prepare(command: _Command) -> Path | None:
     ]
     script = Path(*command.program[:1])
     if script.suffix == ".py" and script.is_file() and (metadata := inline_metadata(script)) is not None:
-        if interpreter := _plain_interpreter(command, None, metadata):
-            return _prepare_plain(interpreter, command, packages, None, script.absolute())
-        return _prepare_script(metadata, packages)
+        return _prepare_script(command, script.absolute(), metadata, packages)
     if command.options.keys() & {"-s", "--script"}:
         return None
     project = find_project(Path(*command.values("--project")[-1:]))
@@ -156,24 +139,47 @@ def _prepare(command: _Command) -> Path | None:
         project = next((member for member in project.workspace().members() if member.name == name), None)
         if project is None:
             return None
-    interpreter = _plain_interpreter(command, project)
     with (_ENVIRONMENT / "sync.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if interpreter:
-            return _prepare_plain(interpreter, command, packages, project, None)
         state = _read_state()
         is_synced = "--no-sync" in command.options and "selection" in state
         if not is_synced and not (command.name == "run" and skips_project()):
-            try:
-                _sync(command, project, packages, state)
-            except ProjectFailed as error:
-                say(f"uv goes on without the node's packages, because {error}.")
-                return _prepare_plain(Path(sys.executable), command, packages, project, None)
+            _sync(command, project, packages, state)
+        if state.get("plain_python") and state["project"] == str(project.folder):
+            return Path(state["plain_python"])
+        if not state["layers"]:
+            return _ENVIRONMENT / "bin" / "python"
         return _project_environment(project, state["layers"], is_required=command.name == "sync") / "bin" / "python"
 
 
 def _sync(command: _Command, project: Project, packages: list[str], state: dict[str, Any]) -> None:
-    """Give the job's environment the layers of a project. As in uv, `run` keeps the extras of an earlier `sync`."""
+    """Give the job's environment the layers of a project, or else fill the project's `.venv` without them."""
+    request = UvRequest(
+        project=project,
+        file=state["file"] and Path(state["file"]),
+        packages=[*state["packages"], *packages],
+        selection=_selection(command, project, state),
+        python="".join(command.values("--python", "-p")[-1:]),
+        flags=[name for name in _SYNC_FLAGS if name in command.options],
+    )
+    declaration = request.declaration(state)
+    environment = project.workspace().folder / ".venv"
+    is_intact = not state.get("plain_python") or os.path.exists(state["plain_python"])
+    if is_intact and (str(project.folder), declaration.digest) == (state.get("project"), state.get("digest")):
+        return
+    layers = install_request(request, declaration, state, environment)
+    if layers and layers != state["layers"]:
+        write_launchers(create_environment(_ENVIRONMENT, layers), layers)
+    python = (_ENVIRONMENT if layers else environment) / "bin" / "python"
+    _check_gpu(python, state)
+    state |= {"project": str(project.folder), "selection": asdict(request.selection), "digest": declaration.digest}
+    state |= {"layers": layers or state["layers"], "plain_python": "" if layers else str(python)}
+    (_ENVIRONMENT / "uv-state.new").write_text(json.dumps(state))
+    (_ENVIRONMENT / "uv-state.new").replace(_ENVIRONMENT / UV_STATE)
+
+
+def _selection(command: _Command, project: Project, state: dict[str, Any]) -> Selection:
+    """Return what a command's options choose. As in uv, `run` keeps the extras of an earlier `sync`."""
     keeps_selection = command.name == "run" and state.get("project") == str(project.folder)
     selection = Selection(**state["selection"]) if keeps_selection else Selection()
     selection.extras = sorted({*selection.extras, *command.values("--extra")})
@@ -186,20 +192,7 @@ def _sync(command: _Command, project: Project, packages: list[str], state: dict[
     selection.all_groups |= "--all-groups" in command.options
     selection.all_packages |= "--all-packages" in command.options
     selection.default_groups = defaults.default_groups and "--no-default-groups" not in command.options
-    files = [project.folder / "pyproject.toml", project.workspace().folder / "uv.lock"]
-    request = [str(project.folder), asdict(selection), packages, *map(file_digest, files)]
-    if request == state.get("request"):
-        return
-    with chdir(state["folder"]):  # The paths of the job's requirements start there.
-        layers = _layers(
-            None, state["file"] and Path(state["file"]), [*state["packages"], *packages], project, selection
-        )
-    if layers != state["layers"]:
-        write_launchers(create_environment(_ENVIRONMENT, layers), layers)
-        _check_gpu(_ENVIRONMENT / "bin" / "python", layers)
-    state |= {"project": str(project.folder), "selection": asdict(selection), "layers": layers, "request": request}
-    (_ENVIRONMENT / "uv-state.new").write_text(json.dumps(state))
-    (_ENVIRONMENT / "uv-state.new").replace(_ENVIRONMENT / UV_STATE)
+    return selection
 
 
 def _project_environment(project: Project, layers: list[str], *, is_required: bool) -> Path:
@@ -216,80 +209,27 @@ def _project_environment(project: Project, layers: list[str], *, is_required: bo
     return environment
 
 
-def _prepare_script(metadata: str, packages: list[str]) -> Path:
+def _prepare_script(command: _Command, script: Path, metadata: str, packages: list[str]) -> Path:
     """Return the interpreter of an environment for a script with inline metadata."""
-    layers = _layers(metadata, None, packages, None, Selection())
-    python = create_environment(Path(HOME, ".environments", f"script-{os.getpid()}"), layers)
-    write_launchers(python, layers)
-    _check_gpu(python, layers)
-    return python
-
-
-def _layers(
-    metadata: str | None, file: Path | None, packages: list[str], project: Project | None, selection: Selection
-) -> list[str]:
-    """Return the layers for these requirements, in the recorded versions if there are any, and record them."""
     state = _read_state()
-    node_folders = state["node_folders"]
-    settings = [state["settings"], asdict(selection)]
-    declaration = read_declaration(settings, metadata, [file] if file else [], packages, project)
-    if recorded := find_snapshot(declaration.digest):
-        layers = replay_layers(recorded, project, node_folders)
-    else:
-        layers = install_layers(read_requirements(metadata, file, packages), project, selection, node_folders)
-    record_layers(declaration, recorded, layers, node_folders, sys.argv[2:])
-    return layers
-
-
-def _check_gpu(python: Path, layers: list[str]) -> None:
-    if (state := _read_state())["has_gpu"]:
-        check_gpu(python, list(filter(is_installed_by_job, layers)), state["node_folders"])
-
-
-def _plain_interpreter(command: _Command, project: Project | None, metadata: str | None = None) -> Path | None:
-    """Return the interpreter for an environment without layers, if a command needs one."""
     chosen = "".join(command.values("--python", "-p")[-1:])
-    is_plain = not _read_state()["layers"] or inexpressible_setting(project, metadata)
-    return find_python(python_requests(project, metadata, chosen)) or (Path(sys.executable) if is_plain else None)
-
-
-def _prepare_plain(
-    interpreter: Path, command: _Command, packages: list[str], project: Project | None, script: Path | None
-) -> Path:
-    """Return the Python of an environment without layers, which is the project's `.venv` or a script's own."""
-    state = _read_state()
-    options = [
-        word
-        for name in _SYNC_OPTIONS
-        if name in command.options
-        for word in [f"{name}={value}" for value in command.values(name)] or [name]
-    ]
-    packages = [*(state["packages"] if project else ()), *packages]
-    with chdir(state["folder"]):
-        settings = [state["settings"], options, command.values("--python", "-p")]
-        declaration = read_declaration(settings, inline_metadata(script) if script else None, [], packages, project)
-        own_folder = Path(HOME, ".environments", f"script-{declaration.digest}")
-        environment = project.workspace().folder / ".venv" if project else own_folder
-        python = environment / "bin" / "python"
-        marker = environment / f"{declaration.digest}.synced"
-        skips_sync = "--no-sync" in command.options or (command.name == "run" and skips_project())
-        if marker.exists() or (skips_sync and python.exists()):
-            return python
-        if recorded := find_snapshot(declaration.digest):
-            interpreter = recorded_python(recorded.python, is_plain=True) or interpreter
-        if python.resolve() != interpreter.resolve() or len(visible_folders(python)) > 1:
-            empty_environment(interpreter, environment)
-        if recorded:
-            replay_plain(recorded, project, python, state["node_folders"])
-        else:
-            install_plain(python, project, script, None, packages, lambda _: set(), state["node_folders"], options)
-        record_plain(declaration, recorded, python)
-    if state["has_gpu"]:
-        check_gpu(python, visible_folders(python), state["node_folders"])
-    for outdated_marker in environment.glob("*.synced"):
-        outdated_marker.unlink()
-    marker.touch()
+    request = UvRequest(script=script, metadata=metadata, packages=packages, python=chosen)
+    declaration = request.declaration(state)
+    environment = Path(HOME, ".environments", f"script-{declaration.digest}")
+    python = environment / "bin" / "python"
+    with environment.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (environment / "complete").exists():
+            if layers := install_request(request, declaration, state, environment):
+                write_launchers(create_environment(environment, layers), layers)
+            _check_gpu(python, state)
+            (environment / "complete").touch()
     return python
+
+
+def _check_gpu(python: Path, state: dict[str, Any]) -> None:
+    if state["has_gpu"]:
+        check_gpu(python, state["node_folders"])
 
 
 def _run(python: Path, options: list[str], program: list[str]) -> NoReturn:
