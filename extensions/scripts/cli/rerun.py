@@ -18,6 +18,7 @@ from ....common.text import plain
 from ....prepare.spec import UNSET
 from ....protocol.errors import LocalError
 from ....scheduler.buyer.terms import TERMS, JobTerms
+from ..sandbox.inside import UPGRADE_RECORD
 from .submit import SCRIPT_TERMS, ScriptOptions, submit_checked
 
 if TYPE_CHECKING:
@@ -42,6 +43,7 @@ def rerun_script(
     with pausing_collector():
         from ....client.record.repeating import unused_name
         from ....client.requester.stored_limits import stored_limits
+        from ..buyer.environment import with_environment
         from ..buyer.job import ScriptJob
         from ..buyer.rerun import ScriptChanges, check_rerun, continuing
         from ..buyer.script_command import shell_word
@@ -84,7 +86,9 @@ def rerun_script(
         detach=options.detach,
         terms={"wait": f"{terms.wait_s}s"} if terms.wait_s else {},
     )
-    if not (flags.upgrade or options.dry_run or options.estimate):
+    if flags.upgrade:
+        checked = with_environment(checked, UPGRADE_RECORD)
+    elif not (options.dry_run or options.estimate):
         checked = _with_earlier_environment(checked, script, recipe, script_options)
     return submit_checked(checked, script_options)
 

@@ -30,6 +30,7 @@ from .packages import accepts, installed_packages, name_of, needs, parse_require
 from .poetry import poetry_pins
 from .project import Project, shown
 from .pytorch import TORCH_COMPANIONS, TORCH_FAMILY, TORCH_LIBRARIES, names_unreachable_index, without_build
+from .record import is_upgrade
 from .requirements import depends_on_job, index_options, source_options
 from .resolver import Resolver
 from .upload_dates import PinnedProject, pinned_project
@@ -68,7 +69,7 @@ def dependency_layer(
     inputs += [pinned is None]
     has_branch = any("git" in source and not source.keys() & {"rev", "tag"} for source in sources.values())
     is_reusable = lock is not None or not (has_branch or any(depends_on_job(str(each)) for each in requirements))
-    layer, followed = cached_layer(["dependencies", inputs], build, is_reusable=is_reusable)
+    layer, followed = cached_layer(["dependencies", inputs], build, is_reusable=is_reusable, renews=is_upgrade())
     return layer, followed
 
 

@@ -23,10 +23,11 @@ _SHARED_MIN_BYTES = 2**20
 _passing_failures = list[str]()
 
 
-def cached_layer(inputs: object, build: Callable[[Path], T], *, is_reusable: bool = True) -> T:
+def cached_layer(inputs: object, build: Callable[[Path], T], *, is_reusable: bool = True, renews: bool = False) -> T:
     """Return what `build` has returned for these inputs, which must be JSON. It gets a new folder to fill.
 
-    A layer that is not reusable lies in the job's home, where only a restart finds it again.
+    A layer that is not reusable lies in the job's home, where only a restart finds it again. With `renews`, a
+    new layer takes the place of a cached one.
     """
     key = _key(inputs)
     folder = Path(CACHE, "environments", key) if is_reusable else Path(HOME, ".environments", key)
@@ -36,6 +37,9 @@ def cached_layer(inputs: object, build: Callable[[Path], T], *, is_reusable: boo
         # A running job may still use a provisional layer, so the next one gets a new folder.
         folders = (folder.with_name(f"{key}-{number}" if number else key) for number in itertools.count())
         folder = next(each for each in folders if not all((each / name).exists() for name in (_PROVISIONAL, _COMPLETE)))
+        if renews and (folder / _COMPLETE).exists():
+            (folder / _PROVISIONAL).touch()
+            folder = next(folders)
         if not (folder / _COMPLETE).exists():
             shutil.rmtree(folder, ignore_errors=True)
             folder.mkdir()

@@ -17,7 +17,7 @@ import fcntl
 from dataclasses import dataclass
 from pathlib import Path
 
-from . import ENVIRONMENT_RECORD, HOME
+from . import ENVIRONMENT_RECORD, HOME, UPGRADE_RECORD
 from .environment import say
 
 _OWN = Path(HOME, ENVIRONMENT_RECORD)
@@ -41,6 +41,11 @@ class Snapshot:
 def keep_earlier_record(text: str) -> None:
     _EARLIER.parent.mkdir(exist_ok=True)
     _EARLIER.write_text(text)
+
+
+def is_upgrade() -> bool:
+    """Return whether the job must not get the versions that earlier jobs have left in the cache."""
+    return _EARLIER.is_file() and _EARLIER.read_text(errors="replace") == UPGRADE_RECORD
 
 
 def first_snapshot() -> Snapshot | None:

@@ -48,7 +48,11 @@ def _lines(
     own_layers: list[str],
     command: Sequence[str],
 ) -> list[str]:
-    words = {*declaration.words, *imported_modules(Path(JOB_FOLDER)), *re.findall(r"\w+", " ".join(command[:3]))}
+    words = {
+        *declaration.words,
+        *imported_modules(Path(JOB_FOLDER)),
+        *re.findall(r"(?<![\w.])\w+", " ".join(command[:3])),
+    }
     words.update(NOTEBOOK_PACKAGES if "".join(command[:1]).endswith(".ipynb") else ())
     entries = {re.sub(r"\W.*", "", entry).lower() for layer in layers for entry in os.listdir(layer)}
     words = {word for word in words if {re.sub(r"[-.]", "_", word).lower(), word.partition(".")[0].lower()} & entries}

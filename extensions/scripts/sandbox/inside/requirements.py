@@ -28,7 +28,7 @@ from .old_builds import OLD_BUILD_NOTICE, needs_old_setuptools, old_build_variab
 from .old_projects import Unlocked, install_unlocked
 from .packages import accepts, applies, installed_packages, name_of, parse_requirements
 from .pytorch import TORCH_COMPANIONS, TORCH_FAMILY, match_torch_build, names_unreachable_index, without_build
-from .record import SOURCE_OPTIONS
+from .record import SOURCE_OPTIONS, is_upgrade
 from .refusals import note_refusal, retry_variables
 from .resolver import Resolver
 from .torch_builds import build_variables, lacks_torch
@@ -165,7 +165,8 @@ def install_requirements(requirements: Requirements, node_folders: list[str]) ->
 
     inputs: list[object] = ["requirements", requirements.lines, installer_inputs(node_folders)]
     inputs += [project is None, requirements.added_packages, *requirements.held_versions]
-    if layer := cached_layer(inputs, build, is_reusable=not any(map(depends_on_job, requirements.lines))):
+    is_reusable = not any(map(depends_on_job, requirements.lines))
+    if layer := cached_layer(inputs, build, is_reusable=is_reusable, renews=is_upgrade()):
         return [layer]
     raise UnbuildableFile("the script's requirements cannot be installed, because a pinned version cannot be built")
 

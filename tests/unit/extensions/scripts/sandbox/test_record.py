@@ -10,6 +10,7 @@ import zipfile
 import pytest
 import trio
 
+from cyxnode.extensions.scripts.sandbox.inside import UPGRADE_RECORD
 from cyxnode.extensions.scripts.sandbox.inside.used_packages import with_variables
 from support.harness.script_folders import git, needs_git
 from support.processes.script_packages import VERSIONS, indexed_node, use_tiny_packages, write_wheel
@@ -138,6 +139,19 @@ async def test_a_rerun_on_the_same_node_installs_nothing_and_sees_an_edit(node) 
     files = package(pyproject("tool", more="[tool.ruff]"), version="edited") | {"requirements.txt": "extra  # why"}
     log, _ = await run(node, files, command, environment=record)
     assert log.endswith("\nedited 2.0 1.0\n") and CHANGED not in log and node.requests == []
+
+
+@pytest.mark.parametrize("files", [{"requirements.txt": "tool"}, {"pyproject.toml": pyproject("tool")}])
+async def test_an_upgrade_gets_todays_versions_although_the_node_has_cached_others(node, tmp_path, files) -> None:
+    _, record = await run(node, files)
+    write_wheel(tmp_path / "index" / "tool", "tool", "3.0")
+    assert (await run(node, files, environment=UPGRADE_RECORD))[0].endswith("\n3.0\n")
+    assert (await run(node, files, environment=record))[0].endswith("\n2.0\n")
+
+
+async def test_a_scripts_suffix_is_not_taken_for_a_module(node, tmp_path) -> None:
+    replace_on_node(tmp_path, "py", "1.0")
+    assert packages_in((await run(node, script=""))[1]) == []
 
 
 async def test_a_new_import_is_added_to_the_recorded_versions(node, tmp_path) -> None:
