@@ -32,6 +32,7 @@ class OutputFilter:
         self._decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
         self._unfinished_code = ""
         self._own_lines = 0  # the script's lines above the cursor
+        self._counted_chars = 0  # of the text that is being passed, whose lines are among those
         self._has_colours = False
         self._is_line_open = False
 
@@ -55,20 +56,17 @@ class OutputFilter:
         return text
 
     def _pass(self, text: str) -> str:
-        parts = []
-        position = 0
+        self._counted_chars = 0
         has_codes = not text.isascii() or text.encode().translate(None, _PLAIN_ASCII)  # far faster than the search
-        for code in _CODE.finditer(text) if has_codes else ():
-            parts += [self._count_lines(text[position : code.start()]), self._replace(code)]
-            position = code.end()
-        text = "".join([*parts, self._count_lines(text[position:])])
-        if visible_text := _COLOUR.sub("", text):
+        passed_text = _CODE.sub(self._replace, text) if has_codes else text
+        self._count_lines(text, len(text))
+        if visible_text := _COLOUR.sub("", passed_text):
             self._is_line_open = not visible_text.endswith("\n")
-        return text
+        return passed_text
 
-    def _count_lines(self, text: str) -> str:
-        self._own_lines = min(self._own_lines + text.count("\n"), CURSOR_UP_MAX)
-        return text
+    def _count_lines(self, text: str, end: int) -> None:
+        self._own_lines = min(self._own_lines + text.count("\n", self._counted_chars, end), CURSOR_UP_MAX)
+        self._counted_chars = end
 
     def _replace(self, match: re.Match[str]) -> str:
         code = match[0]
@@ -80,6 +78,7 @@ class OutputFilter:
         elif _ERASE_LINE.fullmatch(code):
             return code
         elif cursor_up := _CURSOR_UP.fullmatch(code):
+            self._count_lines(match.string, match.start())
             lines = min(int(cursor_up[1] or 1) or 1, self._own_lines)
             self._own_lines -= lines
             return CURSOR_UP * lines
