@@ -27,7 +27,10 @@ class OfferedFolder:
 
 
 def lent_folders(client: Client | None = None) -> tuple[OfferedFolder, ...]:
-    """Return the folders that the nodes which are online lend to your scripts, as `cyxnode folder ls` lists them."""
+    """Return the folders that the nodes which are online lend to your scripts, as `cyxnode folder ls` lists them.
+
+    `client` is the `Client` whose home asks, by default a new one.
+    """
 
     async def ask(session: JobSession) -> tuple[OfferedFolder, ...]:
         return (await offers_of(session.service.party.wire, await session.queue()))[0]

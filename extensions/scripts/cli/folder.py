@@ -37,7 +37,7 @@ def folder() -> None:
 
 @folder.command()
 @click.argument("folder_name", metavar="NAME")
-@click.argument("path", type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path))
+@click.argument("path", type=click.Path(resolve_path=True, path_type=Path))
 @click.argument("more_members", nargs=-1, metavar="--to MEMBER...")
 @click.option(
     "--to",
@@ -66,6 +66,9 @@ def lend(
     """
     if not is_linux():
         raise needs_linux("`cyxnode folder lend`")
+    if not os.path.isdir(path):
+        problem = "is a file" if os.path.exists(path) else "does not exist"
+        raise LocalError(plain(f"{path} {problem}"), field="path", fix="give a folder of this machine")
     loans = Loans(current_grants(_node_folder(home, name), "to"))
     grants = loans.grants
     loans.check_name(folder_name, path)
