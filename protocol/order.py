@@ -19,6 +19,7 @@ from .early_stopping import Plateau, stops_after
 from .errors import RemoteError
 from .hub import HubFile, HubFiles
 from .inference import EngineName, InferTask, max_prompt_tokens
+from .lent_mounts import LentMounts, overlapping_path
 from .limits import scripts as script_limits
 from .limits.compute import (
     ACCUMULATION_MAX,
@@ -32,7 +33,6 @@ from .limits.compute import (
 )
 from .limits.conversation import TOKEN_UNITS_MAX
 from .limits.shared import SPEC_MAX_BYTES
-from .messages.lending import LentMounts, overlapping_path
 from .script_text import EnvironmentRecord, FilePath, ScriptText, VariableName, Variables, path_problem
 from .units import Bytes32, CidText, JobKind, Precision
 

@@ -22,11 +22,11 @@ from ....protocol import stored
 from ....protocol.envelope import codec
 from ....protocol.envelope.cid import cid_of
 from ....protocol.errors import LocalError, file_errors
+from ....protocol.lent_mounts import LentMount
 from ....protocol.limits import scripts as limits
 from ....protocol.limits.compute import GPUS_MAX
 from ....protocol.limits.data import STORED_MAX_BYTES
 from ....protocol.limits.shared import SPEC_MAX_BYTES
-from ....protocol.messages.lending import LentMount
 from ....protocol.order import ScriptOrder, encode_order
 from ....protocol.scripts import Continuation, UploadDetails
 from ....scheduler.buyer.request import JobRequest, in_mb

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from ....common.installer import shell_line
 from ....common.text import plain
 from ....protocol.errors import LocalError
+from ....protocol.lent_mounts import LENT_ROOT, NAME_PATTERN, LentMount, overlapping_path
 from ....protocol.limits.lending import FOLDERS_PER_JOB_MAX
-from ....protocol.messages.lending import LENT_ROOT, NAME_PATTERN, LentMount, overlapping_path
 from ....protocol.script_text import path_problem
 from .program import Program
 from .selection import Selection

@@ -22,9 +22,9 @@ from ....common.files import sync_folder, write_atomically
 from ....common.installer import shell_line
 from ....common.records import read_json, reporting_damage
 from ....protocol.errors import LocalError, file_errors
+from ....protocol.lent_mounts import NAME_PATTERN
 from ....protocol.limits import lending as limits
 from ....protocol.members.member_list import Home
-from ....protocol.messages.lending import NAME_PATTERN
 from .grants import ScriptGrants
 
 LENT_FOLDER = "lent-folders"

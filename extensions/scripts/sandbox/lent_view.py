@@ -18,7 +18,7 @@ from pathlib import Path
 import trio
 
 from ....common.files import default_home
-from ....protocol.messages.lending import LentMount
+from ....protocol.lent_mounts import LentMount
 from . import limits
 from .inside import JOB_FOLDER
 from .mounts import bubblewrap, interpreter

@@ -4,8 +4,8 @@ import pytest
 
 from cyxnode.extensions.scripts.buyer.rerun import ScriptChanges, check_rerun
 from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.lent_mounts import LentMount
 from cyxnode.protocol.limits.lending import FOLDERS_PER_JOB_MAX
-from cyxnode.protocol.messages.lending import LentMount
 from cyxnode.scheduler.buyer.terms import JobTerms
 from support.harness.script_folders import check_command, unpacked, write_files
 

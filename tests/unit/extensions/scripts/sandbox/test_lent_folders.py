@@ -14,7 +14,7 @@ import trio
 
 from cyxnode.extensions.scripts.sandbox import limits
 from cyxnode.extensions.scripts.sandbox.lent_view import why_unlendable
-from cyxnode.protocol.messages.lending import LentMount
+from cyxnode.protocol.lent_mounts import LentMount
 from support.processes.script_sandbox import ScriptNode, needs_bubblewrap
 
 pytestmark = [needs_bubblewrap, pytest.mark.slow]

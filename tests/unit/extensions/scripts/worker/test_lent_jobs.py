@@ -10,8 +10,9 @@ from cyxnode.extensions.scripts.buyer import selling
 from cyxnode.extensions.scripts.buyer.lenders import ask_for_folders
 from cyxnode.extensions.scripts.buyer.secret_consent import check_consent
 from cyxnode.protocol.errors import LocalError, RemoteError
+from cyxnode.protocol.lent_mounts import LentMount
 from cyxnode.protocol.limits.lending import FOLDERS_PER_JOB_MAX
-from cyxnode.protocol.messages.lending import LentFolders, LentFoldersRequest, LentMount
+from cyxnode.protocol.messages.lending import LentFolders, LentFoldersRequest
 from cyxnode.protocol.order import decode_order, encode_order
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.buyer.log.phases import Outcome
