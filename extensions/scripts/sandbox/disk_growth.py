@@ -38,12 +38,7 @@ class GrowthJudge:
         reference = self._reference
         if reference is None or use.room_bytes >= 0:
             self._reference = use
-            # The first measurement comes after the start, and the count of writes lacks what `fallocate` has taken.
-            total_bytes = use.folder_bytes + use.cache_bytes
-            growth_bytes = 0 if self._start_bytes is None else total_bytes - self._start_bytes
-            added_bytes = max(growth_bytes, min(use.written_bytes or 0, total_bytes))
-            has_used_room = added_bytes > max(-use.room_bytes, _NEGLIGIBLE_BYTES)
-            return use.room_bytes < 0 and (has_used_room or growth_bytes > limits.GROWTH_MAX_BYTES)
+            return use.room_bytes < 0 and self._has_grown_since_start(use)
         had_room = reference.room_bytes >= 0
         allowed_bytes = max(reference.room_bytes, _NEGLIGIBLE_BYTES) if had_room else limits.GROWTH_MAX_BYTES
         folder_growth = use.folder_bytes - reference.folder_bytes
@@ -57,3 +52,11 @@ class GrowthJudge:
         if has_outgrown or had_room:
             self._reference = use
         return False
+
+    def _has_grown_since_start(self, use: DiskUse) -> bool:
+        """Judge the first measurement, which comes after the start and has found no room."""
+        total_bytes = use.folder_bytes + use.cache_bytes
+        if self._start_bytes is None:  # The count of writes is rough: it has the file system's own, and no `fallocate`.
+            return min(use.written_bytes or 0, total_bytes) > max(-use.room_bytes, limits.GROWTH_MAX_BYTES)
+        allowed_bytes = min(max(-use.room_bytes, _NEGLIGIBLE_BYTES), limits.GROWTH_MAX_BYTES)
+        return total_bytes - self._start_bytes > allowed_bytes

@@ -230,4 +230,5 @@ async def test_checkpoints_of_captured_jobs_take_room_from_caches_and_then_from_
             await trio.sleep(0.01)
         nursery.cancel_scope.cancel()
     assert await node.output(writing(2)) == ""
-    assert (await (await node.job(writing(4))).run()).cause == "disk"
+    node.sandbox.discard(lambda _: True)
+    assert (await (await node.job(writing(6))).run()).cause == "disk"
