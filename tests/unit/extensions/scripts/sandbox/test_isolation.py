@@ -31,9 +31,9 @@ async def test_a_script_sees_none_of_the_owners_files_variables_or_processes(tmp
     log = await node.output(f"""
         import glob, os
         print([path for path in {list(map(str, hidden_paths))} if os.path.exists(path)])
-        print("owners-token" in str(os.environ), len(glob.glob("/proc/[0-9]*")), os.listdir(os.environ["HOME"]))
+        print("owners-token" in str(os.environ), len(glob.glob("/proc/[0-9]*")), sorted(os.listdir("/home/job")))
     """)
-    assert log == "[]\nFalse 2 ['.venv']\n"
+    assert log == "[]\nFalse 2 ['.environments', '.venv']\n"
 
 
 @pytest.mark.ordinary_account(also_as_root=True)

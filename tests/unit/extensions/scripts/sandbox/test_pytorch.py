@@ -124,3 +124,9 @@ def test_an_old_pytorch_comes_in_the_newest_build_that_it_has(tmp_path, monkeypa
     monkeypatch.setattr(resolver, "reaches_index", lambda: True)
     assert resolver.install_torch(tmp_path, ["torch==2.2.0"], node_with(tmp_path, "2.13.0+cu126", "12.6"))
     assert installations == [("--torch-backend=cu121", "torch==2.2.0+cu121")]
+
+
+async def test_a_local_package_is_built_against_the_nodes_pytorch_without_an_index(node) -> None:
+    files = {"in/pyproject.toml": BUILD_SYSTEM, "in/backend.py": BACKEND.replace("TOOL", "os")}
+    options = {"files": files, "packages": ("./in",), "variables": (("PIP_NO_INDEX", "1"),)}
+    assert await node.versions("kernel", **options) == "2.0"
