@@ -73,7 +73,7 @@ def test_the_status_says_how_to_continue_or_to_mend_a_script(command, add_script
     assert f"cyxnode job rerun {job_id} --continue" in command("job", "status", job_id).out
     job_id = add_script(log=b"ImportError: please install tensorboard", script_exit=ScriptExit(cause="exited", code=1))
     text = command("job", "status", job_id).out
-    assert "--with 'tensorboard'" in text and "--continue" not in text
+    assert f"cyxnode job rerun {job_id} --with tensorboard" in text and "--continue" not in text
 
 
 def test_a_script_without_a_stored_command_is_listed_by_its_title(command, add_script):
