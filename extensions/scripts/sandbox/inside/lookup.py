@@ -6,6 +6,8 @@ import posixpath
 from collections.abc import Sequence
 from pathlib import Path
 
+_SCRIPTS = (".py", ".sh", ".ipynb")
+
 
 def script_path(runs: str, command: Sequence[str], start: str) -> Path | None:
     """Return the file that a job runs, relative to the upload, or None if it runs a program of the node."""
@@ -20,3 +22,12 @@ def lookup_folders(runs: str, command: Sequence[str], start: str) -> list[Path]:
     script = script_path(runs, command, start)
     folder = Path(start) if script is None or ".." in script.parts else script.parent
     return [folder, *folder.parents]
+
+
+def project_folders(runs: str, command: Sequence[str], start: str) -> list[Path]:
+    """Return the folders in which a project is looked for. Those above a script that a command names come first."""
+    if runs != "command":
+        return lookup_folders(runs, command, start)
+    paths = (Path(posixpath.normpath(posixpath.join(start, word))) for word in command if word.endswith(_SCRIPTS))
+    script = next((path for path in paths if not path.is_absolute() and ".." not in path.parts), Path())
+    return list(dict.fromkeys([*list(script.parents)[:-1], *lookup_folders(runs, command, start)]))

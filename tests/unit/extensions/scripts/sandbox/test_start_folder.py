@@ -54,3 +54,9 @@ async def test_a_script_in_a_subfolder_gets_its_well_known_imports(node) -> None
 async def test_a_start_folder_that_is_not_uploaded_fails_the_job(node) -> None:
     script_exit = await (await node.job(runs="command", command=("true",), start="gone")).run()
     assert script_exit.cause == "setup" and "'gone'" in script_exit.detail
+
+
+async def test_a_command_gets_the_project_of_the_script_that_it_names(node) -> None:
+    project = "[project]\nname = 'a'\nversion = '1'\ndependencies = ['tool<2']"
+    files = {"a/train.py": "import tool\nprint(tool.version)", "a/pyproject.toml": project}
+    assert (await node.output(files=files, runs="command", command=("python", "a/train.py"))).endswith("\n1.0\n")
