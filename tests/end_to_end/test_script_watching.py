@@ -27,14 +27,15 @@ signal.pause()
 """
 
 
-@pytest.fixture(scope="module")
-def home(tmp_path_factory):
-    with script_pair(tmp_path_factory.mktemp("watching")) as pair:
+@pytest.fixture
+def home(tmp_path):
+    with script_pair(tmp_path) as pair:
         yield pair.laptop
 
 
 def start_script(home, folder, name, pictures):
-    (script := folder / "train.py").write_text(SCRIPT.format(pictures))
+    (folder / "project").mkdir()
+    (script := folder / "project" / "train.py").write_text(SCRIPT.format(pictures))
     output_of(home, "submit", "script", str(script), "--detach", "--run-name", name)
     until(lambda: "second" in output_of(home, "job", "logs", name), "the script has printed")
 
@@ -50,7 +51,8 @@ def test_a_script_shows_its_usage_times_and_files_while_it_runs_and_afterwards(h
     assert 200e6 < usage["ram_bytes"] < usage["ram_limit_bytes"] and usage["cpu_cores"] and usage["gpus"] == []
     assert f" of {usage['cpu_cores']} core" in output_of(home, "job", "status", "seen")
     with started(home, "job", "watch", "seen") as watch:
-        assert any(b"usage" in line and b"CPU" in line and b"RAM" in line for line in watch.stdout)
+        usage_lines = (line for line in watch.stdout if b"usage" in line)
+        assert all(b"CPU" in line and b"RAM" in line for line in (next(usage_lines), next(usage_lines)))
 
     log = output_of(home, "job", "logs", "seen", "--timestamps")
     (first_stamp, _, first_s), (second_stamp, _, second_s) = map(str.split, log.splitlines())
