@@ -66,7 +66,7 @@ def replay_layers(snapshot: Snapshot, project: Project | None, node_folders: lis
         for folder, _ in filter(None, map(local_project, own_code)):
             layer = editable_layer(read_project(folder), [*layers, *node_folders])
             layers.insert(0, layer or cached_layer(["own code", folder], build_own_code, is_reusable=False))
-    if _package_lines(snapshot):
+    if layers:
         say(_FOLLOWED)
     names = set(map(name_of, parse_requirements(snapshot.lines)))
     lower_layers = without_conflicts(layers, node_folders, names) if layers else node_folders
