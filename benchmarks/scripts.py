@@ -12,7 +12,7 @@ many_files: The time from the command's start until the first line of a script w
 `tar` piped into `tar` on the same folder. Every round has new contents, so the node has none of them.
 
 log: A whole `submit script` command whose script prints 100 MB in short lines, against the same script with plain
-Python. Both write into a file.
+Python. Both write into a file, for which plain Python buffers its output. A job writes each line to a terminal.
 
 resent: A folder is submitted, its script is edited, and it is submitted again. The group runs in a network namespace,
 and every byte on its loopback counts: both directions, headers and the chain. It needs root, iproute2 and nftables.
@@ -261,12 +261,13 @@ def measure_log(group: Group, log_bytes: int = 100_000_000, rounds: int = RATIO_
     (script := group.project / "talk.py").write_text(LOG_SCRIPT)
     local_output = group.project.with_name("local.txt")
     job_output = group.project.with_name("job.txt")
+    default_variables = {name: value for name, value in os.environ.items() if name != "PYTHONUNBUFFERED"}
     job_s = 0.0
     local_s = 0.0
     for _ in range(rounds):
         start_s = time.monotonic()
         with local_output.open("wb") as file:
-            subprocess.run([sys.executable, script, str(log_bytes)], stdout=file, check=True)
+            subprocess.run([sys.executable, script, str(log_bytes)], stdout=file, env=default_variables, check=True)
         local_s += time.monotonic() - start_s
         start_s = time.monotonic()
         with job_output.open("wb") as file, group.submitting(script.name, "--", str(log_bytes)) as process:
