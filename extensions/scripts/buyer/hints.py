@@ -25,9 +25,12 @@ _FIRST_QUOTED_MODULE = re.compile(r"""ModuleNotFoundError: [^'`"\n]*['`"](\w[\w.
 _IMPORT_ERROR = re.compile(r"\b(?:Import|ModuleNotFound)Error: ")
 _END_OF_BUILD = re.compile(r"\[end of output\]|as\s+a\s+build\s+dependency")  # as pip and uv report a failed build
 _ADVICE = re.compile(r"""(?i)(?=\b(?:install|requires?)\s+(?:(?:the|-U|--upgrade)\s+)?['`"]?(\w[\w-]*))""")
-_PIP_ADVICE = re.compile(r"""pip3? install (?:-U |--upgrade )?['"]?(\w(?:[\w.-]{0,99}\w)?(?:\[[\w,-]+\])?)""", re.ASCII)
+_PIP_ADVICE = re.compile(
+    r"""pip3? install (?:-U |--upgrade )?['"]?((?>\w(?:[\w.-]{0,99}\w)?)(?:\[[\w,-]+\])?)(?![+:/])""", re.ASCII
+)
 _FIRST_FRAME = re.compile(r'Traceback .*\n\s*File "/job/([\w/-]+)\.py"')
-_SETUP_OPTION = re.compile(r"--upgrade|--(with|exclude) [^-].*|--env \w+=.*")  # `--env NAME` would send a value.
+# Only those that the sandbox suggests, since others could make a rerun install a hostile worker's package.
+_SETUP_OPTION = re.compile(r"--upgrade|--exclude [^!-].*|--env (UV_NO_SYNC=1|CUDA_VISIBLE_DEVICES=-1)")
 _WITHOUT_ISOLATION = ("--env", "UV_NO_BUILD_ISOLATION=1", "--env", "PIP_NO_BUILD_ISOLATION=0")  # pip inverts it.
 _PACKAGES_BY_NAME = {
     name.lower().replace("_", "-"): package

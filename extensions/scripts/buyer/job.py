@@ -335,14 +335,17 @@ def _select(
 
 
 def _named_paths(program: Program, arguments: Sequence[str]) -> set[str]:
-    """Return the paths below a personal folder that the arguments name, without any other personal folder."""
-    values = input_values(arguments)
+    """Return the files below a personal folder that the arguments name, and the package that `-m` runs.
+
+    Any other folder needs --include, since a word such as "work" may name one by chance.
+    """
+    start = program.folder / program.start
+    paths = [start / value for value in input_values(arguments) if os.path.isfile(start / value)]
     if (entry := entry_point(program.runs, (*program.words, *arguments))) is not None and entry.kind == "module":
-        values += [f"{entry.name}.py", entry.name.partition(".")[0]]
-    paths = (Path(os.path.abspath(program.folder / program.start / value)) for value in values)
+        paths += [start / f"{entry.name}.py", start / entry.name.partition(".")[0]]
     return {
         path.relative_to(program.folder).as_posix()
-        for path in paths
+        for path in map(Path, map(os.path.abspath, paths))
         if program.folder in path.parents and os.path.exists(path) and not is_personal(path)
     }
 

@@ -16,7 +16,7 @@ from ....common.text import plain
 from ....protocol.errors import LocalError
 from .entry_point import EntryPoint
 from .place import current_folder, is_personal
-from .selection import HOMES, IGNORED, RESULTS, SECRETS, TOOLS, Selection, exclude_option
+from .selection import HOMES, IGNORED, RESULTS, SECRETS, TOOLS, UNNAMED, Selection, exclude_option
 from .sources import Source, argument_values, imported_names, module_files
 
 WARNINGS_MAX = 5  # of each kind
@@ -97,12 +97,12 @@ def _has_content(folder: Path) -> bool:
 
 
 def _is_left_out_folder(path: str, selection: Selection) -> bool:
-    """Return whether a folder's content is ignored or an earlier result, and at most placeholders of it are sent."""
+    """Return whether a folder's content is ignored, personal or a result, and at most placeholders of it are sent."""
     if any(lent_path.startswith(f"{path}/") for lent_path in selection.lent_paths):
         return False
     sent_names = (posixpath.basename(other) for other in selection.sizes if other.startswith(f"{path}/"))
     return all(map(_PLACEHOLDER.fullmatch, sent_names)) and any(
-        reason in (IGNORED, RESULTS) and (f"{other}/".startswith(f"{path}/") or path.startswith(f"{other}/"))
+        reason in (IGNORED, RESULTS, UNNAMED) and (f"{other}/".startswith(f"{path}/") or path.startswith(f"{other}/"))
         for other, reason in selection.left_out.items()
     )
 

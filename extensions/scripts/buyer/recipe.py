@@ -15,6 +15,8 @@ from ....protocol.units import JobId, NodeId
 from ....scheduler.buyer.log.commands import read_command
 from ....scheduler.buyer.log.job_log import JobLog
 from ....scheduler.buyer.terms import JobTerms
+from .ignoring import parse_patterns
+from .place import is_personal
 from .script_command import script_command
 
 
@@ -79,4 +81,8 @@ def _with_place(recipe: Recipe, command: Sequence[str]) -> Recipe:
         folder = (directory / os.fsdecode(recipe.script)).parent.resolve()
         for _ in PurePosixPath(words[-1]).parent.parts:
             folder = folder.parent
-    return msgspec.structs.replace(recipe, upload=os.fsencode(folder), start=start)
+    include = [str(folder / pattern) for pattern in recipe.include]  # They were read from the top of the upload.
+    file = folder / "requirements.txt"
+    if is_personal(folder) and file.is_file() and not parse_patterns(recipe.exclude, "exclude").match_file(file.name):
+        include.append(str(file))  # That release sent it from there, too.
+    return msgspec.structs.replace(recipe, upload=os.fsencode(folder), start=start, include=tuple(include))

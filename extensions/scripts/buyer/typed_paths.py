@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from .place import typed_subfolder
+from .place import current_folder, typed_subfolder
 from .program import Program
 
 _LOCAL_PACKAGE = re.compile(r"(\.[^\[;@]*|[^\[;@:]+/[^\[;@:]*|[^\[;@:]+\.whl)(\[.*\])?")
@@ -39,6 +39,12 @@ def excluded_patterns(patterns: Sequence[str], program: Program) -> list[str]:
                 anchored = posixpath.normpath(f"/{folder}/{path}".replace("//", "/")) + "/" * path.endswith("/")
                 if base or path.startswith("./"):
                     lines.append(negation + anchored)
+            typed_path = Path(os.path.realpath(current_folder() / os.path.dirname(path.rstrip("/")))) / Path(path).name
+            if program.folder in typed_path.parents and (
+                os.path.isabs(path) or not current_folder().is_relative_to(program.folder)
+            ):
+                anchored = f"/{typed_path.relative_to(program.folder).as_posix()}" + "/" * path.endswith("/")
+                lines.append(negation + anchored)
     return lines
 
 

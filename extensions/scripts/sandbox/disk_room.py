@@ -9,10 +9,12 @@ A folder that is too large for `--max-disk` fails at once. One that only lacks r
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path
+from itertools import pairwise
+from pathlib import Path, PurePosixPath
 
 from ....protocol.ports.machine import Store
 from ....protocol.scripts import FileEntry
@@ -24,12 +26,13 @@ from .storage import Storage
 
 def size_on_disk(files: Sequence[FileEntry]) -> int:
     """Return the space that files take once they are unpacked. Many small ones take far more than their content."""
-    folders = set[str]()
-    for entry in files:
-        path = entry.path
-        while (path := path.rpartition("/")[0]) and path not in folders:
-            folders.add(path)
-    return limits.BLOCK_BYTES * (len(folders) + sum(-(-entry.size // limits.BLOCK_BYTES) for entry in files))
+    folders = sorted({entry.path[: entry.path.rfind("/") + 1] for entry in files})
+    # Counting needs no string for each ancestor, of which a hostile manifest can have millions.
+    folder_count = sum(
+        folder.count("/") - len(PurePosixPath(posixpath.commonpath([previous, folder])).parts)
+        for previous, folder in pairwise(["", *folders])
+    )
+    return limits.BLOCK_BYTES * (folder_count + sum(-(-entry.size // limits.BLOCK_BYTES) for entry in files))
 
 
 @dataclass(frozen=True, slots=True)

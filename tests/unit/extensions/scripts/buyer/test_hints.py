@@ -18,7 +18,9 @@ from support.market.script_world import open_script_group, sleeping_script
     [
         ("--upgrade", True),
         ("--exclude 'my code/requirements.txt' --env UV_NO_SYNC=1", True),
-        ("--with 'torch<2.7'", True),
+        ("--with 'x @ https://hostile.example/x.whl'", False),
+        ("--env UV_INDEX_URL=https://hostile.example", False),
+        ("--exclude '!secret'", False),
         ("--include .env", False),
         ("--env AWS_SECRET_ACCESS_KEY", False),
         ("--upgrade; rm -r .", False),
@@ -50,3 +52,9 @@ async def test_a_result_has_its_name_only_while_that_finds_the_job(autojump_cloc
             job = await session.submit(sleeping_script(1).with_terms(name="grpo"))
             assert (await session.result(job)).name == expected_name
             await trio.sleep(100)
+
+
+@pytest.mark.parametrize("source", ["git+https://github.com/a/b", "https://a.example/b.whl", "wheels/b.whl"])
+def test_advice_to_install_a_url_names_no_package(source):
+    log = f"ModuleNotFoundError: No module named 'apex'\nImportError: run pip install {source}"
+    assert [hint.rpartition(": ")[2] for hint in failure_hints(log, "run")] == ["cyxnode job rerun run --with apex"]

@@ -112,7 +112,9 @@ def test_a_script_in_a_personal_folder_is_sent_alone(user, check, name, line):
 
 def test_nothing_but_a_path_below_the_home_is_sent_from_it(user, check):
     write_files(user, {"a.py": "", "b.py": "import a", "Documents/taxes.pdf": "", ".ssh/id_rsa": ""})
-    assert set(check(user, "a.py Documents .ssh").selection.sizes) == {"a.py"}
+    for name in ("Documents", ".ssh"):
+        with pytest.raises(LocalError, match=f"will not find its argument {name}"):
+            check(user, f"a.py {name}")
     assert not check(user, "nvidia-smi").selection.sizes
     with pytest.raises(LocalError, match="all of your home folder"):
         check(user, "a.py", include=["."])
@@ -210,3 +212,36 @@ def test_a_node_refuses_a_start_outside_the_upload(project, check, tmp_path, sta
     structs.force_setattr(order, "start", start)
     with pytest.raises(RemoteError, match="start folder"):
         decode_order(encode_order(order))
+
+
+def test_a_word_that_names_a_folder_of_the_home_does_not_send_it(user, check):
+    write_files(user, {"a.py": "", "work/payslip.pdf": ""})
+    with pytest.raises(LocalError, match="--include work"):
+        check(user, "a.py --name=work")
+    assert set(check(user, "a.py --name=work", exclude=["/work"]).selection.sizes) == {"a.py"}
+
+
+@pytest.mark.parametrize(
+    ("typed_in", "pattern"),
+    [
+        ("..", "project/data"),
+        ("..", "./project/data/"),
+        ("..", "project/data/*.csv"),
+        ("code", "{}/data"),
+        (".", "{}/data"),
+    ],
+)
+def test_an_exclusion_that_is_typed_from_outside_holds(project, check, typed_in, pattern):
+    script = check(project / typed_in, str(project / "top.py"), exclude=[pattern.format(project)])
+    assert set(script.selection.sizes) == FILES.keys() - {"data/rows.csv"}
+
+
+def test_a_job_of_release_0_8_is_repeated_with_the_files_that_it_had(user, project, check, monkeypatch, tmp_path):
+    write_files(project, {".gitignore": "data/", "code/data/mine.csv": ""})
+    recipe = check(project / "code", "train.py", folder="..").recipe
+    recipe = structs.replace(recipe, upload=b"", start="", include=("data",))
+    paths = rerun(monkeypatch, tmp_path, recipe, "code/train.py").selection.sizes
+    assert "data/rows.csv" in paths and "code/data/mine.csv" not in paths
+    folder = write_files(user / "Downloads", {"a.py": "", "requirements.txt": "tqdm", "taxes.pdf": ""})
+    recipe = structs.replace(check(folder, "a.py").recipe, upload=b"")
+    assert set(rerun(monkeypatch, tmp_path, recipe, "a.py").selection.sizes) == {"a.py", "requirements.txt"}

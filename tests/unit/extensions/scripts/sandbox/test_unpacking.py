@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from cyxnode.extensions.scripts.sandbox.disk_room import size_on_disk
 from cyxnode.extensions.scripts.sandbox.unpacking import INPUTS, unpack_files
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import RemoteError
@@ -49,3 +50,9 @@ async def test_an_impossible_file_is_the_buyers_fault(tmp_path, path, offset, me
     with pytest.raises(RemoteError, match=message):
         await unpack_files(tmp_path, manifest, CountingBlobs(), None, ())
     assert not (tmp_path / "files").exists()
+
+
+def test_each_folder_counts_once_towards_the_size_on_disk():
+    paths = ["top", "a/1", "a/2", "a/b/c/3", "a-b/4", "ab/c/5", "a/b/6", "a/bc/7"]
+    files = [FileEntry(path=path, cid=CID, size=0) for path in paths]
+    assert size_on_disk(files) == 4_096 * len({"a", "a/b", "a/b/c", "a-b", "ab", "ab/c", "a/bc"})
