@@ -151,7 +151,7 @@ class ScriptRun:
             "start": order.start or "",
             "packages": order.packages,
             "environment": order.environment or "",
-            "settings": [item for item in order.variables if item[0].startswith(("PIP_", "UV_"))],
+            "order_variables": dict(order.variables),
             "has_gpu": any(slot.kind == "cuda" for slot in self._launch.slots),
             "package_folders": package_folders(),
             "variables": script_variables(self._launch, self._cores) | dict(secrets),

@@ -66,7 +66,7 @@ def prepare_command(request: dict[str, Any]) -> list[str]:
         project=project,
         may_leave_python=runs != "notebook" and not _is_uv_command(runs, command),
         node_folders=node_folders,
-        settings=request["settings"],
+        variables=request["order_variables"],
         earlier_record=request["environment"],
         has_gpu=request["has_gpu"],
     )

@@ -5,11 +5,12 @@ Comments of a requirements file, a project's version, the settings of other tool
 
 from __future__ import annotations
 
+import configparser
 import hashlib
 import json
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from .environment import NOTEBOOK_PACKAGES
 from .layers import file_digest
+from .logins import VARIABLE
 
 if TYPE_CHECKING:
     from .project import Project
@@ -26,7 +28,8 @@ _TABLES = (
     *(("tool", "poetry", key) for key in ("dependencies", "extras", "group")),
     *(("tool", "uv"), ("dependency-groups",), ("build-system",)),
 )
-_PROJECT_FILES = ("uv.lock", "poetry.lock", "uv.toml", ".python-version", "setup.py", "setup.cfg")
+_PROJECT_FILES = ("uv.lock", "poetry.lock", "uv.toml", ".python-version", "setup.py")
+_SETUP_KEY = re.compile(r"(metadata|options) (name|dependency.links|.*require.*)|(options.extras_require|extras) .*")
 _LIST_FILE = re.compile(r"[\w./-]+\.(?:txt|in|list)\b")
 
 
@@ -35,16 +38,18 @@ class Declaration:
     digest: str
     words: set[str]  # Every declared package's name is among them.
     lines: list[str]  # of the requirements, without the projects'
+    text: str  # with the projects' tables and the inline metadata
 
 
 def read_declaration(
-    settings: object,
+    variables: Mapping[str, str],
     metadata: str | None,
     files: Sequence[Path],
     packages: Sequence[str],
     project: Project | None,
+    options: object = None,
 ) -> Declaration:
-    """`settings` are the job's variables for pip and uv, and the options of `uv run`. Raises SetupFailed."""
+    """`variables` are those of the order, which has no secrets, and `options` those of `uv run`. Raises SetupFailed."""
     if tuple(packages[-len(NOTEBOOK_PACKAGES) :]) == NOTEBOOK_PACKAGES:  # Only some nodes need them added.
         packages = packages[: -len(NOTEBOOK_PACKAGES)]
     lines = list[str]()
@@ -62,12 +67,27 @@ def read_declaration(
                 with suppress(*PROJECT_ERRORS):  # Installing reports them.
                     projects[folder] = read_project(folder)
                     folders += _related_folders(projects[folder])
-    tables = {str(folder): [each.get(*keys) for keys in _TABLES] for folder, each in projects.items()}
+    tables = {
+        str(folder): [*(each.get(*keys) for keys in _TABLES), _setup_requirements(folder)]
+        for folder, each in projects.items()
+    }
     text = json.dumps([metadata, lines, tables], sort_keys=True, default=str)
-    paths = [Path(word) for word in re.findall(r"[\w./+-]+", json.dumps([settings, lines])) if os.path.isfile(word)]
+    named = VARIABLE.findall(text)
+    settings = sorted(item for item in variables.items() if item[0].startswith(("PIP_", "UV_")) or item[0] in named)
+    paths = [Path(word) for word in re.findall(r"[\w./+-]+", json.dumps([settings, lines]))]
     paths += [path for each in projects.values() for path in _declaring_files(each)]
-    inputs = json.dumps([settings, text, list(map(file_digest, paths))], sort_keys=True)
-    return Declaration(hashlib.sha256(inputs.encode()).hexdigest()[:32], set(re.findall(r"[\w.-]+", text)), lines)
+    digests = {str(path): file_digest(path) for path in paths if os.path.isfile(path)}
+    digest = hashlib.sha256(json.dumps([settings, options, text, digests], sort_keys=True).encode()).hexdigest()[:32]
+    return Declaration(digest, set(re.findall(r"[\w.-]+", text)), lines, text)
+
+
+def _setup_requirements(folder: Path) -> dict[str, str]:
+    """Return what a `setup.cfg` says about requirements. Other tools keep their settings in it too."""
+    parser = configparser.RawConfigParser(strict=False)
+    with suppress(configparser.Error, ValueError):  # A build reports them.
+        parser.read(folder / "setup.cfg", encoding="utf-8")
+    values = {f"{section} {key}": value for section in parser.sections() for key, value in parser.items(section)}
+    return {key: value for key, value in values.items() if _SETUP_KEY.fullmatch(key)}
 
 
 def _related_folders(project: Project) -> list[Path]:
@@ -85,6 +105,6 @@ def _declaring_files(project: Project) -> Iterator[Path]:
     yield from (project.folder / name for name in _PROJECT_FILES)
     yield from _source_paths(project)
     if project.get("project") is None or project.get("project", "dynamic"):
-        for path in (project.folder / name for name in ("pyproject.toml", "setup.py", "setup.cfg")):
-            names = _LIST_FILE.findall(path.read_text(errors="replace")) if path.is_file() else []
-            yield from (project.folder / name for name in names)
+        paths = filter(Path.is_file, (project.folder / name for name in ("pyproject.toml", "setup.py")))
+        texts = [*(path.read_text(errors="replace") for path in paths), *_setup_requirements(project.folder).values()]
+        yield from (project.folder / name for text in texts for name in _LIST_FILE.findall(text))

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from . import JOB_ENVIRONMENT
-from .declaration import read_declaration
+from .declaration import Declaration, read_declaration
 from .environment import (
     ProjectFailed,
     SetupFailed,
@@ -29,7 +29,7 @@ from .environment import (
     write_uv_wrapper,
 )
 from .imports import missing_modules, needs_pkg_resources
-from .record import WITHOUT_LAYERS, Snapshot, find_snapshot, first_snapshot, keep_earlier_record
+from .record import WITH_NEAREST_FILE, WITHOUT_LAYERS, Snapshot, find_snapshot, first_snapshot, keep_earlier_record
 from .recording import record_layers, record_plain
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ class Needs:
     project: Project | None
     may_leave_python: bool  # A notebook's runner needs the node's, and `uv run` chooses for itself.
     node_folders: list[str]
-    settings: list[list[str]]  # the order's variables for pip and uv
+    variables: dict[str, str]  # the order's, which are no secrets
     earlier_record: str
     has_gpu: bool
 
@@ -66,26 +66,27 @@ def set_up(needs: Needs) -> Path:
     """Return the Python of the job's environment. Raises SetupFailed."""
     keep_earlier_record(needs.earlier_record)
     files = list(filter(None, dict.fromkeys([needs.file, needs.nearest_file])))
-    declaration = read_declaration(sorted(needs.settings), needs.metadata, files, needs.packages, needs.project)
+    declaration = read_declaration(needs.variables, needs.metadata, files, needs.packages, needs.project)
     recorded = first_snapshot() or find_snapshot(declaration.digest)
     state: dict[str, object] = {
         "file": needs.file and str(needs.file),
         "packages": needs.packages,
         "node_folders": needs.node_folders,
-        "settings": sorted(needs.settings),
+        "variables": needs.variables,
         "has_gpu": needs.has_gpu,
         "folder": os.getcwd(),
     }
     layers = list[str]()
-    python = _plain_if_needed(needs, recorded)
+    notes = list[str]()
+    python = _replay_plain(needs, declaration, recorded) if recorded else _plain_if_needed(needs)
     if python is None:
         try:
-            layers = _layers(needs, recorded, state)
+            layers, notes = _with_imports(needs, recorded, _layers(needs, declaration, recorded, state))
         except ProjectFailed as error:
             python = _plain_instead(needs, error)
     if python is None:
         python = create_environment(Path(JOB_ENVIRONMENT), layers)
-        record_layers(declaration, recorded, layers, needs.node_folders, needs.command)
+        record_layers(declaration, recorded, layers, needs.node_folders, needs.command, notes)
     else:
         record_plain(declaration, recorded, python)
     write_uv_wrapper(python, state | {"layers": layers})
@@ -97,22 +98,39 @@ def set_up(needs: Needs) -> Path:
     return python
 
 
-def _plain_if_needed(needs: Needs, recorded: Snapshot | None) -> Path | None:
-    """Return the Python of an environment without layers, if the record, the Python or a setting demands one."""
-    if not (recorded or needs.metadata is not None or needs.project or "UV_PYTHON" in os.environ):
-        return None
-    from .other_python import find_python, python_requests, recorded_python
-    from .plain import empty_environment, inexpressible_setting, remove_earlier_environment
+def _replay_plain(needs: Needs, declaration: Declaration, recorded: Snapshot) -> Path | None:
+    """Return the Python of an environment without layers, if the record demands one."""
+    from .other_python import recorded_python
+    from .plain import add_imports, empty_environment, remove_earlier_environment
+    from .recorded_sources import project_sources, script_sources
+    from .replay import replay_plain
     from .uv import UvFailed
 
     remove_earlier_environment()
-    if recorded is not None:
-        from .replay import replay_plain
+    if (interpreter := recorded_python(recorded.python, is_plain=WITHOUT_LAYERS in recorded.lines)) is None:
+        return None
+    python = empty_environment(interpreter)
+    if needs.metadata is None:
+        sources = project_sources(declaration, needs.project)
+    else:
+        sources = script_sources(declaration, needs.start_folder / needs.command[0], needs.metadata)
+    replay_plain(recorded, sources, python, needs.node_folders)
+    try:
+        add_imports(python, needs.missing_modules, needs.node_folders)
+    except UvFailed as error:
+        raise _without_imports(error.reason) from None
+    return python
 
-        interpreter = recorded_python(recorded.python, is_plain=WITHOUT_LAYERS in recorded.lines)
-        if python := interpreter and empty_environment(interpreter):
-            replay_plain(recorded, needs.project, python, needs.node_folders)
-        return python
+
+def _plain_if_needed(needs: Needs) -> Path | None:
+    """Return the Python of an environment without layers, if the Python or a setting demands one."""
+    if not (needs.metadata is not None or needs.project or "UV_PYTHON" in os.environ):
+        return None
+    from .other_python import find_python, python_requests
+    from .plain import inexpressible_setting, remove_earlier_environment
+    from .uv import UvFailed
+
+    remove_earlier_environment()
     requests = python_requests(needs.project, needs.metadata) if needs.may_leave_python else []
     if interpreter := find_python(requests):
         say(
@@ -161,13 +179,19 @@ def _without_dependencies(reason: str, needs: Needs) -> SetupFailed:
     return SetupFailed(f"{problem}, but the script can start without them; add --env UV_NO_SYNC=1")
 
 
-def _layers(needs: Needs, recorded: Snapshot | None, state: dict[str, object]) -> list[str]:
+def _without_imports(reason: str) -> SetupFailed:
+    problem = f"the packages that the script imports cannot be installed ({reason})"
+    return SetupFailed(f"{problem}, but it can start without them; add --env UV_NO_SYNC=1")
+
+
+def _layers(needs: Needs, declaration: Declaration, recorded: Snapshot | None, state: dict[str, object]) -> list[str]:
     """Return the job's layers. `state` tells the command `uv` which requirements they follow."""
     node_folders = layers = needs.node_folders
     if recorded is not None:
+        from .recorded_sources import project_sources
         from .replay import replay_layers
 
-        layers = replay_layers(recorded, needs.project, node_folders)
+        layers = replay_layers(recorded, project_sources(declaration, needs.project), node_folders)
     elif needs.metadata is not None or needs.file or needs.packages or needs.project:
         try:
             layers = _declared_layers(needs, state)
@@ -178,6 +202,13 @@ def _layers(needs: Needs, recorded: Snapshot | None, state: dict[str, object]) -
                 raise SetupFailed(f"{error}; correct that package in --with or in the script's metadata") from None
             option = shlex.quote(f"/{needs.file}")
             raise SetupFailed(f"{error}; correct that package, or skip {needs.file}; add --exclude {option}") from None
+    return layers
+
+
+def _with_imports(needs: Needs, recorded: Snapshot | None, layers: list[str]) -> tuple[list[str], list[str]]:
+    """Return the layers with those for imports that are still missing, and notes for the record."""
+    node_folders = needs.node_folders
+    notes = [WITH_NEAREST_FILE] if recorded and WITH_NEAREST_FILE in recorded.lines else []
     modules = needs.missing_modules(layers)
     if layers != node_folders and not skips_project():
         from .conflicts import modules_lost_to_numpy_1
@@ -185,15 +216,16 @@ def _layers(needs: Needs, recorded: Snapshot | None, state: dict[str, object]) -
         modules |= modules_lost_to_numpy_1(layers, node_folders)
         modules |= {"pkg_resources"} if needs_pkg_resources(layers, node_folders) else set()
     if not modules:
-        return layers
+        return layers, notes
     from .plan import add_undeclared
 
+    file = None
+    if not notes and needs.nearest_file not in (None, needs.file) and modules - {"pkg_resources", "tensorboard"}:
+        file, notes = needs.nearest_file, [WITH_NEAREST_FILE]
     try:
-        file = None if recorded or needs.nearest_file == needs.file else needs.nearest_file
-        return add_undeclared(modules, file, layers, node_folders)
+        return add_undeclared(modules, file, layers, node_folders), notes
     except SetupFailed as error:
-        problem = f"the packages that the script imports cannot be installed ({error})"
-        raise SetupFailed(f"{problem}, but it can start without them; add --env UV_NO_SYNC=1") from None
+        raise _without_imports(str(error)) from None
 
 
 def _declared_layers(needs: Needs, state: dict[str, object]) -> list[str]:

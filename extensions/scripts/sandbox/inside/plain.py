@@ -85,15 +85,20 @@ def install_plain(
         arguments.append(f"--editable={local[0]}[{','.join(local[1])}]".removesuffix("[]") if local else line)
     if arguments:
         uv("pip", "install", *arguments)
+    add_imports(python, missing_modules, node_folders)
+    with suppress(UvFailed):  # Only a script that installs packages by itself needs pip.
+        uv("pip", "install", "pip", is_quiet=True)
+
+
+def add_imports(python: Path, missing_modules: Callable[[list[str]], set[str]], node_folders: list[str]) -> None:
+    """Add the well-known packages that the script imports, with a PyTorch that the node runs. Raises UvFailed."""
     folders = visible_folders(python)
     if names := sorted(_PACKAGES[module] for module in missing_modules(folders) & _PACKAGES.keys()):
-        uv("pip", "install", *names)
+        run_uv(python, "pip", "install", *names, folder=Path())
     builds = suitable_builds(node_folders)
     if builds[:1] != ["cpu"] and torch_build(folders) not in ("", *builds):  # `uv sync` cannot choose a build.
         family = [each for name, each in installed_packages(folders).items() if name in TORCH_FAMILY]
         install_torch(python, [f"{each.name}=={each.version.partition('+')[0]}" for each in family], node_folders)
-    with suppress(UvFailed):  # Only a script that installs packages by itself needs pip.
-        uv("pip", "install", "pip", is_quiet=True)
 
 
 @contextmanager

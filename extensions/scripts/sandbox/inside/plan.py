@@ -82,7 +82,7 @@ def add_undeclared(modules: set[str], file: Path | None, layers: list[str], node
         own_names = metadata_folders(list(filter(is_installed_by_job, layers))).keys()
         return install_layers(requirements, None, Selection(), layers, kept_names=own_names)
 
-    if file is not None and modules - {"pkg_resources", "tensorboard"}:
+    if file is not None:
         try:
             layers = add(replace(read_requirements(None, file, ()), may_be_dated=False))
         except UnbuildableFile:

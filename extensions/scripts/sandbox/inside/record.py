@@ -22,9 +22,11 @@ from .environment import say
 
 _OWN = Path(HOME, ENVIRONMENT_RECORD)
 _EARLIER = _OWN.with_name("earlier-record.txt")  # of the job that this one repeats
+_USED = _OWN.with_name("used-record.txt")  # the snapshots that this job has set up so far
 _TITLE = "# The packages of a script job. Paths begin at the top of its upload.\n"
 _SUPERSEDED = "#> "
 WITHOUT_LAYERS = "# installed without the node's packages"
+WITH_NEAREST_FILE = "# with the requirements.txt that is nearest to the script"
 SOURCE_OPTIONS = ("-i ", "--index-url", "--extra-index-url", "-f ", "--find-links", "--no-index")
 ON_PATH = "# on Python's path: "
 
@@ -50,12 +52,12 @@ def is_upgrade() -> bool:
 
 def first_snapshot() -> Snapshot | None:
     """Return what an earlier start of this job began with. Its script may have changed the requirements since."""
-    return next(iter(_read(_OWN)), None)
+    return next(iter(_read(_USED)), None)
 
 
 def find_snapshot(digest: str) -> Snapshot | None:
     """Return the snapshot of these requirements from this job or the one that it repeats. Says once if they are new."""
-    own_snapshots = _read(_OWN)
+    own_snapshots = _read(_USED)
     earlier_snapshots = _read(_EARLIER)
     snapshot = next((each for each in (*own_snapshots, *earlier_snapshots) if each.digest == digest), None)
     earlier_digests = {each.digest for each in earlier_snapshots}
@@ -65,16 +67,23 @@ def find_snapshot(digest: str) -> Snapshot | None:
 
 
 def add_snapshot(snapshot: Snapshot) -> None:
+    """Add to the record. Until the requirements change, it keeps the snapshots that the job has not yet reached."""
     with _OWN.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        snapshots = list({each.digest: each for each in (*_read(_OWN), snapshot)}.values())
-        text = _TITLE
-        for each in snapshots:
-            prefix = "" if each is snapshots[-1] else _SUPERSEDED
-            lines = (f"# python {each.python}", f"# requirements {each.digest}", *each.lines)
-            text += "".join(f"{prefix}{line}\n" for line in lines)
-        _OWN.with_suffix(".new").write_text(text)
-        _OWN.with_suffix(".new").replace(_OWN)
+        used = {each.digest: each for each in (*_read(_USED), snapshot)}
+        earlier = {each.digest: each for each in _read(_EARLIER)}
+        _write(_USED, list(used.values()))
+        _write(_OWN, list((earlier | used if used.keys() <= earlier.keys() else used).values()))
+
+
+def _write(path: Path, snapshots: list[Snapshot]) -> None:
+    text = _TITLE
+    for each in snapshots:
+        prefix = "" if each is snapshots[-1] else _SUPERSEDED
+        lines = (f"# python {each.python}", f"# requirements {each.digest}", *each.lines)
+        text += "".join(f"{prefix}{line}\n" for line in lines)
+    path.with_suffix(".new").write_text(text)
+    path.with_suffix(".new").replace(path)
 
 
 def _read(path: Path) -> list[Snapshot]:

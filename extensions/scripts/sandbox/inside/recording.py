@@ -12,6 +12,7 @@ from . import JOB_FOLDER
 from .declaration import Declaration
 from .environment import NOTEBOOK_PACKAGES, PATH_FILE, is_installed_by_job, visible_folders
 from .layers import cached_layer, installer_inputs, keep_shortcut
+from .logins import without_secrets
 from .record import ON_PATH, SOURCE_OPTIONS, WITHOUT_LAYERS, Snapshot, add_snapshot
 from .sources import imported_modules
 
@@ -22,11 +23,10 @@ def record_layers(
     layers: list[str],
     node_folders: list[str],
     command: Sequence[str],
+    notes: Sequence[str] = (),
 ) -> None:
     own_layers = list(filter(is_installed_by_job, layers))
-    lines = _lines(declaration, recorded, layers, own_layers, command)
-    path_files = filter(Path.is_file, (Path(layer, PATH_FILE) for layer in layers))
-    lines += [f"{ON_PATH}{folder}" for file in path_files for folder in file.read_text().splitlines()]
+    lines = [*notes, *_lines(declaration, recorded, layers, own_layers, command), *_path_lines(layers)]
     snapshot = Snapshot(platform.python_version(), (recorded or declaration).digest, lines)
     add_snapshot(snapshot)
     if own_layers:
@@ -37,8 +37,13 @@ def record_plain(declaration: Declaration, recorded: Snapshot | None, python: Pa
     """Record an environment that has no layers."""
     folders = visible_folders(python)
     version = re.findall(r"(?m)^version(?:_info)? = (\S+)", (python.parents[1] / "pyvenv.cfg").read_text())[0]
-    lines = [WITHOUT_LAYERS, *_lines(declaration, None, folders, folders, ())]
+    lines = [WITHOUT_LAYERS, *_lines(declaration, None, folders, folders, ()), *_path_lines(folders)]
     add_snapshot(Snapshot(version, (recorded or declaration).digest, lines))
+
+
+def _path_lines(layers: list[str]) -> list[str]:
+    files = filter(Path.is_file, (Path(layer, PATH_FILE) for layer in layers))
+    return [f"{ON_PATH}{folder}" for file in files for folder in file.read_text().splitlines()]
 
 
 def _lines(
@@ -61,12 +66,14 @@ def _lines(
         return []
 
     def list_packages(_: Path) -> list[str]:
-        from .used_packages import used_lines, with_variables  # Most jobs find the list in the cache.
+        from .used_packages import used_lines  # Most jobs find the list in the cache.
 
         lines = used_lines(layers, own_layers, words, recorded_lines)
-        return [with_variables(line, declaration.lines) for line in lines]
+        return [without_secrets(line, declaration.lines) for line in lines]
 
     inputs = ["used", installer_inputs(layers), sorted(words), recorded_lines, declaration.digest]
-    options = [line for line in declaration.lines if line.startswith(SOURCE_OPTIONS)]
+    options = [
+        without_secrets(line, declaration.lines) for line in declaration.lines if line.startswith(SOURCE_OPTIONS)
+    ]
     is_reusable = not own_layers  # A layer that is installed again may have another commit of the same version.
     return [*options, *cached_layer(inputs, list_packages, is_reusable=is_reusable)]

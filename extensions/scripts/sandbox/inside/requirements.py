@@ -15,6 +15,7 @@ import tomllib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from itertools import pairwise
 from pathlib import Path
 
 from packaging.requirements import InvalidRequirement, Requirement
@@ -31,9 +32,9 @@ from .pytorch import TORCH_COMPANIONS, TORCH_FAMILY, match_torch_build, names_un
 from .record import SOURCE_OPTIONS, is_upgrade
 from .refusals import note_refusal, retry_variables
 from .resolver import Resolver
-from .torch_builds import build_variables, lacks_torch
+from .torch_builds import BUILD_TOOLS, build_variables, lacks_torch, no_torch_file, tool_variables, unmet_build_tools
 from .upload_dates import PinnedProject, pinned_project
-from .uv import UvFailed
+from .uv import UvFailed, run_uv
 
 _INDEX_OPTIONS = ("-i ", "--index-url", "--extra-index-url", "--pre", "--hash", "--trusted-host")
 _PUBLIC_INDEX = re.compile(r"(-i|-f|--(extra-)?index-url|--find-links)[ =]+https://(download\.pytorch|pypi)\.org/\S*")
@@ -356,11 +357,31 @@ def run_pip(python: Path, *arguments: str, is_quiet: bool = False, **variables: 
     return not _pip_failure(python, *arguments, is_quiet=is_quiet, **variables)
 
 
+def _install_build_tools(python: Path, arguments: Sequence[str], variables: dict[str, str]) -> None:
+    """Install what builds in the job's environment lack (`torch_builds.py`). pip names that for one build at a time."""
+    check = [python, "-P", "-m", "pip", "install", "--dry-run", "--no-build-isolation", "--check-build-dependencies"]
+    environment = build_variables(python, dict(os.environ) | variables | retry_variables()) | tool_variables()
+    environment.pop("PIP_BUILD_CONSTRAINT", None)
+    files = [Path(word) for option, word in pairwise(arguments) if option == "-r"]
+    options = [line for file in files for line in source_options(list(_read_lines(file, ())))]
+    tools = set[str]()
+    with tempfile.NamedTemporaryFile(suffix=".txt") as file, suppress(UvFailed):  # The build then says what it lacks.
+        while True:
+            output = subprocess.run([*check, *arguments], env=environment, capture_output=True, errors="replace").stderr
+            if not (new_tools := unmet_build_tools(output) - tools):
+                return
+            tools |= new_tools
+            Path(file.name).write_text("\n".join([*options, *sorted(tools)]))
+            target = (f"--target={BUILD_TOOLS}", f"--excludes={no_torch_file()}", "--no-config")
+            run_uv(python, "pip", "install", *target, "-r", file.name, folder=Path(), is_quiet=True, **AS_PIP)
+
+
 def _pip_failure(python: Path, *arguments: str, is_quiet: bool = False, **variables: str) -> str:
     """Run `pip install`, and return its last error, or "". Its lines about what it leaves unchanged are dropped."""
     command = [
         str(python),
         "-P",
+        *(["-E"] if "PYTHONPATH" in variables else []),  # Only builds may see the tools, which are not the job's.
         "-m",
         "pip",
         "install",
@@ -385,7 +406,10 @@ def _pip_failure(python: Path, *arguments: str, is_quiet: bool = False, **variab
     if pip.returncode and lacks_torch(output) and "--no-build-isolation" not in arguments:
         if not is_quiet:
             say("A package needs PyTorch to be built, so it is built against the job's.")
-        return _pip_failure(python, "--no-build-isolation", *arguments, is_quiet=is_quiet, **variables)
+        _install_build_tools(python, arguments, variables)
+        return _pip_failure(
+            python, "--no-build-isolation", *arguments, is_quiet=is_quiet, **variables | tool_variables()
+        )
     if pip.returncode and needs_old_setuptools(output, variables):
         if not is_quiet:
             say(OLD_BUILD_NOTICE)

@@ -54,6 +54,15 @@ def build_tools(output: str) -> list[str]:
     return _build_requirements(output) or ["setuptools", "wheel"]
 
 
+def unmet_build_tools(output: str) -> set[str]:
+    """Return the requirements other than PyTorch that pip's `--check-build-dependencies` has found unmet."""
+    missing = "".join(re.findall(r"Some build dependencies for .* are missing: (.*)", output))
+    texts = [text for _, text in re.findall(r"""(['"])(.+?)\1(?:, |\.$)""", missing)]
+    conflicts = "".join(re.findall(r"conflict with the backend dependencies: (.*)", output))
+    texts += re.findall(r"is incompatible with (.+?)(?:, |\.$)", conflicts)
+    return {text for text in texts if not re.match(r"torch(?![\w.-])", text)}
+
+
 def _build_requirements(output: str) -> list[str]:
     match = _BUILD_REQUIREMENTS.search(" ".join(output.split()))
     return re.findall(r"`([^`]+)`", match[1]) if match else []

@@ -8,8 +8,6 @@ which depend on the node.
 from __future__ import annotations
 
 import json
-import os
-import re
 import subprocess
 from collections.abc import Collection, Iterable, Sequence
 from importlib.metadata import Distribution
@@ -81,15 +79,3 @@ def _line(name: str, package: Distribution) -> str:
     if vcs := origin.get("vcs_info"):
         url = f"{vcs['vcs']}+{url}@{vcs['commit_id']}"
     return f"{name} @ {url}" + (f"#subdirectory={origin['subdirectory']}" if "subdirectory" in origin else "")
-
-
-def with_variables(line: str, declared_lines: Sequence[str]) -> str:
-    """Return a line with `${NAME}` where the requirements have it, since its value may be a secret."""
-    text = "\n".join(declared_lines)
-    for login, host in re.findall(r"//([^/\s]*\$\{\w+\}[^/\s]*@)([^/\s]+/)", text):
-        line = re.sub(f"//([^/\\s]*@)?{re.escape(host)}", f"//{login}{host}".replace("\\", r"\\"), line)
-    for name in re.findall(r"\$\{(\w+)\}", text):
-        if "://" in line and (value := os.environ.get(name)):
-            start, separator, url = line.partition("://")
-            line = start + separator + url.replace(value, f"${{{name}}}")
-    return line

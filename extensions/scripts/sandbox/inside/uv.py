@@ -18,6 +18,7 @@ import textwrap
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
@@ -73,7 +74,7 @@ def run_uv(python: Path, *arguments: str | Path, folder: Path, is_quiet: bool = 
         command += [f"--no-build-isolation-package={name}" for name in _built_against_torch]
     output = ""
     with (
-        _settings_options(folder, arguments) as options,
+        settings_options(folder, _pip_settings(folder, arguments)) as options,
         subprocess.Popen(
             [*command, *options],
             cwd=folder,
@@ -121,21 +122,29 @@ def _prepare_build_against_torch(python: Path, output: str, folder: Path) -> boo
     return True
 
 
+def _pip_settings(folder: Path, arguments: Sequence[str | Path]) -> dict[str, Any] | None:
+    has_own = any(str(word).startswith(("--no-config", "--config-file")) for word in arguments)
+    return read_project(folder).uv_settings if arguments[0] in ("pip", "export") and not has_own else None
+
+
 @contextmanager
-def _settings_options(folder: Path, arguments: Sequence[str | Path]) -> Iterator[list[str]]:
-    """Yield the option that hides some of a project's settings from the commands that fill a layer.
+def settings_options(folder: Path, all_settings: dict[str, Any] | None) -> Iterator[list[str]]:
+    """Yield the option that gives `uv pip` these settings in place of a folder's, without those that would harm it.
 
     `uv run` ignores `[tool.uv.pip]`, the version of uv is the node's, and uv may ask PyTorch's index for any package.
     """
-    has_settings = arguments[0] in ("pip", "export") and "--no-config" not in arguments
-    all_settings = read_project(folder).uv_settings if has_settings else {}
+    if all_settings is None:
+        yield []
+        return
     settings = {key: value for key, value in all_settings.items() if key not in _PROJECT_KEYS}
     kept_settings = {
         key: [item for item in value if not names_unreachable_index(item)] if isinstance(value, list) else value
         for key, value in settings.items()
         if key not in ("pip", "required-version") and (isinstance(value, list) or not names_unreachable_index(value))
     }
-    if kept_settings == settings:
+    if kept_settings == {
+        key: value for key, value in read_project(folder).uv_settings.items() if key not in _PROJECT_KEYS
+    }:
         yield []
         return
     with tempfile.NamedTemporaryFile("w", prefix=".uv-", suffix=".toml", dir=folder) as file:  # Its paths begin there.

@@ -28,6 +28,7 @@ from .environment import (
     UV_STATE,
     FinalFailure,
     create_environment,
+    is_installed_by_job,
     is_set,
     say,
     site_packages,
@@ -50,6 +51,7 @@ _FLAGS = (
     *("--all-extras", "--all-groups", "--all-packages", "--no-dev", "--dev", "--no-default-groups", "--no-sync"),
     *("--frozen", "--locked", "--active", "--exact", "--inexact", "--no-editable", "--compile-bytecode"),
     *("-q", "--quiet", "-v", "--verbose", "--no-progress", "--no-env-file", "-m", "--module", "-s", "--script"),
+    "--no-project",
 )
 
 
@@ -63,6 +65,10 @@ class _Command:
 
     def values(self, *names: str) -> list[str]:
         return [value for name in names for value in self.options.get(name, ())]
+
+    @property
+    def python(self) -> str:
+        return "".join(self.values("--python", "-p")[-1:])
 
 
 def main() -> None:
@@ -129,10 +135,13 @@ def _prepare(command: _Command) -> Path | None:
     ]
     script = Path(*command.program[:1])
     if script.suffix == ".py" and script.is_file() and (metadata := inline_metadata(script)) is not None:
-        return _prepare_script(command, script.absolute(), metadata, packages)
+        request = UvRequest(script=script.absolute(), metadata=metadata, packages=packages, python=command.python)
+        return _separate_environment(request, [])
     if command.options.keys() & {"-s", "--script"}:
         return None
-    project = find_project(Path(*command.values("--project")[-1:]))
+    project = None if "--no-project" in command.options else find_project(Path(*command.values("--project")[-1:]))
+    if project is None and packages:
+        return _prepare_with(command, packages)
     if project is None or "UV_PROJECT_ENVIRONMENT" in os.environ:
         return None
     for name in command.values("--package"):
@@ -159,7 +168,7 @@ def _sync(command: _Command, project: Project, packages: list[str], state: dict[
         file=state["file"] and Path(state["file"]),
         packages=[*state["packages"], *packages],
         selection=_selection(command, project, state),
-        python="".join(command.values("--python", "-p")[-1:]),
+        python=command.python,
         flags=[name for name in _SYNC_FLAGS if name in command.options],
     )
     declaration = request.declaration(state)
@@ -209,11 +218,19 @@ def _project_environment(project: Project, layers: list[str], *, is_required: bo
     return environment
 
 
-def _prepare_script(command: _Command, script: Path, metadata: str, packages: list[str]) -> Path:
-    """Return the interpreter of an environment for a script with inline metadata."""
+def _prepare_with(command: _Command, packages: list[str]) -> Path | None:
+    """Return the interpreter for `--with` outside a project. As in uv, the job's environment stays visible."""
     state = _read_state()
-    chosen = "".join(command.values("--python", "-p")[-1:])
-    request = UvRequest(script=script, metadata=metadata, packages=packages, python=chosen)
+    if not state["layers"] or os.environ.get("VIRTUAL_ENV") != JOB_ENVIRONMENT:
+        return None
+    file = state["file"] and Path(state["file"])
+    request = UvRequest(file=file, packages=[*state["packages"], *packages], python=command.python)
+    return _separate_environment(request, [str(site_packages(_ENVIRONMENT))])
+
+
+def _separate_environment(request: UvRequest, visible: list[str]) -> Path:
+    """Return the interpreter of an environment for one request. `visible` folders come after its own layers."""
+    state = _read_state()
     declaration = request.declaration(state)
     environment = Path(HOME, ".environments", f"script-{declaration.digest}")
     python = environment / "bin" / "python"
@@ -221,6 +238,8 @@ def _prepare_script(command: _Command, script: Path, metadata: str, packages: li
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (environment / "complete").exists():
             if layers := install_request(request, declaration, state, environment):
+                if visible:
+                    layers = list(dict.fromkeys([*filter(is_installed_by_job, layers), *visible, *layers]))
                 write_launchers(create_environment(environment, layers), layers)
             _check_gpu(python, state)
             (environment / "complete").touch()

@@ -16,6 +16,7 @@ from .plain import empty_environment, inexpressible_setting, install_plain
 from .plan import install_layers
 from .project import Project, Selection
 from .record import WITHOUT_LAYERS, Snapshot, find_snapshot
+from .recorded_sources import project_sources, script_sources
 from .recording import record_layers, record_plain
 from .replay import replay_layers, replay_plain
 from .requirements import read_requirements
@@ -23,7 +24,7 @@ from .requirements import read_requirements
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UvRequest:
-    """A project with the job's own requirements, or a script with inline metadata."""
+    """The job's own requirements with a project or `--with`, or a script with inline metadata."""
 
     project: Project | None = None
     file: Path | None = None
@@ -35,11 +36,10 @@ class UvRequest:
     flags: Sequence[str] = ()  # for plain `uv sync`
 
     def declaration(self, state: dict[str, Any]) -> Declaration:
-        settings = [state["settings"], asdict(self.selection), self.python]
+        options = [asdict(self.selection), self.python]
+        files = [self.file] if self.file else []
         with chdir(state["folder"]):  # The paths of the job's requirements start there.
-            return read_declaration(
-                settings, self.metadata, [self.file] if self.file else [], self.packages, self.project
-            )
+            return read_declaration(state["variables"], self.metadata, files, self.packages, self.project, options)
 
 
 def install_request(
@@ -54,7 +54,7 @@ def install_request(
         if interpreter is None:
             try:
                 if recorded:
-                    layers = replay_layers(recorded, project, node_folders)
+                    layers = replay_layers(recorded, project_sources(declaration, project), node_folders)
                 else:
                     requirements = read_requirements(request.metadata, request.file, request.packages)
                     layers = install_layers(requirements, project, request.selection, node_folders)
@@ -66,8 +66,10 @@ def install_request(
         python = plain_folder / "bin" / "python"
         if python.resolve() != interpreter.resolve() or len(visible_folders(python)) > 1:
             empty_environment(interpreter, plain_folder)
-        if recorded:
-            replay_plain(recorded, project, python, node_folders)
+        if recorded and request.script and request.metadata is not None:
+            replay_plain(recorded, script_sources(declaration, request.script, request.metadata), python, node_folders)
+        elif recorded:
+            replay_plain(recorded, project_sources(declaration, project), python, node_folders)
         else:
             options = [*request.selection.options(), *request.flags]
             install_plain(

@@ -66,7 +66,7 @@ def publish_kernel(tmp_path, *build_requirements: str) -> None:
     "source", ["requirements", "declared", "pip", "pip declared", "project", "lock", "match-runtime"]
 )
 async def test_a_package_is_built_against_each_jobs_own_pytorch(node, tmp_path, source) -> None:
-    publish_kernel(tmp_path, *{"declared": ("torch", "tool"), "pip declared": ("torch",)}.get(source, ()))
+    publish_kernel(tmp_path, *{"declared": ("torch", "tool"), "pip declared": ("torch", "tool")}.get(source, ()))
     for torch, versions in [("torch", "2.0 2.0"), ("torch<2", "1.0 1.0")]:
         files = {"pyproject.toml": pyproject(torch, "kernel", more=MATCH_RUNTIME * (source == "match-runtime"))}
         if source == "lock":

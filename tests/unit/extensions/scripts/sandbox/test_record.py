@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from cyxnode.extensions.scripts.sandbox.inside import UPGRADE_RECORD
-from cyxnode.extensions.scripts.sandbox.inside.used_packages import with_variables
+from cyxnode.extensions.scripts.sandbox.inside.logins import without_secrets
 from support.harness.script_folders import git, needs_git
 from support.processes.script_packages import VERSIONS, indexed_node, use_tiny_packages, write_wheel
 from support.processes.script_projects import locked, package, pyproject
@@ -242,10 +242,11 @@ def test_a_secret_in_a_url_stays_a_variable(monkeypatch) -> None:
     monkeypatch.setenv("TOKEN", "s3cret")
     lines = ["git+https://${TOKEN}@lab.example/a.git", "b @ https://files.example/b.whl?key=${TOKEN}"]
     assert (
-        with_variables("a @ git+https://lab.example/a.git@0f", lines) == "a @ git+https://${TOKEN}@lab.example/a.git@0f"
+        without_secrets("a @ git+https://lab.example/a.git@0f", lines)
+        == "a @ git+https://${TOKEN}@lab.example/a.git@0f"
     )
-    assert with_variables("b @ https://files.example/b.whl?key=s3cret", lines) == lines[1]
-    assert with_variables("s3cret==1.0", lines) == "s3cret==1.0"
+    assert without_secrets("b @ https://files.example/b.whl?key=s3cret", lines) == lines[1]
+    assert without_secrets("s3cret==1.0", lines) == "s3cret==1.0"
 
 
 async def test_a_link_in_place_of_the_record_is_not_read(node, tmp_path) -> None:
