@@ -68,6 +68,10 @@ def set_up(needs: Needs) -> Path:
     files = list(filter(None, dict.fromkeys([needs.file, needs.nearest_file])))
     declaration = read_declaration(needs.variables, needs.metadata, files, needs.packages, needs.project)
     recorded = first_snapshot() or find_snapshot(declaration.digest)
+    if recorded and len(files) > bool(needs.file) and WITH_NEAREST_FILE not in recorded.lines:
+        followed = read_declaration({}, needs.metadata, files[:-1], needs.packages, needs.project)
+    else:
+        followed = declaration  # A replay asks only the indexes of the files that the earlier run has followed.
     state: dict[str, object] = {
         "file": needs.file and str(needs.file),
         "packages": needs.packages,
@@ -78,10 +82,10 @@ def set_up(needs: Needs) -> Path:
     }
     layers = list[str]()
     notes = list[str]()
-    python = _replay_plain(needs, declaration, recorded) if recorded else _plain_if_needed(needs)
+    python = _replay_plain(needs, followed, recorded) if recorded else _plain_if_needed(needs)
     if python is None:
         try:
-            layers, notes = _with_imports(needs, recorded, _layers(needs, declaration, recorded, state))
+            layers, notes = _with_imports(needs, recorded, _layers(needs, followed, recorded, state))
         except ProjectFailed as error:
             python = _plain_instead(needs, error)
     if python is None:

@@ -26,12 +26,12 @@ from .logins import with_secrets
 from .packages import name_of, parse_requirements
 from .project import Project, read_project
 from .pytorch import TORCH_FAMILY, names_unreachable_index
-from .requirements import AS_PIP, index_options, needs_pip, run_pip
+from .requirements import AS_PIP, depends_on_job, index_options, needs_pip, run_pip
 from .uv import UvFailed, run_uv, settings_options
 
 # They have had their say in the record, and would now replace its versions.
 _RESOLVING_KEYS = ("override-dependencies", "constraint-dependencies", "exclude-dependencies")
-_RESOLVING_VARIABLES = dict.fromkeys(("UV_OVERRIDE", "UV_CONSTRAINT", "UV_EXCLUDE"), os.devnull)
+_RESOLVING_VARIABLES = {"UV_OVERRIDE", "UV_CONSTRAINT", "UV_EXCLUDE"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,8 +97,10 @@ class RecordedSources:
     def _run_uv(self, python: Path, arguments: list[str], variables: dict[str, str]) -> None:
         folder = self.root.folder if self.root else python.parent
         settings = {key: value for key, value in self.settings.items() if key not in _RESOLVING_KEYS}
+        if any(map(depends_on_job, self.options)):  # uv would take a wheel of the same name from its cache.
+            arguments = [*arguments, "--refresh"]
         with settings_options(folder, settings) as options:
-            variables = variables | _RESOLVING_VARIABLES
+            variables = variables | dict.fromkeys(_RESOLVING_VARIABLES & os.environ.keys(), os.devnull)
             run_uv(python, "pip", "install", *arguments, *options, folder=folder, is_quiet=False, **variables)
 
 

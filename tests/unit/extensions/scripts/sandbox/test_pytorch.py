@@ -130,3 +130,9 @@ async def test_a_local_package_is_built_against_the_nodes_pytorch_without_an_ind
     files = {"in/pyproject.toml": BUILD_SYSTEM, "in/backend.py": BACKEND.replace("TOOL", "os")}
     options = {"files": files, "packages": ("./in",), "variables": (("PIP_NO_INDEX", "1"),)}
     assert await node.versions("kernel", **options) == "2.0"
+
+
+async def test_a_tool_of_a_build_is_installed_only_if_the_job_requires_it(node, tmp_path) -> None:
+    publish_kernel(tmp_path, "torch", "tool", "einops>=1")
+    files = {"requirements.txt": "--prefer-binary\nkernel\ntool"}
+    assert await node.versions("kernel tool einops", files=files) == "2.0 2.0 None"

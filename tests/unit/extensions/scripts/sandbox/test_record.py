@@ -129,7 +129,7 @@ async def test_a_rerun_keeps_another_nodes_build_of_the_same_pytorch(node, tmp_p
     _, record = await run(node, script="import torch")
     replace_on_node(tmp_path, "torch", "2.0+cu126")
     log, _ = await run(node, command=("main.py", "torch"), environment=record)
-    assert log.endswith("\n2.0+cu126\n") and node.requests == []
+    assert log == "2.0+cu126\n" and node.requests == []
 
 
 async def test_a_rerun_on_the_same_node_installs_nothing_and_sees_an_edit(node) -> None:

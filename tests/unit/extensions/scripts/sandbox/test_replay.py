@@ -169,3 +169,10 @@ async def test_a_projects_code_stays_on_the_path_without_the_nodes_packages(node
     for _ in range(2):
         log, record = await run(node, files, record, command=("main.py", "own"))
         assert log.endswith("\n0\n")
+
+
+async def test_the_index_of_a_file_that_was_not_followed_is_not_asked(node) -> None:
+    files = {"requirements.txt": "tool", "ex/requirements.txt": "--no-index\neinops", "ex/run.py": VERSIONS}
+    options = {"command": ("python", "ex/run.py", "tool")}
+    _, record = await run(node, files, **options)
+    assert (await run(node, files, record, **options))[0].endswith("\n2.0\n")
