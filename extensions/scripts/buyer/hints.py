@@ -86,12 +86,16 @@ def _package_hints(text: str, job: str) -> Iterator[str]:
     message = "".join(_IMPORT_ERROR.split(text)[1:][-1:])  # the last import error, and the rest of the log
     package = WELL_KNOWN_PACKAGES.get(module, module)
     assumption = "" if module in WELL_KNOWN_PACKAGES else ", and its package is assumed to have the same name"
+    folders = "".join(_FIRST_FRAME.findall(text)[-1:]).split("/")[:-1]  # those around the script
     advised_names = [name.lower().replace("_", "-") for name in _ADVICE.findall(message)]
     advised_packages = [*filter(None, map(_PACKAGES_BY_NAME.get, advised_names)), *_PIP_ADVICE.findall(message)]
     if module and "." not in module and _END_OF_BUILD.search(message):
         packages = {"torch": ["setuptools"], "pkg_resources": [package]}.get(module, [package, "setuptools"])
         options = (*_WITHOUT_ISOLATION, *(word for name in packages for word in ("--with", name)))
         yield f"a package's build imports {module}{assumption * (module != 'torch')}: {_rerun(job, *options)}"
+    elif module in folders:  # A stranger may have published a package of that name.
+        path = "/".join(["/job", *folders[: folders.index(module)]])
+        yield f"the upload's {module} is not on Python's path: {_rerun(job, '--env', f'PYTHONPATH={path}')}"
     elif module in WELL_KNOWN_PACKAGES:
         yield f"the module {module} is missing: {_rerun(job, '--with', package)}"
     elif advised_packages:

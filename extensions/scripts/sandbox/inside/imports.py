@@ -29,6 +29,7 @@ _SAME_NAMES = """
     tyro wandb xgboost yacs
 """
 WELL_KNOWN_PACKAGES = {name: name for name in _SAME_NAMES.split()} | {
+    "mpl_toolkits": "matplotlib",
     "absl": "absl-py",
     "cv2": "opencv-python-headless",
     "dotenv": "python-dotenv",

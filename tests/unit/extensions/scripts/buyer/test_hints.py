@@ -58,3 +58,10 @@ async def test_a_result_has_its_name_only_while_that_finds_the_job(autojump_cloc
 def test_advice_to_install_a_url_names_no_package(source):
     log = f"ModuleNotFoundError: No module named 'apex'\nImportError: run pip install {source}"
     assert [hint.rpartition(": ")[2] for hint in failure_hints(log, "run")] == ["cyxnode job rerun run --with apex"]
+
+
+@pytest.mark.parametrize(("script", "path"), [("study/examples/a", "/job"), ("src/study/a", "/job/src")])
+def test_the_package_around_a_script_is_not_sought_on_the_index(script, path):
+    log = f'Traceback (most recent call last):\n  File "/job/{script}.py", line 1\n'
+    (hint,) = failure_hints(f"{log}ModuleNotFoundError: No module named 'study'", "run")
+    assert hint.endswith(f": cyxnode job rerun run --env PYTHONPATH={path}")
