@@ -359,7 +359,8 @@ def run_pip(python: Path, *arguments: str, is_quiet: bool = False, **variables: 
 
 def _install_build_tools(python: Path, arguments: Sequence[str], variables: dict[str, str]) -> None:
     """Install what builds in the job's environment lack (`torch_builds.py`). pip names that for one build at a time."""
-    check = [python, "-P", "-m", "pip", "install", "--dry-run", "--no-build-isolation", "--check-build-dependencies"]
+    check = ["-P", "-m", "pip", "install", "--dry-run", "--no-build-isolation", "--check-build-dependencies"]
+    command = [str(python), *check, *arguments]
     environment = build_variables(python, dict(os.environ) | variables | retry_variables()) | tool_variables()
     environment.pop("PIP_BUILD_CONSTRAINT", None)
     files = [Path(word) for option, word in pairwise(arguments) if option == "-r"]
@@ -367,7 +368,7 @@ def _install_build_tools(python: Path, arguments: Sequence[str], variables: dict
     tools = set[str]()
     with tempfile.NamedTemporaryFile(suffix=".txt") as file, suppress(UvFailed):  # The build then says what it lacks.
         while True:
-            output = subprocess.run([*check, *arguments], env=environment, capture_output=True, errors="replace").stderr
+            output = subprocess.run(command, env=environment, capture_output=True, errors="replace").stderr
             if not (new_tools := unmet_build_tools(output) - tools):
                 return
             tools |= new_tools
