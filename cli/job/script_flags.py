@@ -50,7 +50,7 @@ def script_flags(command: Command) -> Command:
         flag(
             "--continue", "continues", is_flag=True, text="start on the same node, with the files that it has written."
         ),
-        flag("--upgrade", is_flag=True, text="choose the packages' versions anew, instead of the recorded ones."),
+        flag("--upgrade", is_flag=True, text="resolve the packages again, instead of using the recorded versions."),
         flag("--with", "packages", multiple=True, metavar="PACKAGE", text="also install this package."),
         flag("--env", "-e", multiple=True, metavar="NAME[=VALUE]", text="set or change a variable."),
         flag("--secret", "-s", "secrets", multiple=True, metavar="NAME[=VALUE]", text="give a secret."),

@@ -159,9 +159,10 @@ class Spool:
 
     def _widen(self, first: Columns, layout: _Layout) -> None:
         widest = []
+        table_floats = "float64" if isinstance(first, TableColumns) else "float32"  # A table may keep its digits.
         for name, (dtype, shape), (new_dtype, new_shape) in zip(first, self._widest or layout, layout, strict=True):
             message = f"column {name!r} starts as {dtype} {list(shape)} and continues as {new_dtype} {list(new_shape)}"
-            if dtype != new_dtype and {dtype, new_dtype} not in ({"int64", "float32"}, {"int64", "float64"}):
+            if dtype != new_dtype and {dtype, new_dtype} not in ({"int64", "float32"}, {"int64", table_floats}):
                 raise first.refusal(message, "give all examples the same type")
             if len(shape) != len(new_shape) or (shape != new_shape and not self._may_be_ragged):
                 raise first.refusal(message, "pad all examples to one shape, or give a DataLoader that pads each batch")

@@ -63,6 +63,8 @@ def lend(
 
     They ask for it with `cyxnode submit script --lent NAME`, and can copy all that is in it. A member whose scripts you
     have not allowed yet needs its fingerprint, or your confirmation at a terminal.
+
+    Each MEMBER is a name from `cyxnode network status`.
     """
     if not is_linux():
         raise needs_linux("`cyxnode folder lend`")
@@ -100,7 +102,7 @@ def lend(
 @name_option(_DEFAULT_NODE)
 @_json_option
 def withdraw(folder_name: str, members: tuple[str, ...], home: Path, name: str, as_json: bool) -> None:
-    """Stop lending a folder. Queued jobs that need it end, and a running one keeps it until `cyxnode evict`."""
+    """Stop lending the folder NAME. Queued jobs that need it end, and a running one keeps it until `cyxnode evict`."""
     loans = Loans(required_grants(_node_folder(home, name), "folder"))
     names = {loan.name: [member.name for member in loan.homes] for loan in loans.all()}
     # Each valid withdrawal is made before an error about another.

@@ -28,7 +28,6 @@ OUTSIDE_PREFIXES = {"home": HOME_FILES, "tmp": TMP_FILES}
 """The folder of a result that stands for each of a job's folders besides `files`."""
 _PARTIAL = "files.partial"
 _NAME_ERRORS = (errno.ENAMETOOLONG, errno.EEXIST, errno.EINVAL, errno.EILSEQ)
-_NEW_FILE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL
 _PIECE_BYTES = 4 * limits.PIECE_BYTES
 _BATCH_FILES_MAX = 256  # A cancellation waits for one batch.
 _Input = tuple[int, int, str]  # an entry of INPUTS
@@ -99,7 +98,7 @@ def _write_small_files(top: Path, entries: Sequence[FileEntry], piece: memoryvie
     for entry in entries:
         content = piece[entry.offset - entries[0].offset :][: entry.size]
         with _refusing_name(entry.path):
-            descriptor = os.open(f"{top}/{entry.path}", _NEW_FILE_FLAGS, 0o755 if entry.is_executable else 0o644)
+            descriptor = _create(f"{top}/{entry.path}", is_executable=entry.is_executable)
         try:
             rest = content
             while rest:
@@ -167,7 +166,11 @@ def _extract(job_folder: Path, archive: bytes | memoryview | BlobFile, edited_pa
 
 def _new_file(path: Path, *, is_executable: bool) -> BinaryIO:
     os.makedirs(path.parent, exist_ok=True)
-    return os.fdopen(os.open(path, _NEW_FILE_FLAGS, 0o755 if is_executable else 0o644), "wb")
+    return os.fdopen(_create(path, is_executable=is_executable), "wb")
+
+
+def _create(path: str | Path, *, is_executable: bool) -> int:
+    return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o755 if is_executable else 0o644)
 
 
 async def _write_file(path: Path, entry: FileEntry, blobs: Blobs) -> str:

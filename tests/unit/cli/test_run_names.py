@@ -22,9 +22,9 @@ from cyxnode.extensions.serving.buyer.chat.naming import find_own_model
 from cyxnode.ledger.identity_journal import open_buyer_journal
 from support.market.chronicles import NAMED, PLACED, SETTLED, write
 
-JOB_COMMANDS = (
-    "accept audit cancel checkpoint delete discard explain logs metrics rerun result retry status sync trace watch"
-)
+JOB_COMMANDS = """
+    accept audit cancel checkpoint delete discard explain files logs metrics rerun result retry status sync trace watch
+"""
 COMMANDS = {
     **{f"job {name} job_id": f"job {name} twin" for name in JOB_COMMANDS.split()},
     "job checkpoint job_id": "job checkpoint twin --output out",
