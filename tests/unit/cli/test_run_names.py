@@ -63,7 +63,7 @@ FUNCTIONS = {
     "estimate model": lambda: cyxnode.estimate("twin", "file"),
     "estimate adapter": lambda: cyxnode.estimate("me/base", "file", adapter="twin"),
 }
-CLIENT_METHODS = ("accept", "cancel", "logs", "record", "result", "retry", "watch")
+CLIENT_METHODS = ("accept", "cancel", "files", "logs", "record", "result", "retry", "usage", "watch")
 RUN_PARAMETER = re.compile(r"job|job_ids?|adapter|weights|model|result|receipt|source")
 
 
