@@ -18,6 +18,7 @@ from starlette.types import ASGIApp
 
 from ..client.requester.offline import OfflineSession
 from ..client.requester.session import JobSession
+from ..extensions.serving.router.response_stream import CompletedResponse, ResponseStream
 from ..node.status.home import HomeReader
 from ..node.status.network import NetworkWatcher
 from ..protocol.errors import CyxError
@@ -41,7 +42,7 @@ from .page.own_nodes import OwnNodes
 from .refusals import Refused
 from .routes.serving import Suppliers, bind, shared
 from .routing.market import Market
-from .routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
+from .routing.request import InferenceRequest
 from .routing.router import Router
 from .runs.catalogue import Catalogue
 from .runs.key_models import KeyModels, StoredAdapters

@@ -26,7 +26,7 @@ EXTENSION = Extension(
     },
     parts={
         # The buyer
-        "InteractiveBuying": "cyxnode.extensions.serving.conversations.job:ConversationBuying",
+        "InteractiveBuying": "cyxnode.extensions.serving.router.job:ConversationBuying",
         "AdapterChecks": "cyxnode.extensions.serving.export.limitations:ServingLimits",
         # The provider
         "ModelServing": "cyxnode.extensions.serving.provider.serving:RegistryServing",

@@ -10,7 +10,7 @@ import huggingface_hub as hf
 import msgspec
 from huggingface_hub import errors
 
-from ...extensions.serving.buyer.chat.gated import check_public
+from ...extensions.serving.router.gated import check_public
 from ...prepare.finetuning.settings import CONFIG
 from ...prepare.spec import FinetuneSpec
 from ...protocol.causes import cause_of

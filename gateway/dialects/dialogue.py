@@ -11,11 +11,11 @@ import msgspec
 from msgspec import UNSET, Meta
 from msgspec.structs import replace
 
+from ...extensions.serving.router.response_stream import CALL_ID_PATTERN
 from ...protocol.errors import LocalError
 from ...protocol.inference import ToolCall, Turn, merge_turns
 from ...protocol.limits.compute import CALLS_MAX, TOOL_NAME_MAX_CHARS
 from ...protocol.tool_text import results_turn
-from ..routing.response_stream import CALL_ID_PATTERN
 from .content import Content, Role, content_turn, parse_content, parse_image
 
 _CALL_ID_CHARS = 9  # Mistral's templates refuse any other length

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from ...extensions.serving.router.response_stream import CompletedResponse
 from ...protocol.errors import LocalError
 from ...protocol.inference import TokenLogprobs
 from ...protocol.limits.compute import TOP_LOGPROBS_MAX
 from ...protocol.limits.shared import MICRO
-from ..routing.response_stream import CompletedResponse
 
 
 def parse_logprobs(enabled: bool, top_count: int | None) -> int | None:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 
 from starlette.types import Scope
 
-from ..routing.response_stream import ResponseDetails
+from ...extensions.serving.router.response_stream import ResponseDetails
 
 IGNORED_HEADER = "x-cyxnode-ignored"
 BUDGET_HEADER = "x-cyxnode-budget-max-tokens"

@@ -18,13 +18,14 @@ import trio
 from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from ...extensions.serving.router.response_stream import CompletedResponse, ResponseDetails, ResponseStream, receipt_id
 from ...protocol.errors import CyxError
 from ...protocol.inference import TokenLogprobs
 from ...protocol.limits.shared import MICRO
 from ...protocol.units import MicroCyx, base58, format_cyx
 from ...scheduler.wire.supervision import plain_nursery
 from ..limits import KEEP_ALIVE_INTERVAL_S
-from ..routing.response_stream import CompletedResponse, InferenceRequest, ResponseDetails, ResponseStream, receipt_id
+from ..routing.request import InferenceRequest
 from .logprobs import LogprobAligner
 from .notices import notice_headers
 

@@ -10,7 +10,7 @@ import trio
 from msgspec import UNSET, Meta, UnsetType, structs
 from starlette.types import Scope
 
-from ...extensions.serving.buyer.chat.output_limit import NO_LIMIT
+from ...extensions.serving.router.output_limit import NO_LIMIT
 from ...extensions.serving.text.grammar import check_schema
 from ...protocol.errors import LocalError
 from ...protocol.inference import Effort, InferTask, Turn

@@ -11,14 +11,15 @@ import trio
 from msgspec import UNSET
 from starlette.types import Receive, Scope, Send
 
-from ...extensions.serving.buyer.asking import ModelProviders
+from ...extensions.serving.router.providers import ModelProviders
+from ...extensions.serving.router.response_stream import CompletedResponse, ResponseStream
 from ...protocol.errors import LocalError, PromptError, TransientError
 from ...protocol.inference import InferTask
 from ...protocol.language_model import check_task
 from ...protocol.limits.compute import PROMPTS_MAX
 from ...scheduler.wire.supervision import plain_nursery
 from ..limits import EMBEDDING_BATCH_BYTES, TEXTS_MAX
-from ..routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
+from ..routing.request import InferenceRequest
 from .notices import notice_headers
 from .reply import Answer, billing_metadata, json_response, watch_disconnect
 from .tasks import Prompts, parse_prompts

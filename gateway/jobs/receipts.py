@@ -10,6 +10,7 @@ import msgspec
 import structlog
 from starlette.requests import Request
 
+from ...extensions.serving.router.response_stream import CompletedResponse
 from ...protocol import stored
 from ...protocol.errors import LocalError
 from ...protocol.units import base58
@@ -19,7 +20,6 @@ from ..auth.keys import Key
 from ..limits import RECEIPTS_MAX
 from ..refusals import Refused
 from ..routes.declaration import route
-from ..routing.response_stream import CompletedResponse
 from .looking import VisibleJobs
 
 BY_ID = b"gateway/answer/"

@@ -13,7 +13,8 @@ from starlette.requests import Request
 from ...client.record.run_view import RunView
 from ...client.requester.packed import read_packed
 from ...client.requester.stored_limits import TRAIN, stored_limits, under_stored_limits, with_stored_limits
-from ...extensions.serving.buyer.asking import ModelProviders, absence_after_wait, inference_request, restrict_to
+from ...extensions.serving.buyer.asking import absence_after_wait, inference_request, restrict_to
+from ...extensions.serving.router.providers import ModelProviders
 from ...prepare.spec.graph_request import graph_request_schema, graph_spec
 from ...protocol.errors import LocalError
 from ...protocol.inference import InferTask

@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 import msgspec
 from starlette.requests import Request
 
+from ...extensions.serving.router.response_stream import CompletedResponse
 from ...protocol.units import base58
 from ..auth.keys import Key
 from ..limits import ANSWERS_LISTED_MAX
 from ..routes.declaration import route
 from ..routes.responses import Items
-from ..routing.response_stream import CompletedResponse
 
 
 class ResponseRecord(msgspec.Struct, frozen=True, kw_only=True):

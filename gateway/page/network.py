@@ -8,7 +8,8 @@ from heapq import nsmallest
 
 from msgspec import Struct
 
-from ...extensions.serving.buyer.asking import ModelProviders
+from ...extensions.serving.router.latency import Latency, LatencyHistory
+from ...extensions.serving.router.providers import ModelProviders
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.presence import Capability, ModelOffer
 from ...protocol.units import MicroCyx, NodeId, base58, format_cyx
@@ -16,7 +17,6 @@ from ..auth.budgets import Budgets
 from ..auth.keys import Key
 from ..limits import OFFERS_LISTED_MAX
 from ..routes.declaration import route
-from ..routing.latency import Latency, LatencyHistory
 from ..routing.market import Market
 from .own_nodes import OwnNode, OwnNodes
 

@@ -16,17 +16,16 @@ import trio
 from ...client.cache import Cache
 from ...extensions.serving.buyer.asking import (
     OWN_MODEL_HINT,
-    HostedModel,
-    ModelProviders,
-    Offers,
     alternative_models,
     check_model_kind,
     latest_alias,
     model_named,
     restrict_to,
 )
-from ...extensions.serving.buyer.chat.hosts import Hosts, Preparations
 from ...extensions.serving.buyer.chat.naming import hub_model
+from ...extensions.serving.router.hosts import Hosts, Preparations
+from ...extensions.serving.router.latency import LatencyHistory
+from ...extensions.serving.router.providers import HostedModel, ModelProviders, Offers
 from ...protocol.errors import LocalError
 from ...protocol.messages.presence import ModelOffer
 from ...protocol.units import NodeId, parse_id
@@ -34,7 +33,6 @@ from ...scheduler.buyer.auction.sellers import Sellers
 from ...scheduler.buyer.service import BuyerService
 from ..limits import FASTEST_RANKED_MAX, MODEL_SEARCH_INTERVAL_S
 from ..refusals import Refused
-from .latency import LatencyHistory
 from .token_estimator import TokenEstimator
 
 PINNED_MODEL = b"gateway/model/"  # journal prefix for the model id that a name first resolved to

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import msgspec
 
-from ...extensions.serving.buyer.asking import ModelProviders, conversation_request
-from ...extensions.serving.buyer.chat.output_limit import within_units
+from ...extensions.serving.router.output_limit import within_units
+from ...extensions.serving.router.providers import ModelProviders, conversation_request
 from ...protocol.errors import LocalError, PromptError
 from ...protocol.inference import InferTask, max_prompt_tokens
 from ...protocol.limits.compute import GENERATED_TOKEN_UNITS, PROMPT_TOKEN_UNITS

@@ -17,22 +17,12 @@ import structlog
 import trio
 from msgspec import UNSET, structs
 
-from ...extensions.serving.buyer.asking import ModelProviders, conversation_request, tokens_per_s, with_date
-from ...extensions.serving.buyer.chat.output_limit import NO_LIMIT, OutputLimiter
 from ...extensions.serving.conversations.buyer import ConversationEnded
 from ...extensions.serving.conversations.converse import converse
 from ...extensions.serving.conversations.usage import MeteredResponse
-from ...protocol.contract.money import earned
-from ...protocol.errors import CyxError, ExecutionFailed, LocalError, PromptError, RemoteError, TransientError
-from ...protocol.inference import InferTask, max_billable_tokens
-from ...protocol.limits.trade import IGNORED_S
-from ...protocol.units import JobId, MicroCyx, NodeId, base58
-from ...scheduler.buyer.auction.busy import NodesBusy
-from ...scheduler.buyer.auction.sellers import Sellers
-from ...scheduler.buyer.request import JobRequest
-from ...scheduler.buyer.service import BuyerService
-from ...scheduler.wire.supervision import plain_nursery, supervised
-from ..limits import (
+from ...extensions.serving.router.connections import ConnectionPool, WorkerConnection
+from ...extensions.serving.router.latency import Latency, measure_latency
+from ...extensions.serving.router.limits import (
     BUY_RETRY_INTERVAL_S,
     CACHED_WORKER_WAIT_S,
     CONCURRENT_PURCHASES_MAX,
@@ -45,13 +35,24 @@ from ..limits import (
     STOP_RETRY_INTERVAL_S,
     WORKERS_TRIED_MAX,
 )
+from ...extensions.serving.router.output_limit import NO_LIMIT, OutputLimiter
+from ...extensions.serving.router.pools import ModelConnections
+from ...extensions.serving.router.providers import ModelProviders, conversation_request, tokens_per_s, with_date
+from ...extensions.serving.router.response_stream import CompletedResponse, ResponseStream
+from ...protocol.contract.money import earned
+from ...protocol.errors import CyxError, ExecutionFailed, LocalError, PromptError, RemoteError, TransientError
+from ...protocol.inference import InferTask, max_billable_tokens
+from ...protocol.limits.trade import IGNORED_S
+from ...protocol.units import JobId, MicroCyx, NodeId, base58
+from ...scheduler.buyer.auction.busy import NodesBusy
+from ...scheduler.buyer.auction.sellers import Sellers
+from ...scheduler.buyer.request import JobRequest
+from ...scheduler.buyer.service import BuyerService
+from ...scheduler.wire.supervision import plain_nursery, supervised
 from ..refusals import Refused
-from .connections import ConnectionPool, WorkerConnection
-from .latency import Latency, measure_latency
 from .market import Market
 from .model_limits import capable_providers, fit_task
-from .pools import ModelConnections
-from .response_stream import CompletedResponse, InferenceRequest, ResponseStream
+from .request import InferenceRequest
 
 log = structlog.get_logger()
 T = TypeVar("T")

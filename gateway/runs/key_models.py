@@ -13,11 +13,11 @@ from ...client.cache import Cache
 from ...client.limits import ADAPTER_STORED_S, HOSTED_MODELS_MAX, JOB_PREFIX_MIN_CHARS
 from ...client.record.lineage import start_of
 from ...client.requester.session import JobSession
-from ...extensions.serving.buyer.asking import HostedModel
 from ...extensions.serving.buyer.chat.adapter_folder import read_adapter
-from ...extensions.serving.buyer.chat.hosts import Hosts
 from ...extensions.serving.buyer.chat.job_adapter import AdapterName, find_adapter_job, job_adapter, with_origin
 from ...extensions.serving.buyer.chat.naming import private_model, published_id
+from ...extensions.serving.router.hosts import Hosts
+from ...extensions.serving.router.providers import HostedModel
 from ...prepare.spec import FinetuneSpec
 from ...protocol.errors import LocalError, TransientError
 from ...scheduler.buyer.log.job_log import JobLog

@@ -2,6 +2,7 @@
 
 from cyxnode.executor import limits as executor
 from cyxnode.extensions.serving.backends.llama_cpp.options import SEQUENCES_MAX
+from cyxnode.extensions.serving.router import limits as router
 from cyxnode.gateway import limits as gateway
 from cyxnode.gateway.studio.chat import chats
 from cyxnode.ledger.private.quotas import DAY_LAMPORTS_MAX
@@ -55,10 +56,10 @@ TABLES: dict[str, dict[str, str]] = {
         "Most other requests": size(gateway.GATEWAY_BODY_MAX_BYTES),
         "Responses to one request (`n`)": f"{gateway.CHOICES_MAX}",
         "Texts in an embedding request": f"{gateway.TEXTS_MAX:,}",
-        "Concurrent requests for one model": f"{gateway.CONNECTIONS_MAX}",
-        "Idle time until a contract is closed and its rest refunded": duration(gateway.CONNECTION_IDLE_S),
-        "Stall after which another worker continues a response": duration(gateway.NEXT_TOKEN_TIMEOUT_S),
-        "Workers tried for one response": f"{gateway.WORKERS_TRIED_MAX}",
+        "Concurrent requests for one model": f"{router.CONNECTIONS_MAX}",
+        "Idle time until a contract is closed and its rest refunded": duration(router.CONNECTION_IDLE_S),
+        "Stall after which another worker continues a response": duration(router.NEXT_TOKEN_TIMEOUT_S),
+        "Workers tried for one response": f"{router.WORKERS_TRIED_MAX}",
         "Latest responses that keep their receipt": f"{gateway.RECEIPTS_MAX:,}",
         "Requests in a batch": f"{gateway.BATCH_LINES_MAX:,}, of which {gateway.BATCH_CONCURRENCY} run at a time",
         "Duration of a batch": duration(gateway.BATCH_WINDOW_S),

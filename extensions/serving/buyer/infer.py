@@ -24,8 +24,9 @@ from ....protocol.limits.shared import MICRO
 from ....scheduler.buyer.request import JobRequest
 from ....scheduler.buyer.terms import JobTerms, terms_of
 from ..models.home_registry import registered_model
-from .asking import HostedModel, ModelProviders, check_model_kind, inference_request, prompts_draft, prompts_request
-from .chat.hosts import Hosts
+from ..router.hosts import Hosts
+from ..router.providers import HostedModel, ModelProviders
+from .asking import check_model_kind, inference_request, prompts_draft, prompts_request
 from .chat.naming import find_own_model
 
 

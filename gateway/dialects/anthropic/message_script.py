@@ -9,9 +9,9 @@ from typing import Any
 
 import msgspec
 
+from ....extensions.serving.router.response_stream import CompletedResponse, ResponseDetails, ResponseToolCall
 from ....protocol.errors import CyxError
 from ....protocol.inference import TokenLogprobs
-from ...routing.response_stream import CompletedResponse, ResponseDetails, ResponseToolCall
 from ..reply import encode_event
 from .errors import error_body
 

@@ -15,7 +15,7 @@ from ...limits import PROMPT_BODY_MAX_BYTES
 from ...routes.declaration import EVENTS, JSON, route
 from ...routing.market import Market
 from ...routing.model_limits import capable_providers
-from ...routing.response_stream import InferenceRequest
+from ...routing.request import InferenceRequest
 from ..content import Content, content_turn, parse_content
 from ..dialogue import Messages
 from ..ignored import InferenceBody

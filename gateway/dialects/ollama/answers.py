@@ -13,13 +13,14 @@ from msgspec import Meta
 from starlette.requests import Request
 from starlette.types import ASGIApp
 
+from ....extensions.serving.router.response_stream import CompletedResponse, ResponseDetails, ResponseToolCall
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import InferTask, TokenLogprobs
 from ...limits import PROMPT_BODY_MAX_BYTES
 from ...routes.body import Body
 from ...routes.declaration import JSON, JSON_LINES, route
 from ...routing.market import Market
-from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseDetails, ResponseToolCall
+from ...routing.request import InferenceRequest
 from ..content import content_turn, parse_image
 from ..dialogue import DialogueMessage, turn_of
 from ..ignored import InferenceBody

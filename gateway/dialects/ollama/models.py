@@ -9,7 +9,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ....executor.limits import MODEL_IDLE_MAX_S
-from ....extensions.serving.buyer.asking import ModelProviders
+from ....extensions.serving.router.providers import ModelProviders
 from ....protocol.errors import LocalError
 from ...routes.body import Body
 from ...routes.declaration import JSON, route

@@ -12,11 +12,12 @@ from typing import Any
 import msgspec
 from starlette.requests import Request
 
+from ....extensions.serving.router.response_stream import CompletedResponse, ResponseDetails, ResponseToolCall
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import TokenLogprobs
 from ...limits import PROMPT_BODY_MAX_BYTES
 from ...routes.declaration import EVENTS, JSON, route
-from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseDetails, ResponseToolCall
+from ...routing.request import InferenceRequest
 from ..dialogue import Messages, turn_of
 from ..ignored import InferenceBody
 from ..logprobs import logprob_entries, parse_logprobs, response_logprobs

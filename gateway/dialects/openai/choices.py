@@ -8,9 +8,10 @@ from typing import Any
 
 import msgspec
 
+from ....extensions.serving.router.response_stream import CompletedResponse
 from ....protocol.errors import LocalError
 from ...limits import CHOICES_MAX
-from ...routing.response_stream import CompletedResponse, InferenceRequest
+from ...routing.request import InferenceRequest
 from ..reply import encode_event
 
 DONE = b"data: [DONE]\n\n"

@@ -11,11 +11,12 @@ from typing import Any
 from msgspec import UNSET
 from starlette.requests import Request
 
+from ....extensions.serving.router.response_stream import CompletedResponse, ResponseDetails
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import InferTask, TokenLogprobs
 from ...limits import CHOICES_MAX, PROMPT_BODY_MAX_BYTES
 from ...routes.declaration import EVENTS, JSON, route
-from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseDetails
+from ...routing.request import InferenceRequest
 from ..ignored import InferenceBody
 from ..logprobs import logprob_entries, parse_logprobs, response_logprobs
 from ..reply import Answer, Generation, ReplyApp, encode_event

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ....extensions.serving.buyer.asking import ModelProviders
+from ....extensions.serving.router.providers import ModelProviders
 from ....protocol.limits.compute import GENERATED_TOKEN_UNITS, PROMPT_TOKEN_UNITS
 from ....protocol.limits.shared import MICRO
 from ...routes.declaration import JSON, route

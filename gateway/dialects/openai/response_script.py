@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, Literal
 
+from ....extensions.serving.router.response_stream import CompletedResponse, ResponseDetails, ResponseToolCall
 from ....protocol.errors import CyxError
 from ....protocol.inference import TokenLogprobs
-from ...routing.response_stream import CompletedResponse, ResponseDetails, ResponseToolCall
 from ..logprobs import logprob_entries, response_logprobs
 from ..reply import encode_event
 from .errors import error_body

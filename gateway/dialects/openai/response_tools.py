@@ -8,8 +8,8 @@ from typing import Any
 
 import msgspec
 
+from ....extensions.serving.router.response_stream import ResponseToolCall
 from ....protocol.errors import LocalError
-from ...routing.response_stream import ResponseToolCall
 from ..tools import Tool, unsupported_tool
 
 _FREE_TEXT = {"type": "object", "properties": {"input": {"type": "string"}}, "required": ["input"]}

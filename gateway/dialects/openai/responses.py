@@ -12,7 +12,7 @@ from ....protocol.errors import LocalError
 from ....protocol.inference import Turn
 from ...limits import PROMPT_BODY_MAX_BYTES
 from ...routes.declaration import EVENTS, JSON, route
-from ...routing.response_stream import InferenceRequest
+from ...routing.request import InferenceRequest
 from ..content import Content, content_turn, parse_content
 from ..dialogue import DialogueMessage, earlier_call, turn_of
 from ..ignored import InferenceBody

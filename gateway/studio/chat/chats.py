@@ -12,7 +12,8 @@ import trio
 
 from ....client.requester.session import JobSession
 from ....client.world import SystemClock
-from ....extensions.serving.buyer.chat.hosts import LoadProgress
+from ....extensions.serving.router.hosts import LoadProgress
+from ....extensions.serving.router.response_stream import CompletedResponse, ResponseStream
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.limits.shared import MICRO
 from ....protocol.units import JobId, MicroCyx, base58
@@ -25,7 +26,7 @@ from ...dialects.thinking import thinking_of
 from ...files.record_store import RecordStore
 from ...refusals import Refused
 from ...routing.market import Market
-from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
+from ...routing.request import InferenceRequest
 from .stored import Chat, ChatHeader, Exchange, Loading, Reply, dialogue
 
 EXCHANGES_MAX = 200  # in one chat

@@ -18,6 +18,7 @@ from ....client.requester.offline import Offline
 from ....extensions.serving.buyer.evaluation.evaluator import CONCURRENCY_MAX, EvalSettings, Evaluation, Evaluator
 from ....extensions.serving.buyer.evaluation.scoring import is_free_text, metric_for
 from ....extensions.serving.buyer.evaluation.trained import trained_prompts
+from ....extensions.serving.router.response_stream import CompletedResponse, ResponseStream
 from ....prepare.datasets.eval_cases import CaseDraw, EvalCase
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.errors import CyxError, LocalError
@@ -27,7 +28,7 @@ from ....scheduler.wire.supervision import plain_nursery, supervised
 from ...auth.keys import Key
 from ...capture.process import CaptureProcess
 from ...refusals import Refused
-from ...routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
+from ...routing.request import InferenceRequest
 from ...runs.key_models import START_SUFFIX
 from ...runs.sources import with_local_paths
 from ...runs.stored import KeyRuns

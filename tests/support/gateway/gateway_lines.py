@@ -7,8 +7,9 @@ from contextlib import asynccontextmanager
 
 from msgspec import UNSET
 
+from cyxnode.extensions.serving.router.response_stream import CompletedResponse, ResponseStream
 from cyxnode.gateway.routing.market import Market
-from cyxnode.gateway.routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
+from cyxnode.gateway.routing.request import InferenceRequest
 from cyxnode.gateway.routing.router import Router
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.language_model import ModelManifest, model_id

@@ -9,11 +9,11 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cyxnode.extensions.serving.buyer.asking import ModelProviders, conversation_request
 from cyxnode.extensions.serving.conversations.converse import converse
 from cyxnode.extensions.serving.models.kinds.llama import LlamaSource
 from cyxnode.extensions.serving.models.registry import open_registry
 from cyxnode.extensions.serving.provider.hosting.service import serve_on_demand
+from cyxnode.extensions.serving.router.providers import ModelProviders, conversation_request
 from cyxnode.node.hub import HttpHub
 from cyxnode.node.hub_token import HubToken
 from cyxnode.p2p.store.store import file_store

@@ -9,10 +9,11 @@ from typing import Any
 import msgspec
 from starlette.requests import Request
 
+from cyxnode.extensions.serving.router.response_stream import CompletedResponse, ResponseStream
 from cyxnode.extensions.serving.text.grammar import check_schema
 from cyxnode.gateway.dialects import ollama
 from cyxnode.gateway.dialects.reply import ReplyApp
-from cyxnode.gateway.routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
+from cyxnode.gateway.routing.request import InferenceRequest
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.tool_text import ToolTextParser, task_with_text_tools
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
-from cyxnode.gateway.routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
+from cyxnode.extensions.serving.router.response_stream import CompletedResponse, ResponseStream
+from cyxnode.gateway.routing.request import InferenceRequest
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.units import JobId, MicroCyx, NodeId
 from support.gateway.gateway_world import opened

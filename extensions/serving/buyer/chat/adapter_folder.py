@@ -23,7 +23,7 @@ from .....protocol.limits.hosting import ADAPTER_MAX_BYTES, ADAPTER_RANK_MAX
 from .....protocol.limits.shared import MICRO
 from .....protocol.messages.hosting import HubModel
 from .....protocol.units import Buffer
-from ..asking import HostedModel
+from ...router.providers import HostedModel
 
 OWNER_FIX = "a node's owner can serve it with `cyxnode models add NAME --from PATH`"
 _LORA_TENSOR = re.compile(r"(.+)\.lora_[AB]\.weight")

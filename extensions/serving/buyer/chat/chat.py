@@ -23,11 +23,11 @@ from .....protocol.limits.compute import PREDICT_MAX, TEMPERATURE_MICRO_MAX
 from .....protocol.limits.shared import MICRO
 from .....protocol.units import base58
 from .....scheduler.buyer.terms import JobTerms, terms_of
-from ..asking import HostedModel
+from ...router.output_limit import NO_LIMIT
+from ...router.providers import HostedModel
 from .connecting import ChatConnector
 from .images import read_image
 from .naming import is_path, read_folder, resolve_model
-from .output_limit import NO_LIMIT
 
 
 @dataclass(frozen=True, slots=True)

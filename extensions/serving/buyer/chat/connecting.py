@@ -19,9 +19,9 @@ from .....scheduler.buyer.service import BuyerService
 from ...conversations.buyer import Conversation, ConversationEnded
 from ...conversations.converse import converse
 from ...conversations.usage import MeteredResponse
-from ..asking import HostedModel, ModelProviders, conversation_request
-from .hosts import Hosts, LoadProgress, OnProgress
-from .output_limit import NO_LIMIT, OutputLimiter, within_units
+from ...router.hosts import Hosts, LoadProgress, OnProgress
+from ...router.output_limit import NO_LIMIT, OutputLimiter, within_units
+from ...router.providers import HostedModel, ModelProviders, conversation_request
 
 
 @dataclass(slots=True)

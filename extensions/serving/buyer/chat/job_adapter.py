@@ -24,7 +24,7 @@ from .....common.text import plain
 from .....protocol.errors import LocalError, file_errors
 from .....protocol.units import NodeId
 from .....scheduler.buyer.log.job_log import JobLog
-from ..asking import HostedModel
+from ...router.providers import HostedModel
 from .adapter_folder import base_of, read_adapter
 
 _SUFFIX = re.compile(r"(.+):(?:base|(?:checkpoint|ckpt-step)-([0-9]{1,9}))")

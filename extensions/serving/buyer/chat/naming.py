@@ -18,16 +18,8 @@ from .....protocol.network_policy import NetworkPolicy
 from .....scheduler.buyer.auction.sellers import Sellers
 from ...models.home_registry import PRIVATE_PREFIX, home_identities, registered_model
 from ...models.on_demand import on_demand_rules
-from ..asking import (
-    FIND_REGISTERED_TIMEOUT_S,
-    FIND_TIMEOUT_S,
-    POLL_INTERVAL_S,
-    HostedModel,
-    ModelProviders,
-    find_model,
-    model_named,
-    restrict_to,
-)
+from ...router.providers import FIND_TIMEOUT_S, POLL_INTERVAL_S, HostedModel, ModelProviders
+from ..asking import FIND_REGISTERED_TIMEOUT_S, find_model, model_named, restrict_to
 from .adapter_folder import read_adapter
 from .job_adapter import AdapterName, find_adapter_job, job_adapter, job_of_folder, with_origin
 

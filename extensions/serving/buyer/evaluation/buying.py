@@ -17,7 +17,7 @@ from .....protocol.units import MicroCyx, format_cyx
 from .....scheduler.buyer.terms import JobTerms
 from .....scheduler.wire.supervision import plain_nursery
 from ...conversations.buyer import Conversation
-from ..asking import HostedModel, ModelProviders
+from ...router.providers import HostedModel, ModelProviders
 from ..chat.adapter_folder import read_adapter
 from ..chat.connecting import ChatConnector
 from ..chat.job_adapter import AdapterName

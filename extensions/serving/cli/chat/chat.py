@@ -34,9 +34,9 @@ from .terminal import END_OF_INPUT, InputLines
 
 if TYPE_CHECKING:
     from .....scheduler.buyer.service import BuyerService
-    from ...buyer.asking import HostedModel, ModelProviders
     from ...buyer.chat.connecting import ChatConnector
     from ...conversations.buyer import Conversation
+    from ...router.providers import HostedModel, ModelProviders
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,7 +207,7 @@ class _Chat:
         self, providers: ModelProviders, history: ChatHistory, prompt: str, turns: tuple[Turn, ...]
     ) -> None:
         """Print the response to a prompt, with fewer `turns` after each overflow. A refused prompt is free."""
-        from ...buyer.chat.output_limit import within_units
+        from ...router.output_limit import within_units
 
         conversation = self.conversations[-1]
         printer = ResponsePrinter()

@@ -23,8 +23,8 @@ from .....scheduler.buyer.auction.sellers import Sellers
 from .....scheduler.buyer.terms import JobTerms
 
 if TYPE_CHECKING:
-    from ...buyer.asking import HostedModel
     from ...buyer.evaluation.evaluator import Evaluation, Evaluator
+    from ...router.providers import HostedModel
 
 ROWS_SHOWN = 5
 _TEXT_MAX_CHARS = 100

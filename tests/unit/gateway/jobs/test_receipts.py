@@ -12,7 +12,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from cyxnode.gateway.limits import CONNECTION_IDLE_S
+from cyxnode.extensions.serving.router.limits import CONNECTION_IDLE_S
 from cyxnode.protocol.envelope.envelope import open_as
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.evidence.receipt import load_receipt, sign_receipt, verify_receipt

@@ -7,9 +7,10 @@ import trio
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
-from cyxnode.gateway.limits import CONNECTION_IDLE_S
+from cyxnode.extensions.serving.router.limits import CONNECTION_IDLE_S
+from cyxnode.extensions.serving.router.response_stream import ResponseStream
 from cyxnode.gateway.routing.market import Market
-from cyxnode.gateway.routing.response_stream import InferenceRequest, ResponseStream
+from cyxnode.gateway.routing.request import InferenceRequest
 from cyxnode.gateway.routing.router import Router
 from cyxnode.protocol.inference import InferTask, Turn
 from cyxnode.scheduler.wire.supervision import plain_nursery

@@ -8,9 +8,10 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from cyxnode.gateway.limits import LATENCY_ENTRIES_MAX, LATENCY_TTL_S, MODEL_SEARCH_INTERVAL_S
+from cyxnode.extensions.serving.router.latency import Latency, LatencyHistory, measure_latency
+from cyxnode.extensions.serving.router.limits import LATENCY_ENTRIES_MAX, LATENCY_TTL_S
+from cyxnode.gateway.limits import MODEL_SEARCH_INTERVAL_S
 from cyxnode.gateway.refusals import Refused
-from cyxnode.gateway.routing.latency import Latency, LatencyHistory, measure_latency
 from cyxnode.gateway.routing.market import PINNED_MODEL
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.language_model import model_id

@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 from trio.testing import MockClock
 
+from cyxnode.extensions.serving.router.response_stream import ResponseStream
 from cyxnode.gateway.dialects import anthropic, openai
 from cyxnode.gateway.dialects.context_overflow import is_context_overflow
-from cyxnode.gateway.routing.response_stream import InferenceRequest, ResponseStream
+from cyxnode.gateway.routing.request import InferenceRequest
 from cyxnode.gateway.routing.token_estimator import TokenEstimator
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Image, InferTask, Turn

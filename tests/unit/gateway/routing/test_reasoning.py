@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cyxnode.gateway.routing.response_stream import ResponseStream
+from cyxnode.extensions.serving.router.response_stream import ResponseStream
 from cyxnode.protocol.inference import CallDelta, InferTask, Tool
 
 TASK = InferTask(prompts=("Rain?",), tools=(Tool("weather"),))

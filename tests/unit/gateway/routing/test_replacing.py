@@ -12,10 +12,11 @@ from trio.testing import MockClock
 from cyxnode.extensions.serving.conversations import response as growing
 from cyxnode.extensions.serving.conversations.buyer import Conversation
 from cyxnode.extensions.serving.conversations.usage import LogprobsCallback, MeteredResponse, TextCallback
-from cyxnode.gateway.limits import CACHED_WORKER_WAIT_S, FAILED_WORKER_COOLDOWN_S
+from cyxnode.extensions.serving.router.limits import CACHED_WORKER_WAIT_S, FAILED_WORKER_COOLDOWN_S
+from cyxnode.extensions.serving.router.response_stream import ResponseStream
 from cyxnode.gateway.refusals import status_of
 from cyxnode.gateway.routing import router as router_module
-from cyxnode.gateway.routing.response_stream import InferenceRequest, ResponseStream
+from cyxnode.gateway.routing.request import InferenceRequest
 from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError
 from cyxnode.protocol.inference import InferTask, Turn
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S

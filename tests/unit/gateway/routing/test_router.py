@@ -13,10 +13,11 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from cyxnode.extensions.serving.conversations.buyer import Conversation
-from cyxnode.gateway.limits import CONNECTION_IDLE_S, CONNECTIONS_MAX, SOLD_OUT_S
+from cyxnode.extensions.serving.router.connections import ConnectionPool
+from cyxnode.extensions.serving.router.limits import CONNECTION_IDLE_S, CONNECTIONS_MAX, SOLD_OUT_S
+from cyxnode.extensions.serving.router.response_stream import CompletedResponse, ResponseStream
 from cyxnode.gateway.refusals import Refused
-from cyxnode.gateway.routing.connections import ConnectionPool
-from cyxnode.gateway.routing.response_stream import CompletedResponse, InferenceRequest, ResponseStream
+from cyxnode.gateway.routing.request import InferenceRequest
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.inference import InferTask, Turn
 from cyxnode.protocol.language_model import model_id

@@ -9,15 +9,14 @@ import pytest
 import trio
 
 from cyxnode.extensions.serving.buyer.asking import (
-    FIND_TIMEOUT_S,
     NAMES_SHOWN_MAX,
-    Offers,
     alternative_models,
     check_model_kind,
     inference_request,
     model_named,
     prompts_request,
 )
+from cyxnode.extensions.serving.router.providers import FIND_TIMEOUT_S, Offers
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.limits.compute import TOKENS_PER_S_ASSUMED

@@ -9,11 +9,11 @@ from msgspec import structs
 pytest.importorskip("xllamacpp")
 
 from cyxnode.executor.answers.compute import AnswerCompute
-from cyxnode.extensions.serving.buyer.asking import ModelProviders
 from cyxnode.extensions.serving.models.kinds.llama import LlamaSource, draft_gguf
 from cyxnode.extensions.serving.models.kinds.server import ServerSource, draft_server
 from cyxnode.extensions.serving.models.record import RegisteredModel, write_record
 from cyxnode.extensions.serving.models.registry import open_registry
+from cyxnode.extensions.serving.router.providers import ModelProviders
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.order import AnswerOrder, encode_order
 from cyxnode.protocol.ports.compute import Order

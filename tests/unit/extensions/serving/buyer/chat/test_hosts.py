@@ -10,7 +10,7 @@ from msgspec import structs
 
 from cyxnode.client import limits
 from cyxnode.extensions.serving.buyer.chat.adapter_folder import read_adapter
-from cyxnode.extensions.serving.buyer.chat.hosts import Hosts
+from cyxnode.extensions.serving.router.hosts import Hosts
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.messages.hosting import HostStatus, adapter_job, config_proof
 from cyxnode.scheduler.buyer.auction.busy import NodesBusy

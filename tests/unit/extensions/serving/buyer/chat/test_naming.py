@@ -9,11 +9,11 @@ from cyxnode.client.record.entries import RunLink, RunSettings
 from cyxnode.client.record.store import RunRecord
 from cyxnode.client.requester.adapter import AdapterPlan
 from cyxnode.client.requester.session import JobSession
-from cyxnode.extensions.serving.buyer.asking import HostedModel
 from cyxnode.extensions.serving.buyer.chat import naming
 from cyxnode.extensions.serving.buyer.chat.naming import find_own_model, resolve_model
 from cyxnode.extensions.serving.buyer.infer import named_request
 from cyxnode.extensions.serving.models.record import write_record
+from cyxnode.extensions.serving.router.providers import HostedModel
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.units import base58

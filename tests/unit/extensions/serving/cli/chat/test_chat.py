@@ -11,12 +11,13 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from cyxnode.extensions.serving.buyer.asking import CONVERSATION_S, ModelProviders, conversation_request, find_model
+from cyxnode.extensions.serving.buyer.asking import find_model
 from cyxnode.extensions.serving.buyer.chat.connecting import ChatConnector
 from cyxnode.extensions.serving.cli.chat.chat import ChatOptions, _Chat
 from cyxnode.extensions.serving.cli.chat.history import ChatHistory
 from cyxnode.extensions.serving.cli.chat.terminal import InputLines
 from cyxnode.extensions.serving.conversations.converse import converse
+from cyxnode.extensions.serving.router.providers import CONVERSATION_S, ModelProviders, conversation_request
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.limits.compute import PROMPT_MAX_BYTES
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S

@@ -105,7 +105,7 @@ def test_python_refuses_bad_arguments_without_a_network(arguments, error):
 
 @pytest.mark.slow
 async def test_a_used_up_contract_is_renewed_at_a_terminal_but_not_for_a_pipe(autojump_clock, monkeypatch):
-    monkeypatch.setattr("cyxnode.extensions.serving.buyer.asking.CONVERSATION_S", 1)
+    monkeypatch.setattr("cyxnode.extensions.serving.router.providers.CONVERSATION_S", 1)
     async with talkers(nodes=2) as world:
         connector = ChatConnector(world.service, await find_model(world.service, "sim"))
 

@@ -10,13 +10,13 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cyxnode.extensions.serving.buyer.asking import HostedModel
 from cyxnode.extensions.serving.buyer.chat.adapter_folder import base_of, read_adapter
 from cyxnode.extensions.serving.buyer.chat.naming import hub_model
 from cyxnode.extensions.serving.gguf.location import gguf_file
 from cyxnode.extensions.serving.models.kinds.llama import LlamaSource, draft_gguf
 from cyxnode.extensions.serving.models.record import RegisteredModel
 from cyxnode.extensions.serving.provider.hosting.preparation import conversion_name
+from cyxnode.extensions.serving.router.providers import HostedModel
 from cyxnode.protocol.inference import Image, InferTask, Turn
 from cyxnode.protocol.limits import hosting as limits
 from cyxnode.protocol.messages.hosting import (

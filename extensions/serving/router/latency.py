@@ -9,10 +9,10 @@ from typing import NamedTuple
 
 import trio
 
-from ...extensions.serving.buyer.asking import ModelProviders, tokens_per_s
-from ...protocol.bounded_dict import BoundedDict
-from ...protocol.units import NodeId
-from ..limits import LATENCY_ENTRIES_MAX, LATENCY_SAMPLES, LATENCY_TTL_S, THROUGHPUT_TOKENS_MIN
+from ....protocol.bounded_dict import BoundedDict
+from ....protocol.units import NodeId
+from .limits import LATENCY_ENTRIES_MAX, LATENCY_SAMPLES, LATENCY_TTL_S, THROUGHPUT_TOKENS_MIN
+from .providers import ModelProviders, tokens_per_s
 
 
 class Latency(NamedTuple):

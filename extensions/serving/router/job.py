@@ -36,8 +36,8 @@ from ....scheduler.contract.events import Kept, Reached, ending
 from ....scheduler.contract.stage_facts import problem_facts
 from ....scheduler.contract.watcher import ContractWatcher, FollowedContract
 from ....scheduler.wire.supervision import plain_nursery
-from .buyer import Conversation, open_conversation
-from .usage import MeteredResponse
+from ..conversations.buyer import Conversation, open_conversation
+from ..conversations.usage import MeteredResponse
 
 WORKERS_TRIED_MAX = 4
 STALL_TIMEOUT_S = 2 * ANSWER_SILENT_S  # A worker that neither writes nor reports progress for this long has failed.

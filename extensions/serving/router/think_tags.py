@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-from ...protocol.stop_sequences import THINK_CLOSE, THINK_OPEN, partial_match_length
+from ....protocol.stop_sequences import THINK_CLOSE, THINK_OPEN, partial_match_length
 
 
 @dataclass(slots=True)

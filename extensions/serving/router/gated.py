@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from .....protocol.causes import cause_of
-from .....protocol.errors import LocalError
-from .....protocol.messages.hosting import HubModel, config_proof
+from ....protocol.causes import cause_of
+from ....protocol.errors import LocalError
+from ....protocol.messages.hosting import HubModel, config_proof
 
 
 def access_proof(model: HubModel, buyer: bytes) -> bytes:
     """Read the model's configuration from the hub, and return the proof. Raises LocalError or TransientError."""
-    from .....prepare.jobs.hub_index import read_config  # Only gated models need huggingface_hub.
+    from ....prepare.jobs.hub_index import read_config
 
     return config_proof(read_config(model.repository, model.revision), buyer)
 
@@ -22,7 +22,7 @@ def check_public(repository: str, file: str = "config.json", revision: str | Non
     import huggingface_hub as hf
     from huggingface_hub import errors
 
-    from .....common.proxies import route_hugging_face
+    from ....common.proxies import route_hugging_face
 
     route_hugging_face()
     try:

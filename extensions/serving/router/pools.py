@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from ...extensions.serving.buyer.asking import ModelProviders
-from ...protocol.inference import InferTask
-from ...protocol.units import NodeId
-from ...scheduler.buyer.auction.sellers import Sellers
+from ....protocol.inference import InferTask
+from ....protocol.units import NodeId
+from ....scheduler.buyer.auction.sellers import Sellers
 from .connections import ConnectionPool, WorkerConnection
+from .providers import ModelProviders
 
 
 @dataclass(slots=True)

@@ -13,13 +13,13 @@ from statistics import median_low
 import trio
 from msgspec import structs
 
-from .....client.network.funding import FAUCET_MICRO_CYX
-from .....protocol.errors import TransientError
-from .....protocol.inference import InferTask, max_billable_tokens
-from .....protocol.limits.compute import GENERATED_TOKEN_UNITS, PREDICT_MAX
-from .....protocol.limits.trade import UNITS_MAX
-from .....scheduler.buyer.service import BuyerService
-from ..asking import CONVERSATION_S, ModelProviders, tokens_per_s
+from ....client.network.funding import FAUCET_MICRO_CYX
+from ....protocol.errors import TransientError
+from ....protocol.inference import InferTask, max_billable_tokens
+from ....protocol.limits.compute import GENERATED_TOKEN_UNITS, PREDICT_MAX
+from ....protocol.limits.trade import UNITS_MAX
+from ....scheduler.buyer.service import BuyerService
+from .providers import CONVERSATION_S, ModelProviders, tokens_per_s
 
 NO_LIMIT = PREDICT_MAX  # the `num_predict` of a task whose response may fill the context
 FUNDS_SHARES = 16  # One response may cost one such share, so that other chats and jobs can still be paid.

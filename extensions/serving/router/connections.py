@@ -13,15 +13,15 @@ from dataclasses import dataclass, field
 
 import trio
 
-from ...extensions.serving.conversations.buyer import Conversation
-from ...protocol.contract.money import earned
-from ...protocol.errors import CyxError
-from ...protocol.inference import InferTask
-from ...protocol.limits.conversation import IDLE_RESERVATION_S
-from ...protocol.units import MicroCyx, NodeId
-from ...scheduler.buyer.auction.sellers import ANYBODY, Sellers
-from ..limits import CONNECTION_IDLE_S, CONNECTIONS_MAX, SOLD_OUT_S
+from ....protocol.contract.money import earned
+from ....protocol.errors import CyxError
+from ....protocol.inference import InferTask
+from ....protocol.limits.conversation import IDLE_RESERVATION_S
+from ....protocol.units import MicroCyx, NodeId
+from ....scheduler.buyer.auction.sellers import ANYBODY, Sellers
+from ..conversations.buyer import Conversation
 from .affinity import CacheAffinity
+from .limits import CONNECTION_IDLE_S, CONNECTIONS_MAX, SOLD_OUT_S
 
 
 @dataclass(slots=True, eq=False)

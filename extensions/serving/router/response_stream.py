@@ -1,4 +1,4 @@
-"""Inference requests and responses, and the stream that assembles a response from the output of workers."""
+"""A response, and the stream that assembles it from the output of workers."""
 
 from __future__ import annotations
 
@@ -15,21 +15,13 @@ from typing import Any, Literal
 import msgspec
 import trio
 
-from ...extensions.serving.buyer.chat.hosts import OnProgress
-from ...protocol.inference import CallDelta, InferTask, TokenLogprobs, merge_calls
-from ...protocol.tool_text import call_text
-from ...protocol.units import JobId, MicroCyx, NodeId
+from ....protocol.inference import CallDelta, InferTask, TokenLogprobs, merge_calls
+from ....protocol.tool_text import call_text
+from ....protocol.units import JobId, MicroCyx, NodeId
+from .hosts import OnProgress
 from .think_tags import ThinkTagParser
 
 CALL_ID_PATTERN = re.compile(r"call_[0-9a-f]{24}")  # matches the id of a `ResponseToolCall`
-
-
-@dataclass(frozen=True, slots=True)
-class InferenceRequest:
-    """A task for a model, named as the client named it."""
-
-    model: str
-    task: InferTask
 
 
 @dataclass(slots=True)

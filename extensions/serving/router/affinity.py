@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from itertools import accumulate
 
-from ...protocol.bounded_dict import BoundedDict
-from ...protocol.inference import InferTask
-from ...protocol.units import NodeId
+from ....protocol.bounded_dict import BoundedDict
+from ....protocol.inference import InferTask
+from ....protocol.units import NodeId
 
 DIALOGUES_MAX = 1_024  # per model
 

@@ -15,23 +15,23 @@ import msgspec
 import trio
 from msgspec import structs
 
-from .....client import limits
-from .....common.text import plain, size_text
-from .....protocol.bounded_dict import BoundedDict
-from .....protocol.errors import CyxError, LocalError, RemoteError, TransientError
-from .....protocol.limits.hosting import HOSTING_POLL_S
-from .....protocol.messages.hosting import PREPARING_STATES, HostRequest, HostStatus, HubModel, adapter_job
-from .....protocol.messages.presence import ModelOffer
-from .....protocol.units import NodeId, base58
-from .....scheduler.buyer.auction.busy import NodesBusy
-from .....scheduler.buyer.auction.sellers import Sellers
-from .....scheduler.buyer.named_nodes import absence_error, find_named_nodes
-from .....scheduler.buyer.service import BuyerService
-from .....scheduler.wire.protocols import HOSTING
-from .....scheduler.wire.supervision import plain_nursery
-from ...models.on_demand import on_demand_rules
-from ..asking import FIND_TIMEOUT_S, POLL_INTERVAL_S, HostedModel, ModelProviders, Offers
+from ....client import limits
+from ....common.text import plain, size_text
+from ....protocol.bounded_dict import BoundedDict
+from ....protocol.errors import CyxError, LocalError, RemoteError, TransientError
+from ....protocol.limits.hosting import HOSTING_POLL_S
+from ....protocol.messages.hosting import PREPARING_STATES, HostRequest, HostStatus, HubModel, adapter_job
+from ....protocol.messages.presence import ModelOffer
+from ....protocol.units import NodeId, base58
+from ....scheduler.buyer.auction.busy import NodesBusy
+from ....scheduler.buyer.auction.sellers import Sellers
+from ....scheduler.buyer.named_nodes import absence_error, find_named_nodes
+from ....scheduler.buyer.service import BuyerService
+from ....scheduler.wire.protocols import HOSTING
+from ....scheduler.wire.supervision import plain_nursery
+from ..models.on_demand import on_demand_rules
 from .gated import access_proof, check_public
+from .providers import FIND_TIMEOUT_S, POLL_INTERVAL_S, HostedModel, ModelProviders, Offers
 
 T = TypeVar("T")
 LAST_HOST = b"chat/host/"  # the journal's prefix for the node that last served a model
