@@ -28,6 +28,7 @@ from ...prepare.finetuning.adapter_files import (
     write_files,
 )
 from ...prepare.finetuning.settings import (
+    BASE_FILES,
     LIMITATIONS_FILE,
     ORIGIN_FILE,
     QUANTIZATION_FILE,
@@ -168,7 +169,8 @@ def _restore_missing_files(config: dict[str, Any], folder: Path) -> None:
 def write_adapter_config(config: dict[str, Any], folder: Path) -> None:
     """Write all files of an adapter except for its weights. Files that differ are renamed. Raises OSError."""
     files = config_files(config)
-    for name in {QUANTIZATION_FILE, PROMPTING_FILE, LIMITATIONS_FILE, TRAINED_FILE, ORIGIN_FILE} - files.keys():
+    optional_names = {QUANTIZATION_FILE, PROMPTING_FILE, LIMITATIONS_FILE, TRAINED_FILE, ORIGIN_FILE, BASE_FILES}
+    for name in optional_names - files.keys():
         keep_previous(folder / name)  # It would describe an earlier adapter.
     for name, content in files.items():
         deliver(folder / name, content)

@@ -16,7 +16,7 @@ import msgspec
 
 from ...common.files import default_home, read_or_map
 from ...prepare.finetuning.adapter_files import GENERATION_CONFIG, TOKENIZER_CONFIG, adapter_files
-from ...prepare.finetuning.settings import CONFIG, LIMITATIONS_FILE, ORIGIN_FILE, TRAINED_FILE, WEIGHTS
+from ...prepare.finetuning.settings import BASE_FILES, CONFIG, LIMITATIONS_FILE, ORIGIN_FILE, TRAINED_FILE, WEIGHTS
 from ...prepare.hub_account import hub_api
 from ...prepare.readers.prompting import PROMPTING_FILE
 from ...protocol.errors import LocalError
@@ -27,7 +27,8 @@ from ..requester.run_files import path_or_run
 
 _RECEIPT_SUFFIX = ".receipt.json"
 _BASE_KEY = "base_model_name_or_path"
-_PRIVATE_FILES = (LIMITATIONS_FILE, TRAINED_FILE, ORIGIN_FILE)  # They quote errors, or identify prompts and runs.
+# They quote errors, or identify prompts, runs and local files.
+_PRIVATE_FILES = (LIMITATIONS_FILE, TRAINED_FILE, ORIGIN_FILE, BASE_FILES)
 _ADAPTER_FIX = "give a run name of `cyxnode job list`, or the folder that `cyxnode finetune` wrote"
 
 

@@ -24,7 +24,7 @@ from ...client.runs.driver import Driver, RunOutcome
 from ...client.runs.events import RunEvent, Submitted
 from ...client.runs.hosts import SessionHost
 from ...client.runs.plan import RunPlan
-from ...extensions.serving.buyer.chat.adapter_folder import has_hub_base, read_adapter
+from ...extensions.serving.buyer.chat.adapter_folder import read_adapter
 from ...extensions.serving.buyer.chat.job_adapter import with_origin
 from ...extensions.serving.models.home_registry import home_identities, register_model, registered_model
 from ...prepare.datasets.eval_cases import TRAINED_DOCUMENT
@@ -264,7 +264,7 @@ class ActiveRun:
             return
         await self._market.refresh()
         has_live_node = not home_identities(home).isdisjoint(self._session.service.presence.alive())
-        if has_hub_base(adapter) and (not has_live_node or await self._is_taken_on_request(adapter)):
+        if await self._is_taken_on_request(adapter, asks_nodes=has_live_node):
             return
         self._write_record(lambda record: record.add_note(f"adding {name} to this home's private models"))
         try:
@@ -273,11 +273,12 @@ class ActiveRun:
         except CyxError as error:
             self._warn(str(error))
 
-    async def _is_taken_on_request(self, adapter: Path) -> bool:
+    async def _is_taken_on_request(self, adapter: Path, *, asks_nodes: bool) -> bool:
         try:
             model = await trio.to_thread.run_sync(read_adapter, adapter, self.run.id)
             model = with_origin(model, self._session.job_index.lookup(self.jobs[-1]))
-            await self._market.hosts.check(model, Sellers(only=model.only or self._market.only))
+            if asks_nodes:
+                await self._market.hosts.check(model, Sellers(only=model.only or self._market.only))
         except CyxError as error:
             log.info("no node takes the adapter on request", run=self.run.id, cause=str(error))
             return False

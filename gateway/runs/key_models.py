@@ -6,6 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from pathlib import Path
 
 import trio
 
@@ -114,9 +115,13 @@ class KeyModels:
 
     def _read(self, file: File) -> HostedModel:
         try:
-            return read_adapter(unpack_adapter(file, self.runs.files, "model"), file.id)
+            return self._read_folder(unpack_adapter(file, self.runs.files, "model"), file.id)
         except LocalError as error:
             raise LocalError(self.runs.without_paths(error.message), field="model", fix=error.fix) from None
+
+    def _read_folder(self, folder: Path, name: str) -> HostedModel:
+        """Read an adapter. Only the owner's key reaches a base model in a folder of this machine."""
+        return read_adapter(folder, name, allows_local_base=self.runs.key.sees_all)
 
     async def _of_job(self, job_log: JobLog, name: AdapterName) -> HostedModel:
         if job_log.is_deleted:  # Its adapter may still be cached.
@@ -154,7 +159,8 @@ class KeyModels:
         with suppress(Refused):
             training = Catalogue(self.session, self.runs).find(text.removesuffix(START_SUFFIX))
             if (folder := start_of(training.record)) is not None:
-                return await self._stored(text, training, partial(read_adapter, folder, text), AdapterName.parse(text))
+                read = partial(self._read_folder, folder, text)
+                return await self._stored(text, training, read, AdapterName.parse(text))
         return None
 
     async def _stored(

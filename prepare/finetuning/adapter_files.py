@@ -14,7 +14,16 @@ from pathlib import Path
 from ...common.files import default_home, make_home, write_atomically
 from ...protocol.errors import LocalError
 from ..readers.prompting import PROMPTING_FILE
-from .settings import CONFIG, LIMITATIONS_FILE, ORIGIN_FILE, QUANTIZATION_FILE, TEMPLATE, TRAINED_FILE, WEIGHTS
+from .settings import (
+    BASE_FILES,
+    CONFIG,
+    LIMITATIONS_FILE,
+    ORIGIN_FILE,
+    QUANTIZATION_FILE,
+    TEMPLATE,
+    TRAINED_FILE,
+    WEIGHTS,
+)
 
 GENERATION_CONFIG = "generation_config.json"
 TOKENIZER_CONFIG = "tokenizer_config.json"
@@ -31,7 +40,7 @@ _NAMED_TEMPLATE_FILE = re.compile(rf"{_NAMED_TEMPLATES}/\w[\w.-]*\.jinja")
 _FIXED_NAMES = frozenset([
     CONFIG, WEIGHTS, TEMPLATE, QUANTIZATION_FILE, PROMPTING_FILE, GENERATION_CONFIG, TOKENIZER_CONFIG,
     LIMITATIONS_FILE, "special_tokens_map.json", "added_tokens.json", "merges.txt", "bpe.codes", "emoji.json",
-    TRAINED_FILE, ORIGIN_FILE,
+    TRAINED_FILE, ORIGIN_FILE, BASE_FILES,
 ])  # fmt: skip
 
 

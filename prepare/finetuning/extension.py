@@ -18,5 +18,5 @@ class AdapterChecks(ABC):
         """Return the limitations of an adapter that is about to be trained. The tokenizer is saved in that folder."""
 
     @abstractmethod
-    def notes(self, limitations: Limitations, base: BaseModel) -> list[str]:
+    def notes(self, limitations: Limitations) -> list[str]:
         """Return the note for the quote, if any step will not work."""

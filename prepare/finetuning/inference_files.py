@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 import msgspec
 
+from ...protocol.errors import LocalError
 from ..jobs.end_token import token_ids
 from ..readers.prompting import PROMPTING_FILE, Prompting, with_defaults
 from .adapter_files import DOCUMENTS_KEY, GENERATION_CONFIG, SOURCE_KEY, read_source, store_tokenizer
+from .base_files import describe_base
 from .base_model import BaseModel
 from .saved_adapter import SavedAdapter
-from .settings import TEMPLATE, TEMPLATE_KEY
+from .settings import BASE_FILES, TEMPLATE, TEMPLATE_KEY
 
 
 def inference_files(
@@ -39,6 +42,9 @@ def inference_files(
     documents = {GENERATION_CONFIG: generation | {"eos_token_id": list(dict.fromkeys(stop_ids)) or None}}
     if prompting is not None:
         documents[PROMPTING_FILE] = msgspec.to_builtins(prompting, enc_hook=str)
+    if base.is_local:
+        with suppress(LocalError):  # Other formats can be trained, and the adapter's limitations then name the cause.
+            documents[BASE_FILES] = msgspec.to_builtins(describe_base(Path(base.name)))
     return entries | {DOCUMENTS_KEY: documents, SOURCE_KEY: str(store_tokenizer(files))}
 
 

@@ -176,7 +176,7 @@ def with_lora_model(
         limitations = checks.limitations(base, job.tokenizer, Path(file_entries[SOURCE_KEY]), peft_model)
         if limitations != Limitations():
             file_entries[DOCUMENTS_KEY][LIMITATIONS_FILE] = asdict(limitations)
-        limitation_notes += checks.notes(limitations, base)
+        limitation_notes += checks.notes(limitations)
     if settings.quantize:
         file_entries[QUANTIZATION_KEY] = nf4_record(peft_model, precision)
     job = _with_notes(replace(job, model=peft_model), limitation_notes)

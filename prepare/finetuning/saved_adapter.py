@@ -14,7 +14,17 @@ from ...protocol.causes import cause_of
 from ...protocol.errors import LocalError
 from ..readers.prompting import PROMPTING_FILE, Prompting
 from .adapter_files import GENERATION_CONFIG, TOKENIZER_CONFIG, VOCABULARY_FILE, adapter_files
-from .settings import CONFIG, LIMITATIONS_FILE, QUANTIZATION_FILE, TEMPLATE, WEIGHTS, BaseQuantization, Limitations
+from .base_files import BaseFiles
+from .settings import (
+    BASE_FILES,
+    CONFIG,
+    LIMITATIONS_FILE,
+    QUANTIZATION_FILE,
+    TEMPLATE,
+    WEIGHTS,
+    BaseQuantization,
+    Limitations,
+)
 from .text_aliases import without_aliases
 
 if TYPE_CHECKING:
@@ -134,6 +144,11 @@ class SavedAdapter:
             elif value and key not in _IGNORED_SETTINGS and value not in _ALLOWED.get(key, ()):
                 raise LocalError(f"{self.folder} has {setting}, which is not supported", field="adapter", fix=fix)
         return config
+
+    def base_files(self) -> BaseFiles | None:
+        """Return what `finetune` has recorded of a base model in a local folder, or None."""
+        files: BaseFiles | None = self._read_json(BASE_FILES, BaseFiles)
+        return files
 
     def default_template(self) -> str:
         """Return the adapter's own chat template, or "" if it uses that of its base model."""

@@ -12,6 +12,7 @@ TEMPLATE = "chat_template.jinja"
 LIMITATIONS_FILE = "limitations.json"
 TRAINED_FILE = "trained_prompts.json"
 ORIGIN_FILE = "origin.json"
+BASE_FILES = "base_files.json"
 
 
 # These extra keys of an adapter's configuration carry the chat template and the `BaseQuantization` to its folder.

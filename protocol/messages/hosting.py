@@ -12,6 +12,7 @@ from typing import Annotated, Literal
 from msgspec import UNSET, Meta, UnsetType
 
 from ..hub import GGUF_TAG_PATTERN, REPOSITORY_PATTERN
+from ..limits.data import HUB_FILES_MAX, STORED_MAX_BYTES
 from ..limits.hosting import ADAPTER_LAYERS_MAX, ADAPTER_MAX_BYTES, STOP_TOKENS_MAX, TEMPLATE_MAX_CHARS
 from ..units import Bytes32, CidText, JobId, Precision
 from .fields import Count, Message, Text, UInt53
@@ -21,6 +22,9 @@ AlphaMicro = Annotated[int, Meta(ge=1, le=10**12)]
 Revision = Annotated[str, Meta(pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}\Z")]
 LayerName = Annotated[str, Meta(max_length=160)]
 Token = Count | Annotated[str, Meta(min_length=1, max_length=128)]  # an id or a text in the base model's vocabulary
+ModelTextName = Literal[
+    "config.json", "generation_config.json", "tokenizer.json", "tokenizer_config.json", "chat_template.jinja"
+]  # fmt: skip
 HostState = Literal[
     "available", "waiting", "checking", "receiving", "downloading", "converting", "loading",
     "ready", "gated", "refused", "failed",
@@ -50,13 +54,31 @@ class LoraAdapter(Message, frozen=True, kw_only=True):
     nf4_experts: Literal[True] | UnsetType = UNSET  # with `nf4`, the experts were rounded too
 
 
+class UploadedFile(Message, frozen=True, kw_only=True):
+    """A blob that the buyer grants to the node under `adapter_job`."""
+
+    cid: CidText
+    size: Annotated[int, Meta(ge=1, le=STORED_MAX_BYTES)]
+
+
+class UploadedModel(Message, frozen=True, kw_only=True):
+    """A model from a folder of the buyer. Its safetensors files need no names, and the others have fixed ones."""
+
+    texts: dict[ModelTextName, UploadedFile]
+    shards: Annotated[tuple[UploadedFile, ...], Meta(min_length=1, max_length=HUB_FILES_MAX)]
+
+
 class HubModel(Message, frozen=True, kw_only=True):
-    """A model on the node's hub. The node resolves a `revision` that is a branch or a tag to its commit."""
+    """A model on the node's hub. The node resolves a `revision` that is a branch or a tag to its commit.
+
+    If the model is `uploaded`, no hub is asked, and `repository` is only its name in messages.
+    """
 
     repository: Annotated[str, Meta(pattern=REPOSITORY_PATTERN)]
     revision: Revision = "main"
     adapter: LoraAdapter | None = None
     gguf: Annotated[str, Meta(pattern=GGUF_TAG_PATTERN)] | UnsetType = UNSET  # the tag of a published GGUF model
+    uploaded: UploadedModel | UnsetType = UNSET
 
 
 class HostRequest(Message, frozen=True, kw_only=True):
@@ -86,7 +108,7 @@ class DownloadHint(Message, frozen=True, kw_only=True):
 
 
 def adapter_job(node: bytes, weights: str) -> JobId:
-    """Return the job id under which a node downloads an adapter. It also routes among the buyer's processes."""
+    """Return the job id under which a node downloads a buyer's file. It also routes among that buyer's processes."""
     return JobId(sha256(b"cyx/hosting/adapter" + node + weights.encode()).digest())
 
 

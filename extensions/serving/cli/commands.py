@@ -19,15 +19,14 @@ class ServingCommands(CommandExtension):
 
     def adapter_hints(self, folder: str) -> list[str]:
         """Return the commands that work with an adapter. The last is the chat, if any node can serve it."""
-        from ..buyer.chat.adapter_folder import has_hub_base, read_limitations
+        from ..buyer.chat.adapter_folder import read_limitations
 
         adapter = shell_line(folder)
         limitations = read_limitations(Path(folder))
         if limitations.gguf:
             return [f"to merge it   cyxnode export {adapter} --output FOLDER"]
-        can_chat = has_hub_base(Path(folder)) and not limitations.chat
         hints = [
             f"to serve it   cyxnode models add NAME --from {adapter}",
             f"for Ollama    cyxnode export {adapter} --format gguf --output NAME.gguf",
         ]
-        return [*hints, f"to chat       cyxnode chat --model {adapter}"] if can_chat else hints
+        return hints if limitations.chat else [*hints, f"to chat       cyxnode chat --model {adapter}"]

@@ -25,8 +25,8 @@ class ServingLimits(AdapterChecks):
             base.config.to_json_file(Path(config_folder, "config.json"))
             if problem := _conversion_problem(Path(config_folder), tokenizer_folder, _ANY_TEMPLATE):
                 return Limitations(gguf=problem)
-        if base.is_local:  # The adapter's configuration shows that nodes cannot download its base model.
-            return Limitations()
+        if base.is_local and not any(Path(base.name).glob("model.safetensors*")):
+            return Limitations(chat="nodes accept a local base model only as a folder with safetensors weights")
         if not tokenizer.chat_template:
             return Limitations(chat="the model has no chat template")
         repository_folder = Path(str(base.file("config.json"))).parent
@@ -34,13 +34,13 @@ class ServingLimits(AdapterChecks):
             chat=_adapter_problem(peft_model) or _conversion_problem(repository_folder, repository_folder)
         )
 
-    def notes(self, limitations: Limitations, base: BaseModel) -> list[str]:
+    def notes(self, limitations: Limitations) -> list[str]:
         if limitations.gguf:
             return [
                 "`cyxnode chat`, `models add` and the export to GGUF and Ollama will not work with this model, because "
                 f"{limitations.gguf}; you can use the adapter with PEFT, or export it as a merged folder"
             ]
-        problem = "nodes cannot download a local base model" if base.is_local else limitations.chat
+        problem = limitations.chat
         return (
             [f"`cyxnode chat --model ADAPTER` will not work, because {problem}; you can export it"] if problem else []
         )

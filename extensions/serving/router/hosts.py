@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
 from hashlib import sha256
 from typing import TypeVar
 
@@ -20,7 +21,7 @@ from ....common.text import plain, size_text
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.errors import CyxError, LocalError, RemoteError, TransientError
 from ....protocol.limits.hosting import HOSTING_POLL_S
-from ....protocol.messages.hosting import PREPARING_STATES, HostRequest, HostStatus, HubModel, adapter_job
+from ....protocol.messages.hosting import PREPARING_STATES, HostRequest, HostStatus, HubModel
 from ....protocol.messages.presence import ModelOffer
 from ....protocol.units import NodeId, base58
 from ....scheduler.buyer.auction.busy import NodesBusy
@@ -32,6 +33,7 @@ from ....scheduler.wire.supervision import plain_nursery
 from ..models.on_demand import on_demand_rules
 from .gated import access_proof, check_public
 from .providers import FIND_TIMEOUT_S, POLL_INTERVAL_S, HostedModel, ModelProviders, Offers
+from .uploads import sharing_uploads
 
 T = TypeVar("T")
 LAST_HOST = b"chat/host/"  # the journal's prefix for the node that last served a model
@@ -245,16 +247,10 @@ class Hosts:
         return sorted(statuses, key=rank)
 
     async def _prepare_on(self, node: NodeId, model: HostedModel, on_progress: OnProgress) -> ModelOffer:
-        """Let one node download the adapter from this process, and wait for its offer."""
-        if (adapter := model.source.adapter) is None:
+        """Let one node download the model's files from this process, and wait for its offer."""
+        probe = partial(self._ask, node, model, model.source, start=False, within_s=limits.HOST_ANSWER_S)
+        async with sharing_uploads(self.service, node, model, self._kept_until_ms(), probe):
             return await self._poll(node, model, on_progress)
-        job = adapter_job(node, adapter.weights)
-        self.service.purchases.records.data.grant(adapter.weights, {node}, job=job, until_ms=self._kept_until_ms())
-        self.service.adapter_uploads.append(job)
-        try:
-            return await self._poll(node, model, on_progress)
-        finally:
-            self.service.adapter_uploads.remove(job)
 
     async def _poll(self, node: NodeId, model: HostedModel, on_progress: OnProgress) -> ModelOffer:
         """Repeat the request for as long as the node advances. One that has begun gets more time to reconnect."""

@@ -7,6 +7,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
+from pathlib import Path
 from statistics import median_high, median_low
 
 from msgspec import UNSET, UnsetType, structs
@@ -40,7 +41,7 @@ Offers = Mapping[NodeId, Capability]  # what each live node offers
 
 @dataclass(frozen=True, slots=True)
 class HostedModel:
-    """A hub model, with or without the buyer's adapter, that a node prepares on request."""
+    """A hub model or a local base model, with or without the buyer's adapter, that a node prepares on request."""
 
     name: str
     source: HubModel
@@ -49,6 +50,7 @@ class HostedModel:
     trainer: NodeId | None = None
     only: frozenset[NodeId] = frozenset()  # the nodes to which its training was limited
     may_use_token: bool = True  # False for a gateway's added key, which gets no gated model on the owner's token
+    base_paths: Mapping[str, Path] = field(default_factory=dict, compare=False)  # a local base model's files, by CID
 
     @property
     def is_private(self) -> bool:

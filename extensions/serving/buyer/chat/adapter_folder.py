@@ -24,6 +24,7 @@ from .....protocol.limits.shared import MICRO
 from .....protocol.messages.hosting import HubModel
 from .....protocol.units import Buffer
 from ...router.providers import HostedModel
+from .local_base import LOCAL_BASE_NAME, read_local_base
 
 OWNER_FIX = "a node's owner can serve it with `cyxnode models add NAME --from PATH`"
 _LORA_TENSOR = re.compile(r"(.+)\.lora_[AB]\.weight")
@@ -40,13 +41,13 @@ class _Config(msgspec.Struct, frozen=True):
     revision: str = ""
 
 
-def read_adapter(folder: Path, name: str) -> HostedModel:
+def read_adapter(folder: Path, name: str, *, allows_local_base: bool = True) -> HostedModel:
     """Read the adapter that the user calls `name`. Raises LocalError if no node could serve it."""
     _check_is_adapter(folder)
     saved = SavedAdapter(folder)
     try:
         config = msgspec.convert(saved.plain_lora_settings(OWNER_FIX), _Config)
-        _check_base(config.base_model_name_or_path)
+        base, base_paths = _read_base(saved, config, allows_local_base=allows_local_base)
         weights = _read_weights(folder)
         layer_alphas = _layer_alphas(_checked_ranks(weights), config)
     except (msgspec.ValidationError, re.error) as error:
@@ -66,13 +67,13 @@ def read_adapter(folder: Path, name: str) -> HostedModel:
     }
     if saved.quantization and saved.quantization.experts:
         adapter["nf4_experts"] = True
-    fields = {"repository": config.base_model_name_or_path, "revision": config.revision or "main", "adapter": adapter}
     try:
-        model = msgspec.convert(fields, HubModel)
+        model = msgspec.convert(base | {"adapter": adapter}, HubModel)
     except msgspec.ValidationError as error:
         raise adapter_error("nodes do not accept its settings", error, OWNER_FIX) from None
     thinking = saved.prompting.template_arguments.get("enable_thinking") if saved.prompting else None
-    return HostedModel(name, model, weights, thinking if isinstance(thinking, bool) else msgspec.UNSET)
+    thinking = thinking if isinstance(thinking, bool) else msgspec.UNSET
+    return HostedModel(name, model, weights, thinking, base_paths=base_paths)
 
 
 def base_of(model: HostedModel) -> HostedModel:
@@ -98,15 +99,6 @@ def base_of(model: HostedModel) -> HostedModel:
     return replace(model, source=msgspec.structs.replace(model.source, adapter=adapter), weights=weights)
 
 
-def has_hub_base(folder: Path) -> bool:
-    """Return whether a folder holds an adapter whose base model nodes can download."""
-    try:
-        _check_base(str(SavedAdapter(folder).peft_settings.get("base_model_name_or_path") or ""))
-    except LocalError:
-        return False
-    return True
-
-
 def read_limitations(folder: Path) -> Limitations:
     """Return the limitations that `finetune` recorded for an adapter. An unreadable folder has none."""
     try:
@@ -130,10 +122,19 @@ def _check_is_adapter(path: Path) -> None:
     raise LocalError(f"{path} is not a folder with {CONFIG}", field="model", fix=fix)
 
 
-def _check_base(base: str) -> None:
+def _read_base(
+    saved: SavedAdapter, config: _Config, *, allows_local_base: bool
+) -> tuple[dict[str, object], dict[str, Path]]:
+    """Return the fields of `HubModel` that name an adapter's base, and the paths of a local base by CID."""
+    base = config.base_model_name_or_path
     if re.match(REPOSITORY_PATTERN, base):
-        return
-    problem = f"its base model {plain(base)[:200]} is not on the hub" if base else "it names no base model"
+        return {"repository": base, "revision": config.revision or "main"}, {}
+    if base and allows_local_base and (files := saved.base_files()):
+        uploaded, paths = read_local_base(Path(os.path.expanduser(base)), files)
+        return {"repository": LOCAL_BASE_NAME, "uploaded": uploaded}, paths
+    problem = "it names no base model"
+    if base:
+        problem = f"its base model {plain(base)[:200]} is neither on the hub nor a folder that `finetune` has recorded"
     fix = f"set base_model_name_or_path in {CONFIG} to OWNER/NAME on Hugging Face; otherwise {OWNER_FIX}"
     raise LocalError(problem, field="adapter", fix=fix)
 

@@ -9,7 +9,7 @@ would ignore it.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -37,7 +37,7 @@ from ...models.hosted import HostedFiles, fit_model
 from ...models.on_demand import on_demand_rules
 from ...models.registry import ModelRegistry
 from ...models.sizing import ModelSize
-from .repository import Repositories, Repository, cache_name, mark_used
+from .repository import Metadata, Repositories, Repository, cache_name, mark_used
 
 _ADAPTER_HEADER_MAX_BYTES = 4 * 1024**2
 _PLANS_MAX = 2
@@ -61,8 +61,16 @@ class Resources:
     verified_bases: BoundedDict[str, BlobFile] = field(default_factory=lambda: BoundedDict(HOSTED_MAX))
     """The conversions that this process has hashed, by CID. Hashing one takes longer than loading it."""
 
+    def uploads_of(self, repository: Repository) -> DataService:
+        """Return the namespace for the base models of the buyer that uploads this one."""
+        return self.data.of_buyer(b"bases/" + repository.uploader)
+
     def missing_bytes(self, model: HubModel, repository: Repository) -> int:
         """Return how much of a base model would have to be downloaded."""
+        if repository.uploaded is not None:  # The buyer shares the files unless a conversion cannot need them.
+            blobs = self.uploads_of(repository).blobs
+            has_texts = all(blobs.size(file.cid) for file in repository.uploaded.texts.values())
+            return sum(shard.size for shard in repository.uploaded.shards if not (has_texts and blobs.size(shard.cid)))
         store = self.data.store
         names = (
             conversion_name(model, repository, quantisation, omits_bos)
@@ -75,7 +83,7 @@ class Resources:
 
 
 def conversion_name(model: HubModel, repository: Repository, quantisation: str, omits_bos: bool) -> str:
-    """Return the store's name for a converted base model, which all buyers share."""
+    """Return the store's name for a converted base model, which all buyers share if it is from a hub."""
     nf4 = model.adapter.nf4 if model.adapter else None
     rounding = f"{nf4} with experts" if nf4 and model.adapter and model.adapter.nf4_experts else nf4
     return cache_name("gguf", CONVERTER_VERSION, repository, quantisation, rounding, omits_bos)
@@ -165,8 +173,11 @@ class Preparation:
         self._done_bytes = 0
         self._total_bytes = total_bytes
 
+    async def _read_metadata(self, repository: Repository) -> Metadata:
+        return await self.resources.repositories.read_metadata(repository)
+
     async def _write_metadata(self, folder: Path) -> None:
-        metadata = await self.resources.repositories.metadata(self.repository)
+        metadata = await self.resources.repositories.metadata(self.repository, self._read_metadata)
         self._shards = metadata.shards
         for path, text in metadata.texts.items():
             (folder / path).parent.mkdir(exist_ok=True)
@@ -176,17 +187,22 @@ class Preparation:
         upload = self._upload
         self._enter("receiving", adapter.size)
         upload.blobs.pin(b"upload/" + self.key, [adapter.weights])
-        size = await upload.bring(
-            adapter.weights,
+        await self._bring(upload, adapter.weights, adapter.size)
+        upload.blobs.expire(adapter.weights, 0)  # Only the pin keeps it, so it does not survive a crash.
+        return file_of(await upload.blobs.lend(adapter.weights)).path
+
+    async def _bring(self, upload: DataService, cid: str, size: int, chunks: Collection[int] | None = None) -> None:
+        """Download one of the buyer's files, or some of its chunks."""
+        true_size = await upload.bring(
+            cid,
             [self.buyer],
-            job=adapter_job(upload.wire.me, adapter.weights),
-            max_bytes=adapter.size,
+            job=adapter_job(upload.wire.me, cid),
+            max_bytes=size,
+            chunks=chunks,
             min_bytes_per_s=on_demand_rules(upload.wire.policy).upload_min_bytes_per_s,
         )
-        if size != adapter.size:
-            raise LocalError(f"it has {size} bytes, but {adapter.size} were announced", field="adapter")
-        upload.blobs.expire(adapter.weights, 0)  # Only the pin keeps it, so it does not survive a crash.
-        return _file_of(await upload.blobs.lend(adapter.weights)).path
+        if true_size != size:
+            raise LocalError(f"a file has {true_size} bytes, but {size} were announced", field="adapter")
 
     async def _make_plan(self, folder: Path) -> Path:
         """Check the base model, and return a file with its GGUF header. A shared plan sees none of a buyer's bytes."""
@@ -210,7 +226,7 @@ class Preparation:
         self._adapter_cid = await self._store(cache_name("adapter", self.key), conversion, max_bytes)
         self._plan = conversion.report
         self.pin()
-        return _file_of(await self.resources.data.store.lend(self._adapter_cid))
+        return file_of(await self.resources.data.store.lend(self._adapter_cid))
 
     async def _fitted_base(self, folder: Path, header_path: Path, adapter_bytes: int) -> tuple[BlobFile, ModelSize]:
         """Return the base model in the quantisation that fits the device, converting it unless it is cached."""
@@ -242,7 +258,7 @@ class Preparation:
         if (base := verified_bases.get(self._base_cid)) is None or not base.path.exists():
             if (blob := await data.store.lend(self._base_cid)) is None:
                 return None
-            base = verified_bases[self._base_cid] = _file_of(blob)
+            base = verified_bases[self._base_cid] = file_of(blob)
         return base
 
     async def _make_base(self, folder: Path, size: ModelSize) -> BlobFile:
@@ -275,12 +291,7 @@ class Preparation:
         check_allowance(self.allowance)
         data.weights.reserve(self.key, self.repository.files, preemption=preemption)
         if not data.weights.reservations[self.key].granted.is_set() or data.store.room() < conversion_bytes:
-            needed_mb = -(-(self.repository.weight_bytes + conversion_bytes) // MICRO)
-            need = "and its conversion need" if conversion_bytes else "needs"
-            raise LocalError(
-                f"{self.repository.name} {need} {needed_mb} MB of disk, which the node lacks",
-                fix="choose a smaller model, or ask the node's owner to free space or raise --max-disk",
-            )
+            raise self._no_disk_error(conversion_bytes)
         self._enter("downloading", self.repository.weight_bytes)
         token = on_received.set(self.allowance.spend)
         try:
@@ -288,9 +299,17 @@ class Preparation:
         finally:
             on_received.reset(token)
 
+    def _no_disk_error(self, conversion_bytes: int) -> LocalError:
+        needed_mb = -(-(self.repository.weight_bytes + conversion_bytes) // MICRO)
+        need = "and its conversion need" if conversion_bytes else "needs"
+        return LocalError(
+            f"{self.repository.name} {need} {needed_mb} MB of disk, which the node lacks",
+            fix="choose a smaller model, or ask the node's owner to free space or raise --max-disk",
+        )
+
     async def _lend_weights(self) -> list[BlobFile]:
         data = self.resources.data
-        return [_file_of(await data.hub.lend(file, data.store, data.wire.clock, ())) for file in self.repository.files]
+        return [file_of(await data.hub.lend(file, data.store, data.wire.clock, ())) for file in self.repository.files]
 
     async def _convert_base(self, folder: Path, size: ModelSize) -> BlobFile:
         self._before_write(size.file_bytes)
@@ -310,7 +329,7 @@ class Preparation:
         paths = [blob.path for blob in blobs] + (self._upload_paths if is_private else [])
         conversion = Conversion(self.resources.sandbox, folder, job, paths)
         await self._store(self._base_name, conversion, size.file_bytes)
-        return _file_of(await self._cached_base())
+        return file_of(await self._cached_base())
 
     async def _store(self, name: str, conversion: Conversion, max_bytes: int) -> str:
         """Store a conversion's output. The blob has expired, so the caller must pin it before it awaits anything."""
@@ -344,7 +363,7 @@ def check_allowance(allowance: DailyAllowance) -> None:
         raise TransientError(f"the node has reached its limit for unpaid downloads and conversions, {limit}")
 
 
-def _file_of(blob: Blob | None) -> BlobFile:
+def file_of(blob: Blob | None) -> BlobFile:
     if not isinstance(blob, BlobFile):
         raise TransientError("a file was damaged on the node's disk")
     return blob

@@ -7,7 +7,7 @@ tensor tables are only stored here; the sandboxed converter parses them.
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -25,7 +25,7 @@ from .....protocol.errors import LocalError
 from .....protocol.hub import PATH_PATTERN, HubFile
 from .....protocol.limits import hosting as limits
 from .....protocol.limits.data import FROZEN_KEPT_S, HUB_FILES_MAX, STORED_MAX_BYTES
-from .....protocol.messages.hosting import HubModel
+from .....protocol.messages.hosting import HubModel, UploadedModel
 from .....protocol.ports.hub import HubFailed, HubUnavailable
 from .....scheduler.data.service import DataService
 from ...gguf.folder import CONFIG_FILES, GENERATION_CONFIG
@@ -43,7 +43,7 @@ _UNQUANTISED_FIX = "name the original repository, with safetensors weights, or G
 
 
 class Repository(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A model at one commit of one hub. Its encoding is part of the names of cached conversions."""
+    """A model at one commit of one hub, or one that a buyer uploads. Its encoding is part of the names in the cache."""
 
     hub: str
     name: str
@@ -52,6 +52,8 @@ class Repository(msgspec.Struct, frozen=True, omit_defaults=True):
     config: bytes
     shards: tuple[tuple[str, bytes, int], ...]  # the path, SHA-256 and size of each safetensors or GGUF file
     has_projector: bool = False  # whether the last of them is a vision projector
+    uploader: bytes = b""
+    uploaded: UploadedModel | None = None  # the files that take the place of `config` and `shards`
 
     @property
     def files(self) -> tuple[HubFile, ...]:
@@ -71,6 +73,8 @@ class Repository(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def weight_bytes(self) -> int:
+        if self.uploaded is not None:
+            return sum(shard.size for shard in self.uploaded.shards)
         return sum(size for _, _, size in self.shards)
 
     @property
@@ -124,6 +128,8 @@ class Repositories:
 
     async def find(self, model: HubModel, before_lookup: Callable[[], None]) -> Repository:
         """Return a model's repository. If a hub has to be asked, `before_lookup` is called first."""
+        if not self.hubs:
+            raise LocalError("the node uses no model hub", fix="ask its owner to run it without `--hub none`")
         branch = model.repository, model.revision
         commit = model.revision
         if (resolution := self._branches.get(branch)) and trio.current_time() < resolution[0] + limits.BRANCH_FRESH_S:
@@ -136,20 +142,22 @@ class Repositories:
         await self._cache(self._name_of(model, repository.commit), repository)
         return repository
 
-    async def metadata(self, repository: Repository) -> Metadata:
-        """Return all that the converter needs except the weights."""
+    async def metadata(self, repository: Repository, read: Callable[[Repository], Awaitable[Metadata]]) -> Metadata:
+        """Return all that the converter needs except the weights, from the cache or else with `read`."""
         name = cache_name("metadata", repository)
-        if metadata := await self._cached(name, Metadata):
-            return metadata
+        if (metadata := await self._cached(name, Metadata)) is None:
+            metadata = await read(repository)
+            await self._cache(name, metadata)
+        return metadata
+
+    async def read_metadata(self, repository: Repository) -> Metadata:
         hub = next(hub for hub in self.hubs if hub.url == repository.hub)
         async with self._lookups, hub_client() as client:
             reader = _Reader(hub, client, repository.name, repository.commit, repository.gated)
             paths = (*CONFIG_FILES, GENERATION_CONFIG)
             texts = {path: text for path in paths if (text := await reader.text(path, limits.METADATA_MAX_BYTES))}
             shards = [(await reader.header(path), size) for path, _, size in repository.shards]
-        metadata = Metadata(texts, tuple(shards))
-        await self._cache(name, metadata)
-        return metadata
+        return Metadata(texts, tuple(shards))
 
     def _name_of(self, model: HubModel, commit: str) -> str:
         """The name covers the owner's settings, so that the cache serves nothing that they no longer allow."""

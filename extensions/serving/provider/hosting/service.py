@@ -48,6 +48,7 @@ from .preparation import Preparation, Resources, check_allowance
 from .private import PrivateModels
 from .published import PublishedPreparation
 from .repository import Repositories, Repository
+from .uploaded import UploadedPreparation
 
 _OWNER_FIX = "ask its owner to run `cyxnode up --on-demand all`"
 log = structlog.get_logger()
@@ -55,7 +56,7 @@ log = structlog.get_logger()
 
 @dataclass(slots=True, eq=False)
 class HostedModel:
-    """A model that the node prepares or offers. Only one without an adapter can have several `buyers`."""
+    """A model that the node prepares or offers. Only a hub model without an adapter can have several `buyers`."""
 
     preparation: Preparation
     buyers: set[NodeId] = field(default_factory=set)
@@ -128,12 +129,12 @@ class HostingService:
 
     def _key(self, buyer: NodeId, model: HubModel) -> bytes:
         """Identify a request. The model's id follows from the key, which is signed so that it reveals nothing."""
-        owner = buyer if model.adapter is not None else b""
+        owner = buyer if model.adapter or model.uploaded else b""
         return sha256(self._node.party.wire.key.sign(b"cyx/hosting/key" + owner + codec.encode(model))).digest()
 
     async def _admit(self, buyer: NodeId, model: HubModel) -> Repository:
         """Return the model's repository if the owner's settings allow the request."""
-        if model.gguf and model.adapter is not None:
+        if model.gguf and (model.adapter or model.uploaded):
             raise LocalError("an adapter cannot run on a published GGUF", fix="name the base model of its training")
         self._rules.check_model(model)
         if model.adapter is None and not self._may_download:
@@ -141,11 +142,13 @@ class HostingService:
         if reason := self._resources.pause_reason():
             raise TransientError(reason)
         await self._rules.check_buyer(self._node.party.ledger, buyer)
-        repository = await self._resources.repositories.find(
-            model, partial(self._charge, buyer, limits.LOOKUP_COST_BYTES)
-        )
+        if model.uploaded:
+            repository = Repository("", model.repository, "", False, b"", (), uploader=buyer, uploaded=model.uploaded)
+        else:
+            charge = partial(self._charge, buyer, limits.LOOKUP_COST_BYTES)
+            repository = await self._resources.repositories.find(model, charge)
         if not self._may_download and self._resources.missing_bytes(model, repository):
-            fix = f"choose the node that trained the adapter, or {_OWNER_FIX}"
+            fix = _OWNER_FIX if model.uploaded else f"choose the node that trained the adapter, or {_OWNER_FIX}"
             raise LocalError(f"the node does not have {repository.name}, and downloads no model for a chat", fix=fix)
         return repository
 
@@ -175,7 +178,7 @@ class HostingService:
         self._charge(buyer, limits.LOOKUP_COST_BYTES if key in self.models else limits.PREPARATION_COST_BYTES)
         if key not in self.models:
             log.info("model_requested", model=repository.name, adapter=bool(model.adapter), peer=base58(buyer))
-            kind = PublishedPreparation if model.gguf else Preparation
+            kind = PublishedPreparation if model.gguf else UploadedPreparation if model.uploaded else Preparation
             preparation = kind(self._resources, key, buyer, model, repository, self._allowance(buyer))
             self.models[key] = HostedModel(preparation)
             self._node.party.nursery.start_soon(supervised, JobId(key), self._run, self.models[key])
@@ -313,9 +316,6 @@ def serve_on_demand(
     elif mode == "none":
         reason = "the node serves only the models that its owner has added"
         fix = _OWNER_FIX
-    elif not hubs:
-        reason = "the node uses no model hub"
-        fix = "ask its owner to run it without `--hub none`"
     elif not all(map(find_spec, ("gguf", "xllamacpp"))):
         reason = "the node lacks llama.cpp"
         fix = "ask its owner to install the extra `llama` and restart it"

@@ -15,7 +15,7 @@ REFUSED_SETTINGS = {
     "use_dora=True": {"use_dora": True},
     "peft_type='IA3'": {"peft_type": "IA3"},
     "init_lora_weights='pissa'": {"init_lora_weights": "pissa"},
-    "/models/tiny is not on the hub": {"base_model_name_or_path": "/models/tiny"},
+    "/models/tiny is neither on the hub": {"base_model_name_or_path": "/models/tiny"},
     "names no base model": {"base_model_name_or_path": None},
     "has rank 2, but adapter_config.json says 4": {"r": 4},
     "lora_alpha": {"lora_alpha": math.nan},
