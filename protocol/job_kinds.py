@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
 from .pool_ids import SCRIPT_POOL
 from .units import JobKind
@@ -22,6 +23,8 @@ class KindTraits:
     """Its buyer stays, and signs for each response. So it has no jury, no plan, and no other process can resume it."""
     has_instalments: bool = False
     """It is claimed and paid in parts. So another worker can resume it."""
+    has_contracts: bool = True
+    """It is bought under ids of its own. Otherwise it buys conversations, and only its own command can go on with it."""
     is_queued: bool = False
     """It can wait in a member's queue."""
     needs_queue: bool = False
@@ -83,11 +86,15 @@ KINDS: dict[JobKind, KindTraits] = {
     ),
 }
 INTERACTIVE_KINDS = tuple(name for name, declared in KINDS.items() if declared.is_interactive)
+EVALUATION: Final = "eval"
 _UNKNOWN = KindTraits()
+_EVALUATION = KindTraits(has_contracts=False, is_verifiable=False)
 
 
 def traits(kind: str) -> KindTraits:
     """Return a kind's properties. A job whose submission cannot be read has the kind "", and none of them."""
+    if kind == EVALUATION:
+        return _EVALUATION
     return next((declared for name, declared in KINDS.items() if name == kind), _UNKNOWN)
 
 

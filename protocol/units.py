@@ -23,6 +23,7 @@ CidText = Annotated[str, Meta(max_length=128, pattern=r"^b[a-z2-7]{20,120}\Z")]
 MicroCyx = NewType("MicroCyx", int)
 Lamports = NewType("Lamports", int)
 JobKind = Literal["train", "predict", "infer", "converse", "script"]
+ListedKind = JobKind | Literal["eval"]  # An evaluation is listed as one job, but is bought as conversations.
 Precision = Literal["float32", "bf16"]  # see `protocol/precision.py`
 if TYPE_CHECKING:
     Buffer = bytes | memoryview  # large data is a view of a memory-mapped file

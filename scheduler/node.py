@@ -21,7 +21,7 @@ from ..protocol.job_kinds import pool_traits, traits
 from ..protocol.limits.compute import IDLE_SLOTS_POLL_S, OFFERS_POLL_S
 from ..protocol.limits.deal import RESTORE_CHECK_S, STAKE_RETRY_S
 from ..protocol.limits.trade import SLOWEST
-from ..protocol.messages.queue import QueueRequest
+from ..protocol.messages.queue import QueueRequest, TurnRequest
 from ..protocol.order import decode_order
 from ..protocol.ports.compute import Compute, Models, Order
 from ..protocol.ports.ledger import Faucet
@@ -46,7 +46,7 @@ from .juror.juror import Juror
 from .juror.registration import JurorRegistrar
 from .peers.known import KnownPeers
 from .peers.service import PresenceService
-from .wire.protocols import QUEUE
+from .wire.protocols import QUEUE, TURN
 from .wire.supervision import plain_nursery, supervised
 from .wire.wire import Wire
 from .worker.awards.awards import AwardHandler
@@ -63,6 +63,7 @@ from .worker.claims.cooldown import BuyerCooldown
 from .worker.claims.policy import WorkerPolicy
 from .worker.extension import InteractiveSelling, InteractiveWorker, KindContext, KindHost
 from .worker.network_kinds import worker_rules
+from .worker.queue.model_turns import ModelTurns
 from .worker.queue.queue import JobQueue
 from .worker.queue_bids import QueueBidder, suitable_slots
 from .worker.queue_listing import QueueListing
@@ -170,7 +171,8 @@ class Node:
         self.worker: Worker = Worker(
             chain, records, compute, policy, rules, self.queue, self.queued, self.leaser.observe
         )
-        self.listing = QueueListing(party.wire, self.queue, self.queued, self.worker.runs)
+        self.model_turns = ModelTurns(self.queue)
+        self.listing = QueueListing(party.wire, self.queue, self.queued, self.worker.runs, self.model_turns)
         self.sharing = SlotSharing(self.queue, self.listing)
         self.leaser.sharing_obstacle = self.sharing.obstacle
         queue_bidder = QueueBidder(party.wire, self.quoter, self.offers, self.queue, self.queued, self.listing)
@@ -184,6 +186,7 @@ class Node:
             self.quoter.cooldown_s = cooldown.remaining_s
         self.offers.queue_ends_at_ms = self.listing.ends_at_ms
         party.wire.serve(QUEUE, QueueRequest, self.listing.serve)
+        party.wire.serve(TURN, TurnRequest, self.listing.serve_turn)
         open_jobs = ChainMap[JobId, Any](self.queued.jobs, self.worker.runs)
         self.market_jobs = MarketJobs(party, self.leaser, self.bidder.quote, self.quoter.ignored, data)
         self.awards = AwardHandler(

@@ -82,6 +82,9 @@ def _cancel_job(profile: Profile, bootstrap: SeedSources, identity: Path, job_lo
     if job_log.ended:
         raise LocalError(f"has ended: {job_log.outcome}", field="job_id", fix=_COSTS_NOTHING)
     is_conversation = traits(job_log.kind).is_interactive
+    if not (running or traits(job_log.kind).has_contracts):
+        store_cancellation_of(identity, job_log.name)
+        return click.echo(f"{job_log.name} is cancelled")
     if not running and (is_conversation or job_log.job is None):
         raise LocalError("no `submit` of this job is running", field="job_id", fix=_COSTS_NOTHING)
     if is_conversation:

@@ -10,7 +10,7 @@ import click
 
 from ...client.limits import JOBS_LISTED_MAX
 from ...client.record.states import JobState
-from ...protocol.job_kinds import KINDS
+from ...protocol.job_kinds import EVALUATION, KINDS
 from ...scheduler.buyer.log.phases import Outcome
 from ..options.display import current_display
 from .accounts import endpoint_options
@@ -41,7 +41,7 @@ _LABELS = (*_OUTCOMES, *(state.label for state in JobState if state is not JobSt
 )
 @click.option(
     "--kind",
-    type=click.Choice([name for name, kind in KINDS.items() if not kind.is_interactive]),
+    type=click.Choice([*(name for name, kind in KINDS.items() if not kind.is_interactive), EVALUATION]),
     help="Show only jobs of this kind.",
 )
 @click.option("--sweep", metavar="NAME", help="Show only the runs of this sweep.")

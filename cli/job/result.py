@@ -158,7 +158,9 @@ def _show_job(
 ) -> int:
     from ...client.requester.job_index import is_share
     from ...client.requester.progress import comparison_lines, loss_lines
+    from ...client.requester.result import check_has_result
 
+    check_has_result(job_log)
     if (kind_commands := part_for_kind(KindCommands, job_log.kind)) is not None:
         _set_aside_damaged(job_index, job_log)
         return kind_commands.result(

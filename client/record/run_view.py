@@ -22,6 +22,7 @@ from .states import DELAYS, JobState
 
 READY = JobActivity(JobState.READY, "kept by its worker until you fetch it", progress=1.0)
 NEVER_ANNOUNCED = "it was never announced, so submit it again"
+COMMAND_EXITED = "its command has exited; the same command buys only the missing responses"
 _NEXT_COMMANDS = {
     **dict.fromkeys((*DELAYS, JobState.WORKER_OFFLINE), QUEUE),
     JobState.RUNNING: "cyxnode job watch {job}",
@@ -85,6 +86,8 @@ def job_activity(job_log: JobLog, now_ms: int, *, running: bool, report: JobActi
     """Return what a job is doing, whether or not it is being cancelled."""
     if job_log.ended:
         activity = JobActivity(JobState.ENDED, plain(job_log.shortcoming))
+    elif not (traits(job_log.kind).has_contracts or running):
+        activity = JobActivity(JobState.STOPPED, COMMAND_EXITED)
     elif traits(job_log.kind).is_interactive and not running and job_log.account.is_final:
         activity = JobActivity(JobState.ENDED, "the process that had the chat has exited")
     elif job_log.archived is not None or traits(job_log.kind).is_interactive:

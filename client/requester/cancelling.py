@@ -18,6 +18,7 @@ from ...ledger.client.ledger import LedgerClient
 from ...ledger.client.policy import SendPolicy
 from ...ledger.identity_journal import open_buyer_journal
 from ...protocol.errors import CyxError, LocalError, with_fix
+from ...protocol.job_kinds import traits
 from ...protocol.ports.machine import Journal
 from ...protocol.ports.programs import Programs
 from ...protocol.units import JobId, NodeId
@@ -27,12 +28,15 @@ from ...scheduler.buyer.log.stops import store_stop, undelivered_stops
 from ...scheduler.buyer.purchase.link import ask_to_stop
 from ...scheduler.buyer.purchase.stopping import UNCONFIRMED
 from ...scheduler.buyer.stop_delivery import StopDelivery, is_delivered
+from ...scheduler.contract.events import Reached
 from ..account import Account
 from ..limits import CANCEL_AT_EXIT_S
 from ..network.membership import current_rpc
 from ..network.outage import chain_fallback
 from ..profile import DEFAULT_RPC, load_key
 from ..programs import ProgramFiles, tell_follower
+from ..record.run_view import COMMAND_EXITED
+from ..world import SystemClock
 from .finishing import warn_of
 from .job_index import JobIndex
 
@@ -41,6 +45,8 @@ def store_cancellation(identity: Path, journal: Journal, programs: Programs, job
     """Store that a job is cancelled, unless it has ended. Raises LocalError if it can neither be stored nor told."""
     if job_log.ended:
         return
+    if not traits(job_log.kind).has_contracts and end_abandoned(journal, programs, job_log, "cancelled"):
+        return
     is_follower_told = programs.follows_elsewhere(job_log.number) and tell_follower(identity, job_log.number)
     try:
         store_stop(journal, job_log.number)
@@ -48,6 +54,18 @@ def store_cancellation(identity: Path, journal: Journal, programs: Programs, job
         if not is_follower_told:
             message = f"{job_log.name} is not cancelled: {error.message}"
             raise LocalError(message, field=error.field, fix=error.fix) from None
+
+
+def end_abandoned(journal: Journal, programs: Programs, job_log: JobLog, stage: str) -> bool:
+    """End an open evaluation with this stage if its process was killed, and return whether that was so."""
+    if programs.follows_here(job_log.number) or not programs.follow(job_log.number):
+        return False
+    try:
+        if (current_log := read_job_log(journal, job_log.number)) is not None and not current_log.ended:
+            current_log.write(SystemClock().unix_ms(), Reached(stage, COMMAND_EXITED))
+    finally:
+        programs.unfollow(job_log.number)
+    return True
 
 
 def store_cancellation_of(identity: Path, name: str) -> tuple[JobLog, bool]:

@@ -10,16 +10,17 @@ from ...protocol.errors import file_errors
 from ...protocol.units import base58
 from ..record.job_record import JobRecord
 from .job_index import RESULT_FILES, JobIndex
-from .locations import RESULTS_FOLDER, is_run_folder
+from .locations import RESPONSES_FOLDER, RESULTS_FOLDER, is_run_folder
 
 
 def deletable_paths(job_index: JobIndex, record: JobRecord) -> list[Path]:
-    """Return a record's results, checkpoints, adapter and curves. A folder that `--output` named is its user's own."""
+    """Return a record's results, checkpoints, responses and curves. A folder that `--output` named is its user's."""
     paths = list[Path]()
     for job_log in job_index.logs_of(record):
         folder = job_index.results_folder(job_log)
         if not is_run_folder(folder, job_index.folder):
             folder = job_index.folder / RESULTS_FOLDER
+        paths += (job_index.folder / RESPONSES_FOLDER).glob(f"{job_log.name}.*")
         for announcement in job_log.jobs:
             job = base58(announcement.job)
             receipt = f"{job}.{RESULT_FILES['receipt']}"

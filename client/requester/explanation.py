@@ -82,6 +82,8 @@ def explain(
     activity = view.activity
     if not job_log.ended and view.state is JobState.ENDED:
         explanation = Explanation(f"{activity.detail}, and nothing is left to do{_cost_suffix(job_log, shows_prices)}")
+    elif not traits(job_log.kind).has_contracts:
+        explanation = _explain_evaluation(job_log, view, shows_prices)
     elif not job_log.ended and _is_started_conversation(job_log):
         explanation = _explain_conversation(job_log, is_detached=is_detached)
     elif job_log.ended:
@@ -297,6 +299,15 @@ def _explain_conversation(job_log: JobLog, *, is_detached: bool) -> Explanation:
     why = "its `chat` process has exited" if is_detached else "a chat session is open, and you sign for each response"
     then = "the worker is paid for the responses that you signed for, and the rest is refunded"
     return Explanation(why, "the worker to close the contract" if is_detached else "your next prompt", then=then)
+
+
+def _explain_evaluation(job_log: JobLog, view: RunView, shows_prices: bool) -> Explanation:
+    why = f"it is {view.with_reason(job_log.shortcoming if job_log.ended else '')}{_cost_suffix(job_log, shows_prices)}"
+    if job_log.ended:
+        return Explanation(why, advice=("run its command again, which reuses the responses that are paid",))
+    blocker = view.activity.blocker
+    waits_for = "you" if view.state is JobState.STOPPED else WORDINGS[blocker.cause].waits_for if blocker else "responses"
+    return Explanation(why, waits_for, advice=(f"end it, and keep its responses: cyxnode job cancel {job_log.name}",))
 
 
 def _explain_ended(job_log: JobLog, shows_prices: bool) -> Explanation:

@@ -18,6 +18,7 @@ from pathlib import Path
 from .local_paths import local_paths
 
 RESULTS_FOLDER = "results"
+RESPONSES_FOLDER = "responses"  # Each file holds responses of the evaluation with whose name it begins.
 _NAME_MAX_CHARS = 40  # Less than a job's id, so no folder looks like the file of an earlier release's job.
 
 

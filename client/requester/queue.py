@@ -180,7 +180,8 @@ def with_own_jobs(queue: NetworkQueue, job_index: JobIndex) -> NetworkQueue:
         number = 0 if journal is None else number_of(journal, JobId(parse_id(job.job_id, field="job_id")))
         if not number or (job_log := job_index.lookup(job.job_id)) is None:
             return job
-        return replace(job, own=True, name=job_log.placed.name if job_log.placed is not None else "")
+        name = job_log.placed.name if job_log.placed is not None else ""
+        return replace(job, own=True, name=name if job_log.jobs else name or job_log.name)
 
     providers = (replace(provider, jobs=tuple(map(marked, provider.jobs))) for provider in queue.providers)
     return replace(queue, providers=tuple(providers))

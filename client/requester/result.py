@@ -12,6 +12,7 @@ from ...common.files import read_or_map
 from ...common.text import plain
 from ...protocol.errors import DamagedRecord, LocalError
 from ...protocol.evidence.verification import Verification
+from ...protocol.job_kinds import traits
 from ...protocol.limits.shared import MICRO
 from ...scheduler.buyer.log.account import Money
 from ...scheduler.buyer.log.job_log import JobLog
@@ -141,6 +142,13 @@ def logged_result(job_log: JobLog, files: Mapping[str, str], *, running: bool = 
         exit_code=None if script_result is None else script_result.exit.code,
         remote_checkpoints=missing_checkpoints(script_result, files.get("folder")),
     )
+
+
+def check_has_result(job_log: JobLog) -> None:
+    """Raise LocalError for an evaluation, whose result only its own command shows."""
+    if not traits(job_log.kind).has_contracts:
+        fix = "run its `cyxnode eval` command again, which reuses the responses that are paid"
+        raise LocalError(f"{job_log.name} is an evaluation, which has no files", field="job_id", fix=fix)
 
 
 def read_result(job_log: JobLog, files: Mapping[str, str], *, exact: bool = True) -> Result:

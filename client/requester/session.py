@@ -64,7 +64,7 @@ from .job_index import ALL, RESULTS, JobIndex, is_share
 from .locations import RESULTS_FOLDER, create_run_folder, release_if_empty, stored_location
 from .queue import NetworkQueue, read_queue, with_own_jobs
 from .removal import handle_removal
-from .result import Result, read_result
+from .result import Result, check_has_result, read_result
 from .results import check_free_space, ensure_writable, result_saver, save_result
 from .saved_checkpoints import written_checkpoints
 from .script_results import StoredScript
@@ -446,6 +446,7 @@ class JobSession:
         downloaded again. `checkpoints` adds a script's intermediate checkpoints to its folder.
         """
         name = self.job_index.find(name).name  # A later job may get the same run name.
+        check_has_result(self.job_index.find(name))
         fetch_again = fetch_again and self.job_index.find(name).ended
         job_log = await self.ended(name)
         damage = await trio.to_thread.run_sync(set_aside_damaged, self.job_index.results(job_log))
@@ -534,7 +535,7 @@ class JobSession:
             return None  # Only a script's download has failed, which `result` resumes.
         if job is not None and (job_log.ended or job.failure is None):  # An error may have ended that attempt.
             return job
-        if job_log.ended or traits(job_log.kind).is_interactive:
+        if job_log.ended or traits(job_log.kind).is_interactive or not traits(job_log.kind).has_contracts:
             return None
         if job_log.job is None:
             raise LocalError("was never announced", field="job", fix="submit it again")

@@ -248,6 +248,8 @@ def cost_rows(money: Money, display: Display) -> list[tuple[str, str]]:
 
 def _reason(job_log: JobLog, activity: JobActivity, *, is_detached: bool) -> str:
     """Return one line that says why the job ended early or is not progressing, or an empty string."""
+    if is_detached and not traits(job_log.kind).has_contracts:
+        return ""  # Its state says why.
     if is_detached and job_log.reported_end is not None:
         return job_log.reported_end.reason
     if is_detached and job_log.interruption:

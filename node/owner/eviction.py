@@ -38,7 +38,7 @@ class EvictionAnswer(msgspec.Struct, frozen=True):
 
 def evict_by_prefix(node: Node, prefix: str) -> EvictionAnswer:
     """Evict the job whose id begins with `prefix`, unless there are several. An ended job loses its kept result."""
-    open_jobs = {*node.records.open_jobs(), *node.worker.runs, *node.queued.jobs}
+    open_jobs = {*node.records.open_jobs(), *node.worker.runs, *node.queued.jobs, *node.model_turns.by_job}
     kept_jobs = [result.job for result in node.kept_results.results()]
     jobs = [job for job in sorted({*open_jobs, *kept_jobs}) if prefix and base58(job).startswith(prefix)]
     matches = tuple(map(base58, jobs))
@@ -47,6 +47,9 @@ def evict_by_prefix(node: Node, prefix: str) -> EvictionAnswer:
     if jobs[0] not in open_jobs:
         node.kept_results.release(jobs[0])
         return EvictionAnswer(matches, has_begun=True, has_ended=True)
+    if jobs[0] in node.model_turns.by_job:
+        node.model_turns.evict(jobs[0])
+        return EvictionAnswer(matches, has_begun=jobs[0] not in node.queue.tickets)
     run = node.worker.runs.get(jobs[0])
     is_script = run is not None and run.traits.runs_buyers_code
     node.worker.evict(jobs[0])

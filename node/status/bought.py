@@ -143,13 +143,13 @@ class BoughtJobs:
         self.has_sold = next(journal.items(THROUGHPUT_KEY), None) is not None
 
     def _read_costs(self, journal: Journal) -> None:
-        """Read the costs of the recent jobs and chats, unless they are known to be final."""
+        """Read the costs of the recent jobs and chats, unless they are final. An evaluation's chats count for it."""
         costs = dict[int, _Cost]()
         damaged_jobs = list[str]()
         for number in numbers_kept(journal):
             if (cached_cost := self._costs.get(number)) is not None and cached_cost.final:
                 costs[number] = cached_cost
-            elif (job_log := read_job_log(journal, number)) is not None:
+            elif (job_log := read_job_log(journal, number)) is not None and traits(job_log.kind).has_contracts:
                 money = job_log.account.money
                 day = date.fromtimestamp(job_log.ended_at_ms / 1_000) if job_log.ended else None
                 is_damaged = bool(job_log.damaged or job_log.costs.damaged)

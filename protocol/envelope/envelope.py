@@ -37,7 +37,7 @@ KINDS: dict[str, type[Message]] = {kind.__name__: kind for kind in (
     deal.ClaimRequest, deal.Claimed, deal.Summons, deal.JurorKeepalive, deal.Opinion,
     deal.ShowRequest, deal.PartHeader, deal.AcceptAnswer, deal.PublicProgress,
     deal.UnpaidRequest, deal.Unpaid, deal.AcceptRequest, deal.PrefetchRequest, deal.ComputedRequest, deal.Computed,
-    queue.QueueRequest, queue.QueueList, hosting.HostRequest, hosting.HostStatus,
+    queue.QueueRequest, queue.TurnRequest, queue.QueueList, hosting.HostRequest, hosting.HostStatus,
     conversation.Prompt, conversation.Stop, conversation.Piece, conversation.Answered,
     conversation.PromptPart, conversation.Replay,
     scripts.CredentialsRequest, scripts.ScriptCredentials, scripts.OutputRequest, scripts.ScriptOutput,

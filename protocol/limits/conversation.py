@@ -25,6 +25,9 @@ REQUEST_MAX_BYTES = DIALOGUE_MAX_BYTES + IMAGES_MAX_BYTES + REPLY_MAX_BYTES + 25
 REQUEST_ITEMS_MAX = 5 * TURNS_MAX  # containers in an encoded prompt
 WHOLE_PROMPT_MAX_BYTES = 8 * MAX_ITEMS  # a larger prompt could have too many containers, and is sent in parts
 PART_BYTES = BLOB_CHUNK_BYTES
+BATCH_TASKS_MAX = 128  # prompts that one signature pays for
+BATCH_MAX_BYTES = 8 * REQUEST_ITEMS_MAX  # a larger batch could have too many containers
+BATCH_TOKEN_MAX_S = 5.0  # the longest time per output token for which a buyer waits in a batch
 REQUESTS_HELD_MAX_BYTES = 256 * 1024**2  # total size of the prompts of several parts that a node holds in memory
 UNCOUNTED_CHARS_PER_TOKEN = 6  # bills a prompt whose server reported no count; English has about 4
 MARKUP_TOKENS_MAX = 32  # billable tokens for the markup around a tool call or the reasoning
@@ -37,6 +40,9 @@ IDLE_RESERVATION_S = 15.0
 """How long a node reserves capacity for an idle buyer. Afterwards the buyer can continue only until another buyer takes
 that capacity."""
 RESPONSE_GRACE_S = 120.0  # how long a job whose turn has come waits for the responses in progress
+TURN_POLL_S = 2.0  # how often a buyer asks for its turn, which also keeps its place in the queue
+TURN_KEPT_S = 30.0  # a node drops the place of a buyer that has not asked for this long
+TURN_MAX_S = 1_800.0  # after this long, an evaluation queues again if another job waits
 STATED_WAIT_MIN_MS = 30_000  # a busy node states no shorter wait, so that the buyer waits for its bid
 ANSWER_SILENT_S = 150.0  # a buyer abandons a worker that sends nothing for this long
 assert ANSWER_SILENT_S > MODEL_SERVER_BUSY_S + MODEL_SERVER_SILENCE_S, "a worker that waits would be given up"

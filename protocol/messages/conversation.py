@@ -3,6 +3,8 @@
 The buyer opens the stream with an AcceptAnswer for all units that it has signed so far, even if there are none. The
 worker answers each Prompt with Pieces and an Answered. If the response costs anything, the buyer signs a new
 AcceptAnswer. Closing the stream ends the conversation; if the stream breaks, the buyer may reconnect.
+
+A Prompt with a `batch` gets Pieces and an Answered for each of its tasks, in their order, and one signature for all.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from msgspec import UNSET, Meta, UnsetType
 from ..inference import CallDelta, InferTask, InputTokenCount, StopSequence, TokenLogprobs
 from ..limits.compute import CALLS_MAX, CONTEXT_MAX, DIMENSIONS_MAX, PREDICT_MAX, PROMPTS_MAX
 from ..limits.conversation import (
+    BATCH_TASKS_MAX,
     PART_BYTES,
     PIECE_MAX_CHARS,
     PIECE_TOKENS_MAX,
@@ -42,12 +45,23 @@ class Prompt(JobMessage, frozen=True):
     task: InferTask  # has one prompt, or several texts to embed
     reply: Annotated[bytes, Meta(max_length=REPLY_MAX_BYTES)]
     """Usually empty. Otherwise it is another node's encoded Reply to this task, which the worker is to verify."""
+    batch: Annotated[tuple[InferTask, ...], Meta(max_length=BATCH_TASKS_MAX - 1)] | UnsetType = UNSET
+    """The further tasks of a batch, which may be none. A batch's responses are sent only once they are complete."""
+
+    @property
+    def tasks(self) -> tuple[InferTask, ...]:
+        return self.task, *(self.batch or ())
 
     def __post_init__(self) -> None:
         if len(self.task.prompts) != 1 and not self.task.dimensions:
             raise ValueError("exactly one prompt is required")
         if self.reply and self.task.dimensions:
             raise ValueError("embeddings cannot be verified in a conversation")
+        if self.batch is not UNSET:
+            if self.reply or any(len(task.prompts) != 1 or task.dimensions for task in self.tasks):
+                raise ValueError("each task of a batch must generate text for exactly one prompt")
+            if sum(task.num_predict for task in self.tasks) > PREDICT_MAX:  # The worker risks no more than otherwise.
+                raise ValueError(f"a batch may have at most {PREDICT_MAX} output tokens")
 
 
 class PromptPart(JobMessage, frozen=True):
@@ -74,7 +88,7 @@ class Replay(JobMessage, frozen=True):
 
 
 class Stop(JobMessage, frozen=True):
-    """Stops a response early. The buyer pays for what was generated."""
+    """Stops a response early. The buyer pays for what was generated, or in a batch for the complete responses."""
 
     number: Number
 
@@ -120,3 +134,4 @@ class Answered(JobMessage, frozen=True):
     reason: Text
     refusal: PromptRefusal | UnsetType = UNSET  # absent unless the outcome is "refused"
     stop_sequence: StopSequence | UnsetType = UNSET  # the one that has ended the response
+    index: Count | UnsetType = UNSET  # the task's place in a batch; absent if the whole batch has failed

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from hashlib import sha256
 from typing import Annotated, Literal
 
 from msgspec import Meta
 
 from ..limits.compute import GPUS_MAX
 from ..limits.trade import QUEUE_LISTED_MAX
-from ..units import Bytes32, JobKind
+from ..units import Bytes32, JobId, ListedKind
 from .fields import Count, JobMessage, Message, Micro, Ppm, Text, UInt53, Word
 
 QueueState = Literal[
@@ -42,12 +43,25 @@ class QueueRequest(Message, frozen=True):
     job: Bytes32 | None = None
 
 
+class TurnRequest(Message, frozen=True):
+    """Takes a place in the queue for an evaluation, or keeps it. The answer is a QueueList with its entry."""
+
+    nonce: Bytes32  # see `turn_id`
+    progress_ppm: Ppm = 0
+    is_done: bool = False  # gives the place up
+
+
+def turn_id(buyer: bytes, nonce: bytes) -> JobId:
+    """Return the id of an evaluation in a queue. It is a hash, so that nobody can name another buyer's job."""
+    return JobId(sha256(b"cyx/turn" + buyer + nonce).digest())
+
+
 class QueueEntry(JobMessage, frozen=True):
     """The state of one job at its worker. Times are estimates, and None if they are unknown."""
 
     buyer: Bytes32
     home: Word  # empty if the member list does not name the buyer
-    kind: JobKind
+    kind: ListedKind
     state: QueueState
     position: Count = 0  # 1 for the next job to get a slot; 0 if the job does not wait for one
     starts_at_ms: UInt53 | None = None  # when it gets a slot, or got the one that it holds

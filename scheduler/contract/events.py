@@ -16,7 +16,7 @@ from ...protocol.evidence.verification import PaidUnits
 from ...protocol.limits.job import JOB_LOG_RECORD_MAX_BYTES
 from ...protocol.limits.shared import ID_BYTES
 from ...protocol.messages.fields import Amount, Count, Micro, Ppm, Text, UInt53, Word
-from ...protocol.units import Bytes32, JobKind, base58, format_cyx
+from ...protocol.units import Bytes32, ListedKind, base58, format_cyx
 from .stage_facts import StageFacts, stage_detail
 from .training_metrics import TrainingMetrics
 
@@ -38,7 +38,7 @@ class Placed(BaseEvent, frozen=True, kw_only=True, tag="placed"):
     to the whole job.
     """
 
-    kind: JobKind
+    kind: ListedKind
     what: Text  # A short description of the job.
     price_limit: Amount
     results: Annotated[str, Meta(max_length=4096)]

@@ -14,15 +14,17 @@ from ...protocol.evidence.ranking import MB, AwardAudit
 from ...protocol.job_kinds import traits
 from ...protocol.limits import trade as limits
 from ...protocol.limits.shared import MICRO
-from ...protocol.messages.queue import QueueEntry, QueueList, QueueRequest, QueueState
+from ...protocol.messages.queue import QueueEntry, QueueList, QueueRequest, QueueState, TurnRequest
 from ...protocol.order import decode_order
 from ...protocol.slots import DeviceSlot
-from ...protocol.units import JobId, JobKind, NodeId
+from ...protocol.units import JobId, ListedKind, NodeId
 from ..data.weights import DownloadProgress
 from ..wire.wire import Wire
 from .awards.awarded_job import AwardedJob
+from .awards.evictions import EVICTED
 from .awards.queued_contracts import QueuedContracts
 from .contract_run import ContractRun
+from .queue.model_turns import ModelTurn, ModelTurns
 from .queue.queue import JobQueue
 from .queue.turn_order import Demand, ExpectedTime, ExpectedTurn, Ticket, after_work, forecast
 
@@ -37,6 +39,7 @@ class QueueListing:
     queue: JobQueue
     queued: QueuedContracts
     runs: Mapping[JobId, ContractRun]
+    model_turns: ModelTurns
     downloading_awards: Mapping[JobId, AwardAudit] = field(default_factory=dict)  # These have no contract yet.
     _hub_bytes_per_s: int = limits.UPLINK_DEFAULT_BYTES_PER_S  # The latest speed that was seen.
 
@@ -52,11 +55,21 @@ class QueueListing:
             return self._list(())
         return self._list((entry,))
 
+    async def serve_turn(self, signed: Signed[TurnRequest]) -> QueueList:
+        """Answer an evaluation's request for its turn with its entry."""
+        job = self.model_turns.update(signed.sender, signed.message)
+        entry = self._entry(job, signed.sender, "eval", "closed")
+        if job in self.model_turns.evicted:
+            return self._list((replace(entry, ending="evicted", reason=EVICTED),))
+        return self._list((self.entry_of(job) or entry,))
+
     def entry_of(self, job: JobId, turns: Mapping[JobId, ExpectedTurn] | None = None) -> QueueEntry | None:
         """Return a job's status, or None if it is unknown.
 
         `turns` saves computing the forecast again for each job of a list.
         """
+        if (model_turn := self.model_turns.by_job.get(job)) is not None:
+            return self._with_times(self._evaluation_entry(job, model_turn), turns)
         run = self.runs.get(job)
         if run is not None and not (run.contract.closed or run.is_closing):
             return self._with_times(self._run_entry(run), turns)
@@ -87,7 +100,8 @@ class QueueListing:
     def entries(self) -> tuple[QueueEntry, ...]:
         """Return the open jobs: those that hold a slot first, and those that wait for one last."""
         turns = self.expected_turns()
-        entries = (self.entry_of(job, turns) for job in (*self.runs, *self.queued.jobs, *self._unresumed_jobs()))
+        jobs = (*self.runs, *self.queued.jobs, *self._unresumed_jobs(), *self.model_turns.by_job)
+        entries = (self.entry_of(job, turns) for job in jobs)
         open_entries = (entry for entry in entries if entry is not None and entry.state != "closed")
         return tuple(sorted(open_entries, key=lambda entry: (not entry.slots, entry.position)))
 
@@ -96,7 +110,7 @@ class QueueListing:
         records = self.queue.records
         return [job for job in self.queued.interrupted_jobs if job not in self.runs and records.holds_inputs(job)]
 
-    def _entry(self, job: JobId, buyer: NodeId, kind: JobKind, state: QueueState) -> QueueEntry:
+    def _entry(self, job: JobId, buyer: NodeId, kind: ListedKind, state: QueueState) -> QueueEntry:
         return QueueEntry(job, buyer, self.wire.members.home_of(buyer) or "", kind, state)
 
     def _download_of(self, job: JobId) -> DownloadProgress | None:
@@ -114,6 +128,12 @@ class QueueListing:
             return entry
         ticket = self.queue.tickets.get(run.job)
         return replace(entry, waits_for=run.faults.waits_for) if ticket is None else self._with_obstacle(entry, ticket)
+
+    def _evaluation_entry(self, job: JobId, model_turn: ModelTurn) -> QueueEntry:
+        reason = self.model_turns.pause_reason
+        state: QueueState = "queued" if job in self.queue.tickets else "paused" if reason else "running"
+        entry = self._entry(job, model_turn.buyer, "eval", state)
+        return replace(entry, reason=reason, progress_ppm=model_turn.progress_ppm)
 
     def _queued_entry(self, queued_job: AwardedJob) -> QueueEntry:
         award = queued_job.award
@@ -206,6 +226,8 @@ class QueueListing:
 
     def _has_known_end(self, job: JobId, ticket: Ticket | None = None) -> bool:
         """Return whether a job's remaining time is an estimate. That of a script is only its limit."""
+        if job in self.model_turns.by_job:
+            return False
         if (run := self.runs.get(job)) is not None:
             return not run.traits.counts_seconds
         ticket = ticket or self.queue.tickets.get(job)

@@ -54,10 +54,10 @@ class SlotSharing:
         leases = self.queue.leases
         slot = main_slot(self.queue.slots())
         device = "GPU" if slot.kind == "cuda" else "CPU"
-        jobs = [job for job, lease in leases.on(slot).items() if not lease.is_conversation]
+        jobs = [job for job, lease in leases.on(slot).items() if not (lease.is_conversation or lease.is_for_models)]
         runs = [self.listing.runs[job] for job in jobs if job in self.listing.runs]
         # A trial runs alone, because it measures the job's speed and memory.
-        if len(runs) < len(jobs) or (not jobs and slot.name in leases.reserved):
+        if len(runs) < len(jobs) or (slot.name in leases.reserved and not leases.has_job(slot)):
             return Decline(Reason.BUSY, f"another job is starting on the {device}")
         if not runs:
             is_verifying = not self.model_fits(pool, None)

@@ -7,13 +7,14 @@ decides which worker to try next.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import msgspec
 import structlog
 import trio
+from msgspec import UNSET, UnsetType
 
 from ....protocol.contract.accounts import Contract
 from ....protocol.contract.statements import acceptance_message
@@ -22,7 +23,7 @@ from ....protocol.envelope.envelope import Signed, open_any
 from ....protocol.errors import LocalError, PeerUnreachable, RemoteError, TransientError
 from ....protocol.evidence.replies import Reply
 from ....protocol.inference import InferTask, max_quiet_s
-from ....protocol.limits.conversation import ANSWER_SILENT_S, REJOIN_DELAYS_S
+from ....protocol.limits.conversation import ANSWER_SILENT_S, BATCH_TOKEN_MAX_S, FIRST_TOKEN_S, REJOIN_DELAYS_S
 from ....protocol.limits.shared import FRAME_MAX_BYTES, MICRO
 from ....protocol.messages.conversation import Answered, Piece, Prompt, Replay, Stop
 from ....protocol.messages.deal import AcceptAnswer
@@ -33,10 +34,10 @@ from ....scheduler.contract.watcher import ContractWatcher
 from ....scheduler.wire.protocols import CONVERSATION
 from ....scheduler.wire.wire import Wire
 from .prompt_parts import split_prompt
-from .refusals import decode_refusal
-from .usage import CallCallback, LogprobsCallback, MeteredResponse, TextCallback, UsageMeter, overcharged
+from .usage import FREE, CallCallback, LogprobsCallback, MeteredResponse, TextCallback, UsageMeter, overcharged
 
 CLEANUP_TIMEOUT_S = 2.0
+KeepBatch = Callable[[Sequence[MeteredResponse], int], None]
 log = structlog.get_logger()
 
 
@@ -49,17 +50,17 @@ class ConversationEnded(TransientError):
 
 @dataclass(slots=True)
 class _Exchange:
-    """A prompt and its response, across all streams that carry them."""
+    """A prompt and its responses, across all streams that carry them."""
 
     prompt: Prompt
-    response: MeteredResponse
+    responses: list[MeteredResponse]  # One for each of the prompt's tasks.
     on_status: TextCallback = lambda _: None
     was_sent: bool = False
     _quiet_until_s: float | None = None
 
-    def take(self, piece: Piece) -> None:
-        """Add a chunk to the response. A status is passed on only while the task can explain the lack of output."""
-        self.response.take(piece)
+    def take(self, piece: Piece, response: MeteredResponse) -> None:
+        """Add a chunk to a response. A status is passed on only while the task can explain the lack of output."""
+        response.take(piece)
         now_s = trio.current_time()
         if piece.text or piece.tokens or piece.reasoning or piece.calls:
             self._quiet_until_s = now_s + max_quiet_s(self.prompt.task, has_output=True)
@@ -74,7 +75,7 @@ class _Exchange:
 
 @dataclass(slots=True)
 class Conversation:
-    """An open conversation contract, which handles one prompt at a time. Create it with `open_conversation`."""
+    """An open conversation contract, which handles one prompt or batch at a time. Create it with `open_conversation`."""
 
     chain: ContractWatcher
     wire: Wire
@@ -84,6 +85,8 @@ class Conversation:
     tokens: int = 0  # Tokens received for the latest response, or 0 if the server returns only text.
     input_counts: tuple[int, int] = (0, 0)  # The latest prompt's tokens and cached tokens, or 0 while unknown.
     cpu_notice: str = ""  # Why the latest response came from a CPU beside a GPU, in printable ASCII.
+    _keep: KeepBatch = lambda responses, units: None  # That of the latest batch.
+    _on_response: Callable[[int], None] = lambda index: None
     _is_sending: bool = False
     _is_stopped: bool = False
     _stream: Stream | None = None
@@ -109,6 +112,22 @@ class Conversation:
         response = MeteredResponse(task, on_text, on_logprobs, on_reasoning=on_reasoning, on_call=on_call)
         await self._ask(task, b"", response, on_status)
         return response
+
+    async def ask_batch(
+        self, tasks: Sequence[InferTask], keep: KeepBatch, on_response: Callable[[int], None] = lambda index: None
+    ) -> list[MeteredResponse]:
+        """Send many prompts, which the worker answers concurrently, and pay for their responses with one signature.
+
+        `keep` gets the responses and the contract's new total in units before that signature, also if the call is
+        cancelled and `close` pays. A response that has an `error` was free. Raises the errors of `ask`.
+        """
+        async with self._lock:
+            prompt = await self._begin(tasks[0], batch=tuple(tasks[1:]))
+            self._keep = keep
+            self._on_response = on_response
+            exchange = _Exchange(prompt, list(map(MeteredResponse, tasks)))
+            await self._exchange(exchange)
+            return exchange.responses
 
     async def judge(self, task: InferTask, reply: Reply) -> str:
         """Have this worker verify another worker's reply to `task`. Return why it is invalid, or an empty string."""
@@ -138,50 +157,55 @@ class Conversation:
         self, task: InferTask, reply: bytes, response: MeteredResponse, on_status: TextCallback = lambda _: None
     ) -> Answered:
         async with self._lock:
-            await self._finish_cancelled()
-            if not self.usage.covers(task, reply):
-                fix = "open another contract, or lower the output token limit"
-                raise LocalError("the contract has too few units left", field="task.num_predict", fix=fix)
-            prompt = Prompt(job=self.contract.job, number=self.usage.number + 1, task=task, reply=reply)
-            self.input_counts = 0, 0
-            self.cpu_notice = ""
-            self.unfinished = prompt
-            self._is_stopped = False
-            units_before = self.usage.units
-            answered = await self._exchange(_Exchange(prompt, response, on_status))
-            response.end(answered, answered.units - units_before)
-            return answered
+            return await self._exchange(_Exchange(await self._begin(task, reply), [response], on_status))
+
+    async def _begin(
+        self, task: InferTask, reply: bytes = b"", batch: tuple[InferTask, ...] | UnsetType = UNSET
+    ) -> Prompt:
+        """Return the next prompt, which is `unfinished` from now on."""
+        await self._finish_cancelled()
+        prompt = Prompt(job=self.contract.job, number=self.usage.number + 1, task=task, reply=reply, batch=batch)
+        if not self.usage.covers_prompt(prompt):
+            fix = "open another contract, or lower the output token limit"
+            raise LocalError("the contract has too few units left", field="task.num_predict", fix=fix)
+        self.input_counts = 0, 0
+        self.cpu_notice = ""
+        self.unfinished = prompt
+        self._is_stopped = False
+        return prompt
 
     async def _finish_cancelled(self) -> None:
-        """Stop and pay for the response of a cancelled `ask`, if there is one."""
-        if self.unfinished is not None:
+        """Stop and pay for the responses of a cancelled request, if there is one."""
+        if (prompt := self.unfinished) is not None:
             self._is_stopped = True
             with suppress(LocalError):
-                await self._exchange(_Exchange(self.unfinished, MeteredResponse(self.unfinished.task), was_sent=True))
+                await self._exchange(_Exchange(prompt, list(map(MeteredResponse, prompt.tasks)), was_sent=True))
 
     async def _exchange(self, exchange: _Exchange) -> Answered:
-        """Receive and pay for the response to a prompt, reconnecting if the stream fails."""
+        """Receive and pay for the responses to a prompt, reconnecting if the stream fails. Return the last one's end."""
         cause = ""
         for delay_s in REJOIN_DELAYS_S:
             await trio.sleep(delay_s)
             try:
-                return await self._pay(exchange.prompt, exchange.response, await self._receive_response(exchange))
+                answers = await self._receive_responses(exchange)
+                await self._pay(exchange, answers)
+                return answers[-1]
             except PeerUnreachable as error:
                 cause = str(error)
         raise TransientError(f"the connection to the worker was lost: {cause}")
 
-    async def _receive_response(self, exchange: _Exchange) -> Answered:
-        """Send a prompt and receive its whole response on a single stream."""
+    async def _receive_responses(self, exchange: _Exchange) -> list[Answered]:
+        """Send a prompt and receive all of its responses on a single stream."""
         stream = await self._ensure_stream()
         prompt = exchange.prompt
         parts = split_prompt(prompt)
         try:
             if parts and exchange.was_sent:
-                answered = await self._request(stream, [Replay(job=prompt.job, number=prompt.number)], exchange)
-                if answered.outcome != "failed":
-                    return answered
+                answers = await self._request(stream, [Replay(job=prompt.job, number=prompt.number)], exchange)
+                if answers[0].outcome != "failed" or answers[0].index is not UNSET:
+                    return answers
                 if self._is_stopped:  # The prompt never arrived, so there is nothing to stop or pay.
-                    return msgspec.structs.replace(answered, outcome="refused", reason="it was cancelled")
+                    return [msgspec.structs.replace(answers[0], outcome="refused", reason="it was cancelled")]
             exchange.was_sent = True
             return await self._request(stream, parts or [prompt], exchange)
         except BaseException as error:
@@ -191,11 +215,10 @@ class Conversation:
             await self.reset_stream()
             raise
 
-    async def _request(self, stream: Stream, messages: Sequence[msgspec.Struct], exchange: _Exchange) -> Answered:
-        """Send the messages of a request, and receive its response from the beginning."""
-        number = exchange.prompt.number
-        response = exchange.response
-        response.reset()
+    async def _request(self, stream: Stream, messages: Sequence[msgspec.Struct], exchange: _Exchange) -> list[Answered]:
+        """Send the messages of a request, and receive its responses from the beginning."""
+        for response in exchange.responses:
+            response.reset()
         self._is_sending = True  # The worker would ignore a Stop that overtakes the prompt.
         for index, request in enumerate(messages):
             if index:
@@ -204,10 +227,32 @@ class Conversation:
         self._is_sending = False
         if self._is_stopped:
             await self.stop()
+        if exchange.prompt.batch is UNSET:
+            return [await self._receive_response(stream, exchange, exchange.responses[0])]
+        return await self._receive_batch(stream, exchange)
+
+    async def _receive_batch(self, stream: Stream, exchange: _Exchange) -> list[Answered]:
+        """Return the end of each response, or only that of the first if the worker has not taken the batch."""
+        answers = list[Answered]()
+        for index, (task, response) in enumerate(zip(exchange.prompt.tasks, exchange.responses, strict=True)):
+            timeout_s = FIRST_TOKEN_S + max_quiet_s(task) + BATCH_TOKEN_MAX_S * task.num_predict
+            with trio.move_on_after(timeout_s) as timeout:
+                answers.append(await self._receive_response(stream, exchange, response))
+            if timeout.cancelled_caught:
+                raise TransientError(f"the worker timed out: no complete response for {timeout_s:.0f} s")
+            if answers[0].index is UNSET and answers[0].outcome in FREE:
+                break
+            if answers[index].index != index or answers[index].outcome == "stopped":
+                raise RemoteError("the worker sent a response that is not the next of the batch", peer=stream.peer)
+            if answers[index].outcome != "failed":
+                self._on_response(index)
+        return answers
+
+    async def _receive_response(self, stream: Stream, exchange: _Exchange, response: MeteredResponse) -> Answered:
         while True:
             signed = await self._next_message(stream)
             message = signed.message
-            if not isinstance(message, Piece | Answered) or message.number != number:
+            if not isinstance(message, Piece | Answered) or message.number != exchange.prompt.number:
                 raise RemoteError(f"the worker sent an unexpected {type(message).__name__} message", peer=stream.peer)
             if isinstance(message, Answered):
                 response.signed = signed.raw
@@ -216,25 +261,30 @@ class Conversation:
             self.input_counts = message.input_counts or self.input_counts
             if message.cpu_notice:
                 self.cpu_notice = re.sub("[^ -~]", "?", message.cpu_notice.strip())
-            exchange.take(message)
+            exchange.take(message, response)
 
-    async def _pay(self, prompt: Prompt, response: MeteredResponse, answered: Answered) -> Answered:
-        """Check the worker's bill against the response, and sign the new total unless the response was free."""
-        if reason := overcharged(self.usage, prompt, response, answered):
-            await self.reset_stream()
-            raise RemoteError(reason, peer=self.contract.worker)
+    async def _pay(self, exchange: _Exchange, answers: Sequence[Answered]) -> None:
+        """Check the worker's bills against the responses, and sign the new total unless they were free."""
+        prompt = exchange.prompt
+        usage = self.usage
+        for task, response, answered in zip(prompt.tasks, exchange.responses, answers, strict=False):
+            if reason := overcharged(usage, msgspec.structs.replace(prompt, task=task, batch=UNSET), response, answered):
+                await self.reset_stream()
+                raise RemoteError(reason, peer=self.contract.worker)
+            response.end(answered, answered.units - usage.units)
+            usage = replace(usage, units=answered.units)
+        is_batch = prompt.batch is not UNSET and answers[0].index is not UNSET
+        if is_batch:
+            self._keep(exchange.responses, usage.units)
         self.unfinished = None
-        if answered.units != self.usage.units:
-            self.usage = self.usage.signed(answered.units)
+        if usage.units != self.usage.units:
+            self.usage = self.usage.signed(usage.units)
             try:
                 await self._sign(await self._ensure_stream())
             except PeerUnreachable:
                 await self.reset_stream()  # each stream begins with the last signature
-        if answered.outcome == "refused":
-            raise decode_refusal(answered.reason, answered.refusal)
-        if answered.outcome == "failed":
-            raise TransientError(f"the worker has failed: {answered.reason}")
-        return answered
+        if not is_batch and (error := exchange.responses[0].error) is not None:
+            raise error
 
     async def _ensure_stream(self) -> Stream:
         if self._stream is None:

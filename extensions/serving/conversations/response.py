@@ -51,6 +51,7 @@ class PendingResponse:
     prompt: Prompt
     pieces: list[Piece] = field(default_factory=list)
     answered: Answered | None = None
+    ended: trio.Event = field(default_factory=trio.Event)
     _sent: int = 0  # The number of pieces already handed to a stream.
     _input_tokens: int = 0
     _output_tokens: int = 0
@@ -64,7 +65,6 @@ class PendingResponse:
     _began: trio.Event = field(default_factory=trio.Event)  # Set by the first text, or by the end.
     _scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     _changed: trio.Event = field(default_factory=trio.Event)
-    _ended: trio.Event = field(default_factory=trio.Event)
 
     async def write(self, models: Models) -> None:
         """Generate the response, or verify the reply attached to the prompt. Expected errors become its outcome."""
@@ -93,8 +93,8 @@ class PendingResponse:
         started_at = sent_at = trio.current_time()
         while True:
             with trio.move_on_after(PROGRESS_INTERVAL_S):
-                await self._ended.wait()
-            if self._ended.is_set():
+                await self.ended.wait()
+            if self.ended.is_set():
                 return
             now = trio.current_time()
             if self._output_at is not None:
@@ -162,7 +162,7 @@ class PendingResponse:
             refusal=refusal,
         )
         self._began.set()
-        self._ended.set()
+        self.ended.set()
         self._notify()
 
     def stop(self) -> None:
@@ -190,7 +190,7 @@ class PendingResponse:
             await stream.send(seal(self.pieces[sent - 1]))
             if sent == len(self.pieces) and not self._is_batched:
                 with trio.move_on_after(PIECE_INTERVAL_S):
-                    await (self._ended if self._began.is_set() else self._began).wait()
+                    await (self.ended if self._began.is_set() else self._began).wait()
         await stream.send(seal(self.answered))
 
     async def _on_tokens(self, event: TokensGenerated) -> None:

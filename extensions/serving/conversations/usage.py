@@ -1,8 +1,8 @@
 """Pure accounting of a conversation's responses and their cost, shared by buyer and worker.
 
 Units are billable tokens, accumulated over all responses. The buyer signs the running total after each response, and
-the worker accepts no prompt until then. The worker therefore risks at most one unpaid response, and the buyer never
-signs for a response that it did not receive.
+the worker accepts no prompt until then. The worker therefore risks at most one unpaid response or batch, and the buyer
+never signs for a response that it did not receive.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from io import StringIO
 
 import msgspec
 
-from ....protocol.errors import LocalError, RemoteError
+from ....protocol.errors import CyxError, LocalError, RemoteError, TransientError
 from ....protocol.evidence.replies import Reply
 from ....protocol.evidence.responses import ResponseOutput
 from ....protocol.inference import CallDelta, InferTask, TokenLogprobs, ToolCall, max_prompt_tokens
@@ -21,6 +21,7 @@ from ....protocol.limits.compute import PREDICT_MAX, TOKEN_TEXT_MAX_BYTES
 from ....protocol.limits.conversation import OUTPUT_MAX_CHARS, UNBILLED_TOKENS_MAX
 from ....protocol.messages.conversation import Answered, Outcome, Piece, Prompt
 from ....protocol.order import ConversationOrder
+from .refusals import decode_refusal
 
 UNITS_SIGNED_MAX = 2**31 - 1  # The largest total that an AcceptAnswer can hold.
 FREE: tuple[Outcome, ...] = ("refused", "failed")
@@ -61,9 +62,13 @@ class UsageMeter:
     def units_left(self) -> int:
         return min(self.units_max, UNITS_SIGNED_MAX) - self.units
 
-    def covers(self, task: InferTask, reply: bytes = b"") -> bool:
+    def covers(self, task: InferTask) -> bool:
         """Return whether the contract has enough units left for the longest possible response."""
-        return self.max_units(task, reply) <= self.units_left
+        return self.max_units(task) <= self.units_left
+
+    def covers_prompt(self, prompt: Prompt) -> bool:
+        """Return whether the contract has enough units left for a verification, or for all responses of a batch."""
+        return sum(self.max_units(task, prompt.reply) for task in prompt.tasks) <= self.units_left
 
     def signed(self, units: int) -> UsageMeter:
         """Return the meter after the buyer has signed a new total for one more response."""
@@ -124,6 +129,7 @@ class MeteredResponse:
         self._calls = list[tuple[str, _ReplayedText]]()  # the name and arguments of each call
         self._emitted_logprobs = 0
         self.outcome: Outcome = "failed"  # Replaced when the response ends.
+        self.error: CyxError | None = None  # Why it was refused or has failed.
         self.stop_sequence = ""  # The one of the task that has ended the response.
         self.prompt_tokens = self.generated_tokens = self.units = 0
         self.signed = b""  # The worker's signed Answered envelope, once it has arrived.
@@ -164,6 +170,10 @@ class MeteredResponse:
         self.outcome = answered.outcome
         self.stop_sequence = answered.stop_sequence or ""
         self.units = units
+        if answered.outcome == "refused":
+            self.error = decode_refusal(answered.reason, answered.refusal)
+        elif answered.outcome == "failed":
+            self.error = TransientError(f"the worker has failed: {answered.reason}")
 
     def reply(self) -> Reply:
         """Return the response in the form that another node can verify.

@@ -17,6 +17,7 @@ from hashlib import sha256
 import msgspec
 import structlog
 import trio
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from ....protocol import stored
@@ -27,6 +28,7 @@ from ....protocol.envelope.envelope import open_any
 from ....protocol.envelope.identity import verify
 from ....protocol.errors import Refusal
 from ....protocol.evidence.responses import ResponseOutput
+from ....protocol.inference import InferTask
 from ....protocol.limits import conversation as limits
 from ....protocol.limits.deal import LEAVING_S
 from ....protocol.limits.shared import FRAME_MAX_BYTES
@@ -44,10 +46,12 @@ from ....scheduler.wire.protocols import CONVERSATION
 from ....scheduler.wire.supervision import plain_nursery, supervised
 from ....scheduler.wire.wire import Wire
 from ....scheduler.worker.extension import InteractiveSelling, SlotLeases
+from .batch import PendingBatch
 from .prompt_parts import PromptAssembler
 from .response import PendingResponse
 from .usage import UsageMeter
 
+Pending = PendingResponse | PendingBatch
 log = structlog.get_logger()
 
 
@@ -76,10 +80,11 @@ class ServedConversation:
     usage: UsageMeter
     leaser: SlotLeases | None = None
     signature: bytes = b""
-    response: PendingResponse | None = None
+    response: Pending | None = None
     ended: trio.Event = field(default_factory=trio.Event)
     paid: trio.Event = field(default_factory=trio.Event)  # the contract is finished
     leaving: bool = False  # The current response is the last one.
+    has_unpaid_work: bool = False  # The buyer has stopped a batch, whose unfinished responses are free.
     node_held_bytes: Callable[[], int] = lambda: 0  # The sum of `held_bytes` over the node's conversations.
     _assembler: PromptAssembler = field(default_factory=PromptAssembler)
     _upload: Stream | None = None  # The stream whose parts `_assembler` collects.
@@ -141,7 +146,7 @@ class ServedConversation:
                     case AcceptAnswer() as acceptance:
                         self.accept(acceptance)
                     case Stop(number=number) if self.response is not None and self.response.prompt.number == number:
-                        self.response.stop()
+                        self._stop(self.response)
                     case PromptPart() as part if not part.is_last:
                         self._add_part(part, stream)
                     case Prompt() | PromptPart() | Replay() as request:
@@ -150,6 +155,13 @@ class ServedConversation:
                         response = self._find_response(request, stream)
                         nursery.start_soon(self._deliver, response, stream, delivery_slot)
             self.end()
+
+    def _stop(self, response: Pending) -> None:
+        """Stop a response. A stopped batch ends the conversation, so that free work cannot be ordered repeatedly."""
+        response.stop()
+        if isinstance(response, PendingBatch) and response.answered is None:
+            self.has_unpaid_work = True
+            self.end(now=False)
 
     def _add_part(self, part: PromptPart, stream: Stream) -> Prompt | None:
         """Collect a part, and return the prompt once it is complete.
@@ -163,7 +175,7 @@ class ServedConversation:
             self._assembler.clear()
         return self._assembler.add(part) if self._upload is stream else None
 
-    def _find_response(self, request: Prompt | PromptPart | Replay, stream: Stream) -> PendingResponse | Answered:
+    def _find_response(self, request: Prompt | PromptPart | Replay, stream: Stream) -> Pending | Answered:
         """Return the response to a complete request, starting it unless it exists, or else the failure."""
         prompt = self._add_part(request, stream) if isinstance(request, PromptPart) else request
         if self.response is not None and self.response.prompt.number == request.number:
@@ -181,7 +193,7 @@ class ServedConversation:
         return _unanswered(request, "failed", self.usage.units, reason)
 
     async def _deliver(
-        self, response: PendingResponse | Answered, stream: Stream, delivery_slot: trio.Semaphore
+        self, response: Pending | Answered, stream: Stream, delivery_slot: trio.Semaphore
     ) -> None:
         seal = self.wire.seal
         await (stream.send(seal(response)) if isinstance(response, Answered) else response.deliver(stream, seal))
@@ -222,9 +234,14 @@ class ServedConversation:
             return self.usage.units
         return self.response.answered.units if self.response.answered is not None else math.inf
 
-    def _start_response(self, prompt: Prompt) -> PendingResponse:
+    def _start_response(self, prompt: Prompt) -> Pending:
         """Start generating the response to a valid prompt."""
-        response = PendingResponse(self.usage, self._salted(prompt))
+        prompt = replace(prompt, task=self._salted(prompt.task))
+        response: Pending
+        if prompt.batch is UNSET:
+            response = PendingResponse(self.usage, prompt)
+        else:
+            response = PendingBatch(self.usage, replace(prompt, batch=tuple(map(self._salted, prompt.batch))))
         pool = model_pool(self.usage.order.model)
         if self.leaser is not None and not self.leaser.take_for_prompt(self.contract.job, "converse", pool):
             self.end()  # Another buyer has taken the slot in the meantime.
@@ -235,10 +252,10 @@ class ServedConversation:
             self.chain.party.nursery.start_soon(supervised, self.contract.job, self._generate, response)
         return response
 
-    def _salted(self, prompt: Prompt) -> Prompt:
-        """Return the prompt with a secret prefix-cache salt, since the buyer's own salt is known to all its workers."""
-        secret = self.wire.key.sign(b"cyx/salt" + self.contract.requester + prompt.task.salt.encode())
-        return replace(prompt, task=replace(prompt.task, salt=sha256(secret).hexdigest()))
+    def _salted(self, task: InferTask) -> InferTask:
+        """Return the task with a secret prefix-cache salt, since the buyer's own salt is known to all its workers."""
+        secret = self.wire.key.sign(b"cyx/salt" + self.contract.requester + task.salt.encode())
+        return replace(task, salt=sha256(secret).hexdigest())
 
     def _rejection_reason(self, prompt: Prompt) -> str:
         if self.leaving:
@@ -247,10 +264,10 @@ class ServedConversation:
             return "the buyer has not signed for the previous response"
         if prompt.number != self.usage.number + 1:
             return f"expected prompt number {self.usage.number + 1}"
-        covered = self.usage.covers(prompt.task, prompt.reply)
+        covered = self.usage.covers_prompt(prompt)
         return "" if covered else "the contract has too few units left for the maximum response length"
 
-    async def _generate(self, response: PendingResponse) -> None:
+    async def _generate(self, response: Pending) -> None:
         """Generate a response and, unless it is free, keep it until the buyer signs for it."""
         try:
             await response.write(self.models)
@@ -332,7 +349,7 @@ class ConversationWorker:
                 nursery.start_soon(conversation.end_at_notice, followed)
                 await conversation.wait_until_ended()
                 nursery.cancel_scope.cancel()
-            is_fully_signed = conversation.response is None
+            is_fully_signed = conversation.response is None and not conversation.has_unpaid_work
         finally:
             conversation.end()
             if conversation.response is not None:

@@ -21,7 +21,7 @@ from ....protocol import stored
 from ....protocol.contract.accounts import Contract
 from ....protocol.errors import DamagedRecord, LocalError
 from ....protocol.evidence.verification import Basis, PaidUnits, Verification, verification_of
-from ....protocol.job_kinds import traits
+from ....protocol.job_kinds import EVALUATION, traits
 from ....protocol.limits.job import JOB_LOG_NOTES_MAX, JOB_LOGS_MAX
 from ....protocol.ports.machine import Journal
 from ....protocol.units import JobId, base58, parse_id
@@ -216,7 +216,7 @@ class JobLog:
             paid += payments(contract, self.fetched.get(contract.job, ()), accepted, basis)
         if not paid and (self.phase is JobPhase.SETTLED or self.unverified):
             paid = [PaidUnits(basis)]
-        jury = False if traits(self.kind).is_interactive else self._has_jury()
+        jury = False if traits(self.kind).is_interactive or not traits(self.kind).has_contracts else self._has_jury()
         return verification_of(
             kind=self.kind, jury=jury, ended=self.ended, paid=paid, failed_claims=failed_claims(contracts)
         )
@@ -265,8 +265,10 @@ class JobLog:
 
     @property
     def name(self) -> str:
-        """The job's id in base58, or the order's number while it has none."""
-        return base58(self.jobs[-1].job) if self.jobs else f"{DRAFT}{self.number}"
+        """The job's id in base58, or its number while it has none, as in `draft-7` and `eval-8`."""
+        if self.jobs:
+            return base58(self.jobs[-1].job)
+        return f"{DRAFT if traits(self.kind).has_contracts else self.kind + '-'}{self.number}"
 
     @property
     def placed_at_ms(self) -> int:
@@ -307,10 +309,14 @@ class JobLog:
         if isinstance(event, Troubled | Declined) and self.shortened and not self._has_new_code(event):
             return
         if isinstance(event, Named):
-            self.journal.note(BY_ID + event.job, self.number.to_bytes(NUMBER_BYTES, "big"))
+            self.note_id(event.job)
         position = 0 if isinstance(event, Worked) else self.place + 1
         write = self.journal.put if self.needs(event) else self.journal.note
         write(_prefix(self.number) + position.to_bytes(PLACE_BYTES, "big"), stored.encode(Record(at_ms, event)))
+
+    def note_id(self, job: bytes) -> None:
+        """Let `number_of` find the job under this id."""
+        self.journal.note(BY_ID + job, self.number.to_bytes(NUMBER_BYTES, "big"))
 
     def _has_new_code(self, event: JobEvent) -> bool:
         """Return whether this is the first decline with its code, which `unsold_reasons` must not miss."""
@@ -553,11 +559,14 @@ def read_job_logs(journal: Journal, limit: int) -> Iterator[JobLog]:
 
 
 def number_named(journal: Journal, name: str) -> int:
-    """Return the number of the job with this whole id or this draft's name, or 0 if there is none."""
+    """Return the number of the job with this whole id or this numbered name, or 0 if there is none."""
+    kind, _, digits = name.partition("-")
+    number = int(digits) if digits.isascii() and digits.isdigit() and len(digits) < 2 * NUMBER_BYTES else 0
     if name.startswith(DRAFT):
-        digits = name.removeprefix(DRAFT)
-        number = int(digits) if digits.isascii() and digits.isdigit() and len(digits) < 2 * NUMBER_BYTES else 0
         return number if number <= last_number(journal) else 0
+    if kind == EVALUATION:  # A run may have such a name too.
+        job_log = read_job_log(journal, number)
+        return number if job_log is not None and job_log.name == name else 0
     with suppress(LocalError):
         return number_of(journal, JobId(parse_id(name, field="job_id")))
     return 0

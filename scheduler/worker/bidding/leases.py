@@ -26,6 +26,7 @@ class Lease:
 
     slots: tuple[str, ...]
     model_pool: bytes = b""  # The pool of a conversation's model, or empty for any other job.
+    is_for_models: bool = False  # An evaluation holds the slot, for conversations that have leases of their own.
     memory_mb: int = 0  # The announced memory of a training or a prediction.
     disk_mb: int = 0
     stake: int = 0  # Stake reserved for the deposits of the job's claims.

@@ -16,7 +16,7 @@ from ....protocol.limits import trade as limits
 from ....protocol.limits.conversation import RESPONSE_GRACE_S
 from ....protocol.messages.queue import QueueEnding
 from ....protocol.messages.trade import Announce
-from ....protocol.slots import DeviceSlot
+from ....protocol.slots import DeviceSlot, main_slot
 from ....protocol.units import JobId, NodeId, base58
 from ...contract.records import ContractStore
 from ...contract.watcher import NO_JOB
@@ -129,6 +129,8 @@ class JobQueue:
     def candidates(self, ticket: Ticket, slots: Sequence[DeviceSlot]) -> tuple[Sequence[DeviceSlot], int]:
         """Return the slots that a job could use, and how many of them it needs."""
         working_slots = [slot for slot in slots if not slot.failure]
+        if ticket.is_for_models:
+            return [slot for slot in working_slots if slot.name == main_slot(self.slots()).name], 1
         if ticket.announce is not None:
             return self.suitable_slots(ticket.announce, ticket.work_ms, working_slots), slots_needed(ticket.announce)
         record = self.records.of(ticket.job)
@@ -160,7 +162,7 @@ class JobQueue:
                 self._grant(ticket, group)
             else:
                 self.leases.reserved |= names
-        if self._waiters or self.leases.reserved:
+        if self._waiters or self.leases.reserved or any(ticket.is_for_models for ticket in self.tickets.values()):
             is_busy = bool(slots) and all(self.leases.has_job(slot) or self.pause_reason((slot,)) for slot in slots)
             self._dispatch_within(limits.TURN_BUSY_RECHECK_S if is_busy else limits.TURN_RECHECK_S)
 
@@ -174,9 +176,10 @@ class JobQueue:
 
     def _is_ready(self, ticket: Ticket) -> bool:
         job = ticket.job
-        if self.finishing and ticket.announce is not None:
+        if self.finishing and (ticket.announce is not None or ticket.is_for_models):
             return False
-        return job not in self.leases.by_job and (job in self._waiters or ticket.is_almost_ready())
+        is_waiting = job in self._waiters or ticket.is_for_models
+        return job not in self.leases.by_job and (is_waiting or ticket.is_almost_ready())
 
     def _best_group(self, ticket: Ticket, slots: Sequence[DeviceSlot], open_slots: set[str]) -> Group | None:
         """Return the slots that a job should take or wait for, or None if later jobs may pass it."""
@@ -210,6 +213,8 @@ class JobQueue:
         return bool(self.leases.on(slot)) or slot.memory_mb < slot.unshared_memory_mb or self.is_juror_waiting()
 
     def _can_start(self, ticket: Ticket, group: Group) -> bool:
+        if ticket.is_for_models:  # Its conversations run beside those that are there.
+            return not (self.is_restoring or self.leases.has_job(group[0]))
         if ticket.job not in self._waiters or not self.leases.is_free(group):
             return False
         # The previous job keeps its memory until the states of its claim are saved.
@@ -222,6 +227,7 @@ class JobQueue:
 
     def _grant(self, ticket: Ticket, group: Group) -> None:
         lease = Lease(tuple(slot.name for slot in group), granted_at_ms=self.store.clock.unix_ms())
+        lease.is_for_models = ticket.is_for_models
         if (announce := ticket.announce) is not None:
             lease.memory_mb = announce.memory_mb
             lease.disk_mb = working_disk_mb(announce)

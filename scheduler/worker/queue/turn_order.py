@@ -32,6 +32,7 @@ class Ticket:
     had_turn: bool = False  # Such a job goes first, and does not use up another turn of its home.
     memory_mb: int = 0  # The memory that a job needs to continue.
     is_brief: bool = False  # The job needs the slots only for a claim, so others let it in between their instalments.
+    is_for_models: bool = False  # An evaluation, which has no contract: see `model_turns.py`.
     is_almost_ready: Callable[[], bool] = bool  # Whether the job is about to wait for its turn, so that none passes it.
 
 
@@ -40,8 +41,9 @@ def in_submission_order(tickets: Iterable[Ticket]) -> list[Ticket]:
     by_arrival = sorted(tickets, key=lambda ticket: ticket.arrival)
     by_buyer = defaultdict[NodeId, list[Ticket]](list)
     for ticket in sorted(by_arrival, key=lambda ticket: ticket.announce.number if ticket.announce else 0):
-        by_buyer[ticket.buyer].append(ticket)
-    return [by_buyer[ticket.buyer].pop(0) for ticket in by_arrival]
+        if not ticket.is_for_models:
+            by_buyer[ticket.buyer].append(ticket)
+    return [ticket if ticket.is_for_models else by_buyer[ticket.buyer].pop(0) for ticket in by_arrival]
 
 
 class TurnOrder:

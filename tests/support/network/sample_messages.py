@@ -116,6 +116,7 @@ MESSAGES: tuple[Message, ...] = (
     ),
     deal.AcceptRequest(job=JOB, acceptances=(deal.Acceptance(units=1_000, signature=run(27, 64)),)),
     queue.QueueRequest(job=JOB),
+    queue.TurnRequest(nonce=run(19), progress_ppm=250_000),
     queue.QueueList(NOW_MS, (queue.QueueEntry(JOB, run(19), "ada", "train", "queued", 2, NOW_MS),), "a game runs"),
     hosting.HostRequest(model=hosting.HubModel(
         repository="a/b", adapter=hosting.LoraAdapter(weights=CID, size=9, alpha_micro=16, stop_tokens=(2, "</s>")),

@@ -20,6 +20,7 @@ from cyxnode.scheduler.contract.events import Declined
 from cyxnode.scheduler.data.hub import HubFetcher
 from cyxnode.scheduler.data.service import DataService
 from cyxnode.scheduler.wire.protocols import QUEUE
+from cyxnode.scheduler.worker.queue.model_turns import ModelTurns
 from cyxnode.scheduler.worker.queue_listing import QueueListing
 from support.hubs.slow_hub import SlowHub
 from support.market.data_world import noise
@@ -49,9 +50,8 @@ async def seller_with_hub(market, hub, buyer, **settings):
         slots=tuple,
         why_paused=str,
     )
-    listing = QueueListing(
-        wire, queue, SimpleNamespace(jobs={}, interrupted_jobs=[]), {}, seller.awards.market_jobs.downloads.awards
-    )
+    queued = SimpleNamespace(jobs={}, interrupted_jobs=[])
+    listing = QueueListing(wire, queue, queued, {}, ModelTurns(queue), seller.awards.market_jobs.downloads.awards)
     wire.serve(QUEUE, QueueRequest, listing.serve)
     return seller
 

@@ -1,0 +1,107 @@
+"""Decides on which node an evaluation asks its next prompts, and waits until it has its turn there.
+
+It queues on the node that a chat would choose. While it has no turn there, because the node is busy, paused or off, it
+queues on one more node every ANOTHER_NODE_S. The first turn wins, and the other places are given up.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field, replace
+
+import trio
+
+from .....common.text import duration_text, plain
+from .....protocol.errors import CyxError, LocalError, TransientError
+from .....protocol.units import NodeId
+from .....scheduler.buyer.job import timeout_error
+from .....scheduler.buyer.log.blocker import Blocker, BlockerCause
+from .....scheduler.buyer.terms import JobTerms
+from ...router.hosts import Hosts, limited_sellers
+from ...router.providers import HostedModel
+from .places import Places
+from .record import RESUME_HINT, EvaluationJob
+
+ANOTHER_NODE_S = 10.0
+
+
+@dataclass(slots=True)
+class Turns:
+    """The waiting of one evaluation. `terms` has resolved sellers, and the deadline of `wait`."""
+
+    hosts: Hosts
+    places: Places
+    job: EvaluationJob
+    terms: JobTerms
+    has_run: bool = False  # A node has answered a prompt, so `wait` no longer applies.
+    given_up: dict[NodeId, CyxError] = field(default_factory=dict)  # The nodes that cannot serve the current model.
+
+    @property
+    def is_patient(self) -> bool:
+        """Whether the evaluation waits for a node that has no place for it, as other jobs do."""
+        service = self.hosts.service
+        return service.network.is_patient(self.terms) or (self.has_run and service.party.policy.queues_jobs)
+
+    async def wait(self, model: HostedModel) -> NodeId:
+        """Return a node on which the evaluation has its turn. Raises LocalError or TransientError."""
+        places = self.places.by_node
+        look_at_s = -math.inf
+        absence: CyxError | None = None
+        while True:
+            self._leave_useless_places(model)
+            if (node := next((node for node, place in places.items() if place.has_turn), None)) is not None:
+                for other_node in places.keys() - {node}:
+                    self.places.leave(other_node)
+                return node
+            if trio.current_time() >= look_at_s or not (places or absence):
+                absence = await self._take_another_place(model)
+                look_at_s = trio.current_time() + ANOTHER_NODE_S
+                continue
+            self._show_wait(absence)
+            with trio.move_on_at(look_at_s):
+                await self.places.changed.wait()
+
+    async def pause(self, blocker: Blocker) -> None:
+        """Wait a moment for a node that is busy although it has no queue for us, or has given us our turn."""
+        self._show(blocker)
+        await trio.sleep(ANOTHER_NODE_S)
+
+    def _leave_useless_places(self, model: HostedModel) -> None:
+        sellers = limited_sellers(model, self.terms.sellers)
+        for node, place in list(self.places.by_node.items()):
+            if place.error is not None:
+                self.given_up[node] = place.error
+            if node in self.given_up or not sellers.admit(node):
+                self.places.leave(node)
+
+    async def _take_another_place(self, model: HostedModel) -> CyxError | None:
+        """Queue on the best node that has not been tried, or return why there is none."""
+        sellers = self.terms.sellers
+        sellers = replace(sellers, but=sellers.but.union(self.places.by_node, self.given_up))
+        try:
+            node = await self.hosts.best_node(model, sellers)
+        except CyxError as error:
+            return error
+        await self.places.take(node, self.hosts.name_of(node))
+        return None
+
+    def _show_wait(self, absence: CyxError | None) -> None:
+        """Show what the evaluation waits for, or raise the reason why it does not wait."""
+        places = sorted(self.places.by_node.values(), key=lambda place: place.is_lost)
+        if not places and self.given_up:
+            raise next(reversed(self.given_up.values()))
+        if places and places[0].blocker is not None:
+            if places[0].is_lost and not self.is_patient:
+                raise TransientError(places[0].blocker.detail, fix=RESUME_HINT)
+            return self._show(places[0].blocker)
+        assert absence is not None
+        if isinstance(absence, LocalError) or not self.is_patient:
+            raise absence
+        return self._show(Blocker.of(BlockerCause.NO_PROVIDER, plain(str(absence))))
+
+    def _show(self, blocker: Blocker) -> None:
+        terms = self.terms
+        if not self.has_run and 0 < terms.start_by_ms <= self.places.party.wire.clock.unix_ms():
+            limit = duration_text(terms.wait_s)
+            raise timeout_error(f"the evaluation did not start within {limit}, and was free of charge: {blocker}")
+        self.job.set_blocker(blocker)
