@@ -268,7 +268,9 @@ class Conversation:
         prompt = exchange.prompt
         usage = self.usage
         for task, response, answered in zip(prompt.tasks, exchange.responses, answers, strict=False):
-            if reason := overcharged(usage, msgspec.structs.replace(prompt, task=task, batch=UNSET), response, answered):
+            if reason := overcharged(
+                usage, msgspec.structs.replace(prompt, task=task, batch=UNSET), response, answered
+            ):
                 await self.reset_stream()
                 raise RemoteError(reason, peer=self.contract.worker)
             response.end(answered, answered.units - usage.units)

@@ -192,9 +192,7 @@ class ServedConversation:
     def _failure(self, request: Prompt | PromptPart | Replay, reason: str) -> Answered:
         return _unanswered(request, "failed", self.usage.units, reason)
 
-    async def _deliver(
-        self, response: Pending | Answered, stream: Stream, delivery_slot: trio.Semaphore
-    ) -> None:
+    async def _deliver(self, response: Pending | Answered, stream: Stream, delivery_slot: trio.Semaphore) -> None:
         seal = self.wire.seal
         await (stream.send(seal(response)) if isinstance(response, Answered) else response.deliver(stream, seal))
         delivery_slot.release()

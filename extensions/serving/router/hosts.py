@@ -116,6 +116,18 @@ class Hosts:
         if not await self._willing_nodes(model, await self._candidates(model, sellers), errors):
             raise _most_hopeful(errors)
 
+    async def best_node(self, model: HostedModel, sellers: Sellers) -> NodeId:
+        """Return the node that `prepare` would try first, even if it is paused. Nothing is sent or loaded.
+
+        Raises LocalError if all nodes refuse the model, and TransientError if none is online.
+        """
+        candidates = await self._candidates(model, sellers)
+        errors = list[CyxError]()
+        nodes = self._familiar_nodes(model, candidates) or await self._willing_nodes(model, candidates, errors)
+        if not nodes and all(isinstance(error, LocalError) for error in errors):
+            raise errors[0]
+        return next(iter(nodes or candidates))
+
     async def prepare(
         self, model: HostedModel, sellers: Sellers, on_progress: OnProgress = lambda progress: None
     ) -> ModelProviders:
@@ -126,7 +138,7 @@ class Hosts:
         preparation = self._preparation_of(model)
         async with preparation.lock:
             is_fresh = trio.current_time() < preparation.ready_at + limits.HOST_READY_TTL_S
-            if not is_fresh or not all(map(_limited(model, sellers).admit, preparation.offers)):
+            if not is_fresh or not all(map(limited_sellers(model, sellers).admit, preparation.offers)):
                 node, offer = await self._prepare_anywhere(model, sellers, on_progress)
                 preparation.offers = {node: offer}
                 preparation.ready_at = trio.current_time()
@@ -163,9 +175,7 @@ class Hosts:
         """Try the nodes that already know the adapter, and only then tell other nodes about it."""
         journal = self.service.party.journal
         candidates = await self._candidates(model, sellers)
-        last_host = NodeId(journal.get(LAST_HOST + _key(model)) or b"")
-        familiar_nodes = [node for node in dict.fromkeys((last_host, model.trainer)) if node and node in candidates]
-        queue = [node for node in familiar_nodes if node not in sellers.last]
+        queue = [node for node in self._familiar_nodes(model, candidates) if node not in sellers.last]
         others = {node: offer for node, offer in candidates.items() if node not in queue}
         errors = list[CyxError]()
         for _ in range(limits.HOSTS_TRIED_MAX):
@@ -180,14 +190,19 @@ class Hosts:
             except CyxError as error:
                 errors.append(error)
                 continue
-            if node != last_host:
+            if node != journal.get(LAST_HOST + _key(model)):
                 journal.put(LAST_HOST + _key(model), node)
             return node, offer
         raise _most_hopeful(errors)
 
+    def _familiar_nodes(self, model: HostedModel, candidates: Offers) -> list[NodeId]:
+        """Return the node that has served a model last and the one that has trained it, if they are candidates."""
+        last_host = NodeId(self.service.party.journal.get(LAST_HOST + _key(model)) or b"")
+        return [node for node in dict.fromkeys((last_host, model.trainer)) if node and node in candidates]
+
     async def _candidates(self, model: HostedModel, sellers: Sellers) -> Offers:
         presence = self.service.presence
-        only = _limited(model, sellers).only
+        only = limited_sellers(model, sellers).only
         if not presence.exchange.is_fresh(b"") or not presence.alive():
             await presence.exchange.survey()
         # A bootstrap node's list may be outdated and show only a juror. The next survey asks that juror.
@@ -205,7 +220,7 @@ class Hosts:
         providers = {
             node: offer
             for node, offer in presence.alive().items()
-            if _limited(model, sellers).admit(node) and not offer.judge_only
+            if limited_sellers(model, sellers).admit(node) and not offer.judge_only
         }
         if not providers:
             raise TransientError(f"no provider is online to serve {plain(model.name)}")
@@ -258,7 +273,7 @@ class Hosts:
         latest_end = trio.current_time() + limits.HOST_PREPARATION_MAX_S
         previous_status = None
         polled_at = trio.current_time()
-        node_name = self._name_of(node)  # Its record expires during a long wait.
+        node_name = self.name_of(node)  # Its record expires during a long wait.
         with trio.move_on_after(limits.HOST_STALLED_S) as timeout:
             while (status := await self._ask(node, model, model.source, start=True, within_s=within_s)).offer is None:
                 within_s = limits.HOST_RECONNECT_S
@@ -289,7 +304,7 @@ class Hosts:
             journal.put(gated_key, b"1")
             preparation.access = await trio.to_thread.run_sync(access_proof, source, self.service.party.me)
             status = await self._send(node, structs.replace(request, access=preparation.access), within_s)
-        problem = plain(f"{self._name_of(node)} cannot serve {model.name}: {status.reason}")
+        problem = plain(f"{self.name_of(node)} cannot serve {model.name}: {status.reason}")
         if status.state in ("refused", "gated"):
             raise LocalError(problem, field="model", fix=plain(status.fix))
         if status.state == "failed":
@@ -307,14 +322,14 @@ class Hosts:
         try:
             return (await self.service.party.wire.ask(node, HOSTING, request, HostStatus, within_s=within_s)).message
         except (TransientError, RemoteError) as error:
-            raise _NoAnswer(f"{self._name_of(node)} does not answer the request for a model: {error}") from None
+            raise _NoAnswer(f"{self.name_of(node)} does not answer the request for a model: {error}") from None
 
     def _preparation_of(self, model: HostedModel) -> _Preparation:
         preparation = self._preparations.get(_key(model)) or _Preparation()
         self._preparations[_key(model)] = preparation
         return preparation
 
-    def _name_of(self, node: NodeId) -> str:
+    def name_of(self, node: NodeId) -> str:
         offer = self.service.presence.alive().get(node)
         display_name = "" if offer is None else offer.display_name
         return plain(self.service.party.wire.members.home_of(node) or display_name or base58(node)[:8])
@@ -331,7 +346,7 @@ def _key(model: HostedModel) -> bytes:
     return sha256(msgspec.msgpack.encode(model.source) + (b"" if model.may_use_token else b"public")).digest()
 
 
-def _limited(model: HostedModel, sellers: Sellers) -> Sellers:
+def limited_sellers(model: HostedModel, sellers: Sellers) -> Sellers:
     """Keep an adapter on the nodes to which its training was limited, unless the user names nodes.
 
     No node of another home is ever asked for a private model.

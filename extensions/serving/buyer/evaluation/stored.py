@@ -22,7 +22,7 @@ from .....common.files import write_atomically
 from .....protocol.envelope import codec
 from .....protocol.inference import InferTask
 from .....protocol.units import NodeId
-from ..asking import HostedModel
+from ...router.providers import HostedModel
 
 STORED_MAX_BYTES = 256 * 1024**2  # Beyond this, the oldest responses of an identity are deleted.
 
