@@ -24,7 +24,7 @@ class KindTraits:
     has_instalments: bool = False
     """It is claimed and paid in parts. So another worker can resume it."""
     has_contracts: bool = True
-    """It is bought under ids of its own. Otherwise it buys conversations, and only its own command can go on with it."""
+    """It is bought under ids of its own. Otherwise it buys conversations, and only its own command continues it."""
     is_queued: bool = False
     """It can wait in a member's queue."""
     needs_queue: bool = False

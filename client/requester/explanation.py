@@ -306,9 +306,9 @@ def _explain_evaluation(job_log: JobLog, view: RunView, shows_prices: bool) -> E
     if job_log.ended:
         return Explanation(why, advice=("run its command again, which reuses the responses that are paid",))
     blocker = view.activity.blocker
-    waits_for = (
-        "you" if view.state is JobState.STOPPED else WORDINGS[blocker.cause].waits_for if blocker else "responses"
-    )
+    waits_for = "the next responses" if blocker is None else WORDINGS[blocker.cause].waits_for
+    if view.state is JobState.STOPPED:
+        waits_for = "you to run it again"
     return Explanation(why, waits_for, advice=(f"end it, and keep its responses: cyxnode job cancel {job_log.name}",))
 
 

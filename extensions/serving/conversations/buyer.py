@@ -75,7 +75,7 @@ class _Exchange:
 
 @dataclass(slots=True)
 class Conversation:
-    """An open conversation contract, which handles one prompt or batch at a time. Create it with `open_conversation`."""
+    """An open conversation, which handles one prompt or batch at a time. Create it with `open_conversation`."""
 
     chain: ContractWatcher
     wire: Wire
@@ -182,7 +182,7 @@ class Conversation:
                 await self._exchange(_Exchange(prompt, list(map(MeteredResponse, prompt.tasks)), was_sent=True))
 
     async def _exchange(self, exchange: _Exchange) -> Answered:
-        """Receive and pay for the responses to a prompt, reconnecting if the stream fails. Return the last one's end."""
+        """Receive and pay for the responses to a prompt, reconnecting if the stream fails. Return the last end."""
         cause = ""
         for delay_s in REJOIN_DELAYS_S:
             await trio.sleep(delay_s)
