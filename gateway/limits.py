@@ -19,6 +19,7 @@ PROMPT_BYTES_PER_TOKEN_MAX = 16  # a prompt with more bytes per token of context
 PROMPT_UNCHECKED_BYTES = 192 * 1024  # a smaller prompt is always left to the node, which counts exactly
 KEEP_ALIVE_INTERVAL_S = 10.0  # between the events of a stream while the model's output is withheld
 BODY_TIMEOUT_S = 30.0  # for receiving a request's body
+DISCARD_TIMEOUT_S = 5.0  # for discarding the rest of a body that is too large
 SEND_TIMEOUT_S = 10.0  # for a client to accept the next 64 KB of a response
 GATEWAY_REQUESTS_MAX = 256  # concurrent requests
 FILE_MAX_BYTES = 128 * 1024 * 1024  # per upload
@@ -52,5 +53,8 @@ KEY_RATE_MAX = 100_000  # requests in a minute
 CHOICES_MAX = 32  # responses per request, over all its prompts
 TEXTS_MAX = 2_048  # texts per embedding request
 EMBEDDING_BATCH_BYTES = 32 * 1024
-"""The most text that a worker embeds at a time, unless one text is longer. A contract must cover a token per byte."""
+"""The text that a worker embeds at a time, unless one text is longer. A contract must cover a token per byte."""
+EMBEDDING_BATCHES = 128
+"""A large request has larger batches, and at most about twice this many. Each adds its receipt's id to the response's
+headers, of which Node.js accepts 16 KiB."""
 SCRIPT_LOG_TIMEOUT_S = 10.0  # how long the studio waits for the log of a script that is on its worker

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from starlette.requests import Request
 
+from ..limits import PROMPT_BODY_MAX_BYTES
 from ..routes.body import Body, read_object
 from .notices import note_ignored
 from .thinking import EFFORTS
@@ -46,11 +47,12 @@ _SWITCHES = ("reasoning", "reasoning_effort", "think", "thinking", "enable_think
 
 @dataclass(frozen=True, slots=True)
 class InferenceBody(Body[T]):
-    """A body whose ignored fields are reported in the response.
+    """A body with prompts, whose ignored fields are reported in the response.
 
     `skips` says whether the API's parser leaves out a whole object, given the name of the list that it is in.
     """
 
+    max_bytes: int = PROMPT_BODY_MAX_BYTES
     skips: Callable[[str, dict[str, Any]], bool] = lambda parent, item: False
 
     async def read(self, request: Request) -> T:

@@ -18,7 +18,7 @@ from ...protocol.inference import InferTask
 from ...protocol.language_model import check_task
 from ...protocol.limits.compute import PROMPTS_MAX
 from ...scheduler.wire.supervision import plain_nursery
-from ..limits import EMBEDDING_BATCH_BYTES, TEXTS_MAX
+from ..limits import EMBEDDING_BATCH_BYTES, EMBEDDING_BATCHES, TEXTS_MAX
 from ..routing.request import InferenceRequest
 from .notices import notice_headers
 from .reply import Answer, billing_metadata, json_response, watch_disconnect
@@ -120,10 +120,11 @@ class EmbeddingsApp:
 
 def _split_batches(texts: tuple[str, ...]) -> Iterator[tuple[int, tuple[str, ...]]]:
     """Split `texts` into batches for one worker each, and yield each batch after the index of its first text."""
+    sizes = [len(text.encode(errors="replace")) for text in texts]
+    batch_bytes = max(EMBEDDING_BATCH_BYTES, sum(sizes) // EMBEDDING_BATCHES)
     start = size = 0
-    for index, text in enumerate(texts):
-        text_bytes = len(text.encode(errors="replace"))
-        if index - start == PROMPTS_MAX or (index > start and size + text_bytes > EMBEDDING_BATCH_BYTES):
+    for index, text_bytes in enumerate(sizes):
+        if index - start == PROMPTS_MAX or (index > start and size + text_bytes > batch_bytes):
             yield start, texts[start:index]
             start = index
             size = 0

@@ -17,13 +17,14 @@ from ...protocol.causes import shortened
 from ...protocol.errors import LocalError
 from ..limits import FILE_MAX_BYTES, UPLOAD_TIMEOUT_S
 from ..refusals import Refused
-from ..routes.body import limited_stream
+from ..routes.body import limited_stream, too_large
 from ..routes.declaration import BINARY, BodySchema, route
 from ..routes.responses import DeletedObject
 from .files import UPLOAD_PURPOSES, File, Files
 from .pages import Page, PageQuery, PageSize, paginate
 
 _FIELDS_MAX = 8
+_FORM_MAX_BYTES = 64 * 1024  # for the form's headers and its other fields
 
 
 class FileQuery(PageQuery, kw_only=True):
@@ -42,7 +43,8 @@ async def upload(files: Files, request: Request) -> File:
 
     The file never expires. Its name tells its format, but JSON lines for a fine-tuning may have any name.
     """
-    stream = limited_stream(request, FILE_MAX_BYTES, field="file", fix="split it into smaller files")
+    size_error = too_large(FILE_MAX_BYTES, field="file", fix="split it into smaller files")
+    stream = limited_stream(request, FILE_MAX_BYTES + _FORM_MAX_BYTES, size_error)
     try:
         with trio.fail_after(UPLOAD_TIMEOUT_S):
             async with aclosing(stream) as parts:
@@ -60,6 +62,8 @@ async def upload(files: Files, request: Request) -> File:
         purpose = form.get("purpose")
         if not isinstance(file, UploadFile):
             raise LocalError("is missing", field="file", fix="add it to the form")
+        if (file.size or 0) > FILE_MAX_BYTES:
+            raise size_error
         if purpose not in UPLOAD_PURPOSES:
             raise LocalError("is not supported", field="purpose", fix=" or ".join(UPLOAD_PURPOSES))
         add = partial(files.add, file.filename or "", purpose, file.file)  # type: ignore[arg-type]

@@ -27,6 +27,7 @@ from ..auth.orders import Orders
 from ..dialects.sampling import SamplingFields, Temperature
 from ..dialects.tasks import Text, output_token_limit, parse_output_schema, validate_task
 from ..files.files import Files
+from ..limits import PROMPT_BODY_MAX_BYTES
 from ..refusals import Refused
 from ..routes.body import Body, read_object
 from ..routes.declaration import BodySchema, route
@@ -76,7 +77,7 @@ def _graph_schema() -> dict[str, Any]:
 @route("POST", "/v1/jobs", JOB, TRAINING, BodySchema("GraphJobRequest", _graph_schema), status=202, works_offline=False)
 async def submit(runner: Runner, market: Market, request: Request, key: Key) -> SubmittedJob:
     """Submit an inference or training job. Returns its `job_id` just before the job is announced."""
-    fields = await read_object(request)
+    fields = await read_object(request, PROMPT_BODY_MAX_BYTES)
     if fields.keys() & {"model_definition", "dataset_uri"}:
         return await _submit_graph(runner, key, fields)
     if fields.get("type") == "training":

@@ -21,7 +21,7 @@ from starlette.requests import ClientDisconnect, Request
 from ...protocol.causes import shortened
 from ...protocol.errors import LocalError, TransientError
 from ...protocol.json_text import as_utf8, replace_lone_surrogates
-from ..limits import BODY_TIMEOUT_S, GATEWAY_BODY_MAX_BYTES
+from ..limits import BODY_TIMEOUT_S, DISCARD_TIMEOUT_S, GATEWAY_BODY_MAX_BYTES
 from ..refusals import Refused
 
 T = TypeVar("T")
@@ -129,15 +129,27 @@ def _parse_float(text: str) -> float:
 _JSON = msgspec.json.Decoder(float_hook=_parse_float)
 
 
-async def limited_stream(request: Request, max_bytes: int, *, field: str, fix: str) -> AsyncGenerator[bytes, None]:
-    """Yield the parts of the request's body. Raises Refused once they exceed `max_bytes`."""
+def too_large(max_bytes: int, *, field: str, fix: str) -> Refused:
+    """Return the error for a request or an upload that exceeds its size limit."""
+    limit = f"{max_bytes:,} bytes" if max_bytes % 2**20 else f"{max_bytes >> 20} MiB"
+    return Refused(413, f"is larger than its limit of {limit}", field=field, fix=fix)
+
+
+async def limited_stream(request: Request, max_bytes: int, error: Refused) -> AsyncGenerator[bytes, None]:
+    """Yield the parts of the request's body, and raise `error` if they exceed `max_bytes`.
+
+    The rest is discarded first, because many clients read no response until they have sent their whole request.
+    """
     size = 0
     try:
         async with aclosing(request.stream()) as stream:
             async for part in stream:
                 size += len(part)
                 if size > max_bytes:
-                    raise Refused(413, f"has more than {max_bytes} bytes", field=field, fix=fix)
+                    with trio.move_on_after(DISCARD_TIMEOUT_S):
+                        async for _ in stream:
+                            pass
+                    raise error
                 yield part
     except ClientDisconnect:
         raise TransientError("the request was interrupted") from None
@@ -145,7 +157,7 @@ async def limited_stream(request: Request, max_bytes: int, *, field: str, fix: s
 
 async def read_object(request: Request, max_bytes: int = GATEWAY_BODY_MAX_BYTES) -> dict[str, Any]:
     """Read the request's body as a JSON object of at most `max_bytes`."""
-    stream = limited_stream(request, max_bytes, field="body", fix="send a smaller request")
+    stream = limited_stream(request, max_bytes, too_large(max_bytes, field="body", fix="send a smaller request"))
     try:
         with trio.fail_after(BODY_TIMEOUT_S):
             parts = [part async for part in stream]

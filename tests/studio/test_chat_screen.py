@@ -1,7 +1,8 @@
-"""How the Chat screen shows a stored chat whose replies try to be more than text."""
+"""How the Chat screen shows a stored chat whose replies try to be more than text, and how it is operated."""
 
 import pytest
 
+from cyxnode.gateway.dialects.reply import encode_event
 from cyxnode.gateway.files.record_store import RecordStore
 from cyxnode.gateway.studio.chat.stored import Chat, ChatSettings, Exchange, Reply
 from support.gateway.browsers import assert_readable
@@ -77,4 +78,25 @@ def test_formulas_are_typeset_and_prices_and_code_stay_text(studio, page):
         assert part in text.text_content()
     page.set_viewport_size({"width": 390, "height": 800})
     assert_readable(page)
+    assert studio.http.delete(f"/v1/studio/chats/{chat.id}").is_success
+
+
+def test_escape_stops_a_reply_and_a_new_chat_begins_with_the_newest_model(studio, page):
+    exchange = Exchange(prompt="Count", settings=ChatSettings(), replies=[Reply(model="older", text="One, two")])
+    chat = Chat(id=f"chat-{24 * 'c'}", created_at=1, title="Count", exchanges=[exchange])
+    RecordStore(studio.home / "requester/gateway-keys/own/chats", Chat, "chat_id").add(chat)
+    choices = studio.http.get("/v1/studio/chat_models").json()
+    models = [{"name": name, "label": name, "kind": "served", "base": None} for name in ("newest", "older")]
+    choices["groups"] = [{"label": "Models", "models": models, "created_at_ms": None}]
+    page.route("**/chat_models", lambda route: route.fulfill(json=choices))
+    unfinished = encode_event(chat, "chat")  # The gateway would mark a stored reply as interrupted.
+    page.route(f"**/{chat.id}/events", lambda route: route.fulfill(body=unfinished, content_type="text/event-stream"))
+    page.goto(studio.link("/chat?model=older"))
+    page.locator("select option:checked", has_text="older").wait_for(state="attached")
+    page.get_by_role("link", name="Count").click()
+    page.get_by_text("One, two").click()
+    with page.expect_response(f"**/{chat.id}/stop"):
+        page.keyboard.press("Escape")
+    page.get_by_role("button", name="New chat").click()
+    page.locator("select option:checked", has_text="newest").wait_for(state="attached")
     assert studio.http.delete(f"/v1/studio/chats/{chat.id}").is_success

@@ -11,7 +11,6 @@ from starlette.responses import Response
 
 from ....protocol.errors import LocalError
 from ....protocol.inference import InferTask
-from ...limits import PROMPT_BODY_MAX_BYTES
 from ...routes.declaration import EVENTS, JSON, route
 from ...routing.market import Market
 from ...routing.model_limits import capable_providers
@@ -145,8 +144,8 @@ class MessageFields(Dialogue, kw_only=True):
     stream: bool = False
 
 
-COUNT_TOKENS = InferenceBody(Dialogue, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES, skips=is_skipped)
-MESSAGE = InferenceBody(MessageFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES, skips=is_skipped)
+COUNT_TOKENS = InferenceBody(Dialogue, NEUTRAL_VALUES, IGNORED_FIELDS, skips=is_skipped)
+MESSAGE = InferenceBody(MessageFields, NEUTRAL_VALUES, IGNORED_FIELDS, skips=is_skipped)
 
 
 @route("POST", "/v1/messages", MESSAGE, media=(JSON, EVENTS))

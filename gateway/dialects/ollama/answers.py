@@ -16,7 +16,6 @@ from starlette.types import ASGIApp
 from ....extensions.serving.router.response_stream import CompletedResponse, ResponseDetails, ResponseToolCall
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import InferTask, TokenLogprobs
-from ...limits import PROMPT_BODY_MAX_BYTES
 from ...routes.body import Body
 from ...routes.declaration import JSON, JSON_LINES, route
 from ...routing.market import Market
@@ -132,10 +131,8 @@ class Options(SamplingFields, kw_only=True):
 
 
 OPTIONS = Body(Options, _OPTIONS_NEUTRAL, _OPTIONS_IGNORED)
-CHAT = InferenceBody(
-    OllamaChatFields, NEUTRAL_VALUES | {"images": ([],)}, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES, parts=(OPTIONS,)
-)
-GENERATE = InferenceBody(GenerateFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES, parts=(OPTIONS,))
+CHAT = InferenceBody(OllamaChatFields, NEUTRAL_VALUES | {"images": ([],)}, IGNORED_FIELDS, parts=(OPTIONS,))
+GENERATE = InferenceBody(GenerateFields, NEUTRAL_VALUES, IGNORED_FIELDS, parts=(OPTIONS,))
 
 
 @route("POST", "/api/chat", CHAT, media=(JSON, JSON_LINES))

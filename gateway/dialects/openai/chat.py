@@ -15,7 +15,6 @@ from starlette.requests import Request
 from ....extensions.serving.router.response_stream import CompletedResponse, ResponseDetails, ResponseToolCall
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import TokenLogprobs
-from ...limits import PROMPT_BODY_MAX_BYTES
 from ...routes.declaration import EVENTS, JSON, route
 from ...routing.request import InferenceRequest
 from ..dialogue import Messages, turn_of
@@ -123,7 +122,7 @@ class ChatFields(SamplingFields, kw_only=True):
     thinking: Switch = None
 
 
-CHAT = InferenceBody(ChatFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES)
+CHAT = InferenceBody(ChatFields, NEUTRAL_VALUES, IGNORED_FIELDS)
 
 
 @route("POST", "/v1/chat/completions", CHAT, media=(JSON, EVENTS))

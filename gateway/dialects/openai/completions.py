@@ -14,7 +14,7 @@ from starlette.requests import Request
 from ....extensions.serving.router.response_stream import CompletedResponse, ResponseDetails
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import InferTask, TokenLogprobs
-from ...limits import CHOICES_MAX, PROMPT_BODY_MAX_BYTES
+from ...limits import CHOICES_MAX
 from ...routes.declaration import EVENTS, JSON, route
 from ...routing.request import InferenceRequest
 from ..ignored import InferenceBody
@@ -48,7 +48,7 @@ class CompletionFields(SamplingFields, kw_only=True):
     stream_options: StreamOptions = StreamOptions()
 
 
-COMPLETION = InferenceBody(CompletionFields, NEUTRAL_VALUES, ignored={"user"}, max_bytes=PROMPT_BODY_MAX_BYTES)
+COMPLETION = InferenceBody(CompletionFields, NEUTRAL_VALUES, ignored={"user"})
 
 
 @route("POST", "/v1/completions", COMPLETION, media=(JSON, EVENTS))

@@ -10,7 +10,6 @@ from starlette.requests import Request
 
 from ....protocol.errors import LocalError
 from ....protocol.inference import Turn
-from ...limits import PROMPT_BODY_MAX_BYTES
 from ...routes.declaration import EVENTS, JSON, route
 from ...routing.request import InferenceRequest
 from ..content import Content, content_turn, parse_content
@@ -185,7 +184,7 @@ def _is_skipped(parent: str, item: dict[str, Any]) -> bool:
     return parent == "input" and str(item.get("type")) in _IGNORED_ITEMS - {"additional_tools", "configuration_update"}
 
 
-RESPONSE = InferenceBody(ResponseFields, NEUTRAL_VALUES, IGNORED_FIELDS, PROMPT_BODY_MAX_BYTES, skips=_is_skipped)
+RESPONSE = InferenceBody(ResponseFields, NEUTRAL_VALUES, IGNORED_FIELDS, skips=_is_skipped)
 
 
 def _tool_config(body: ResponseFields, request_tools: ResponseTools) -> Tools:

@@ -162,10 +162,11 @@ class Chats:
             if reply.first_token_s is None:
                 scope.cancel()
 
+        response = None
         try:
             async with plain_nursery() as nursery:
                 nursery.start_soon(forward_stop, nursery.cancel_scope)
-                self._complete(reply, await self.answer(key, request, stream))
+                response = await self.answer(key, request, stream)
                 nursery.cancel_scope.cancel()
         except CyxError as error:
             if not stop_requested.is_set():
@@ -173,6 +174,8 @@ class Chats:
                 reply.fix = error.fix
                 field_name = error.field if isinstance(error, LocalError) else ""
                 reply.error = error.message if field_name in ("", "model") else f"{field_name}: {error.message}"
+        if response is not None:  # No await may follow, since the page stops reading when the state changes.
+            self._complete(reply, response)
         if stop_requested.is_set() and reply.state != "complete":
             reply.state = "stopped"
         reply.loading = None

@@ -14,6 +14,7 @@ from starlette.types import ASGIApp
 from ....protocol.errors import LocalError
 from ...dialects.reply import SendEvents, encode_event, event_stream
 from ...dialects.sampling import DEFAULT_TEMPERATURE, DEFAULT_TOP_K
+from ...limits import PROMPT_BODY_MAX_BYTES
 from ...routes.body import Body
 from ...routes.declaration import EVENTS, route
 from ...routes.responses import Deleted, Items
@@ -42,7 +43,7 @@ class ChatChoices(Struct, kw_only=True):
     columns_max: int
 
 
-PROMPT = Body(PromptFields)
+PROMPT = Body(PromptFields, max_bytes=PROMPT_BODY_MAX_BYTES)
 
 
 @route("GET", "/v1/studio/chat_models")

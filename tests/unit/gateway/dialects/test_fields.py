@@ -60,7 +60,7 @@ async def test_an_unsupported_field_is_refused_by_name(body: bytes, field: str) 
 
 
 async def test_a_body_is_limited_in_size_and_time(autojump_clock: MockClock) -> None:
-    with pytest.raises(Refused, match="has more than") as caught:
+    with pytest.raises(Refused, match="is larger than its limit of 1 MiB") as caught:
         await read(*[bytes(GATEWAY_BODY_MAX_BYTES // 4)] * 9)
     assert caught.value.status == 413
     with pytest.raises(Refused, match="was not received") as late:

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from cyxnode.gateway.app import gateway
-from cyxnode.gateway.studio.chat import chats
+from cyxnode.gateway.studio.chat import chats, routes
 from cyxnode.gateway.studio.chat.stored import ChatSettings, Exchange, Reply, dialogue
 from support.gateway.api_contract import checked
 from support.gateway.gateway_world import opened
@@ -132,3 +132,19 @@ def test_each_model_continues_its_own_replies():
     latest = exchange("3", tuned="", new="", base="")
     texts = [" ".join(turn.text for turn in dialogue(history, latest, column)) for column in range(3)]
     assert texts == ["1 t1 2 t2 3", "1 t1 2 t2 3", "1 b1 3"]
+
+
+async def test_a_reply_has_its_duration_as_soon_as_it_has_ended(autojump_clock, chatting, monkeypatch):
+    """The page reads no event after the one in which the last reply has ended."""
+    reply = Reply(model="sim")
+    monkeypatch.setattr(routes, "Reply", lambda model: reply)
+    seen = set()
+
+    class Observer(trio.abc.Instrument):
+        def after_task_step(self, task):
+            seen.add((reply.state, reply.duration_s is not None))
+
+    async with chatting() as (http, _, _):
+        trio.lowlevel.add_instrument(Observer())
+        await streamed(http, await ask(http))
+    assert seen == {("active", False), ("complete", True)}

@@ -1,5 +1,5 @@
 import { ArrowUp, MessagesSquare, RotateCw, SlidersHorizontal, Square } from "lucide-react";
-import { type KeyboardEvent, useRef, useState } from "react";
+import { type KeyboardEvent, useEffect, useRef, useState } from "react";
 
 import { api, toApiError, useAction, useOnline, useShowsPrices } from "../../api";
 import { Badge, Button, EmptyState, ErrorNotice, formatCyx, LinkButton, Row } from "../../ui";
@@ -50,9 +50,18 @@ export function Conversation({ chat, choices, draft, onEdit, onSent }: Conversat
     return chat && api.post("/v1/studio/chats/{name}/stop", { name: chat.id });
   });
 
+  useEffect(() => {
+    if (!isAnswering) return;
+    const stopOnEscape = (event: globalThis.KeyboardEvent) => {
+      const isForOthers = event.isComposing || event.defaultPrevented || document.querySelector("dialog[open]");
+      if (event.key === "Escape" && !isForOthers) stop.run();
+    };
+    window.addEventListener("keydown", stopOnEscape);
+    return () => window.removeEventListener("keydown", stopOnEscape);
+  });
+
   function handleKey(event: KeyboardEvent) {
     if (event.nativeEvent.isComposing) return;
-    if (event.key === "Escape" && isAnswering) stop.run();
     if (event.key !== "Enter" || event.shiftKey) return;
     event.preventDefault();
     if (canSend) send.run(prompt, false);

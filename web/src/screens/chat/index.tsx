@@ -5,7 +5,7 @@ import { useEffect, useState } from "react";
 
 import { api, useDraft, useResource } from "../../api";
 import { navigate, useRoute } from "../../app/router";
-import { Button, ConfirmDialog, Dialog, EmptyState, ErrorNotice, LinkButton, Loaded, Loading, Page } from "../../ui";
+import { Button, ConfirmDialog, Dialog, EmptyState, ErrorNotice, Loaded, Loading, Page } from "../../ui";
 import { ChatList } from "./ChatList";
 import { firstColumns } from "./choices";
 import { Conversation } from "./Conversation";
@@ -52,6 +52,12 @@ export default function ChatScreen() {
     navigate(`/chat/${sentChat.id}`, { replace: true });
   }
 
+  /** Begin with the newest fine-tune, whichever models an unsent draft had. Its text stays. */
+  function startChat() {
+    setDrafts((all) => ({ ...all, [NEW_CHAT]: { ...all[NEW_CHAT], models: undefined } }));
+    navigate("/chat");
+  }
+
   async function deleteChat(header: ChatHeader) {
     if (header.id === id) navigate("/chat", { replace: true });
     await api.delete("/v1/studio/chats/{name}", { name: header.id });
@@ -84,9 +90,9 @@ export default function ChatScreen() {
       <Button className="chat-history-button" icon={History} onClick={() => setShowsHistory(true)}>
         History
       </Button>
-      <LinkButton href="#/chat" icon={SquarePen}>
+      <Button icon={SquarePen} onClick={startChat}>
         New chat
-      </LinkButton>
+      </Button>
     </>
   );
   return (
