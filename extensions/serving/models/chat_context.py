@@ -1,7 +1,7 @@
 """Gives the chats of a registered GGUF model a longer context than its id names.
 
 The id names one context for all nodes, so that they can verify each other's jobs whatever their memory. A conversation
-has no jury, so it can use what this node's device has room for.
+has no jury, so it gets the context that the same file would get on demand (`sizing.py`).
 """
 
 from __future__ import annotations
@@ -9,48 +9,26 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 
-import trio
-
-from ....executor.data.gguf_header import read_gguf_header
-from ....protocol.errors import ExecutionFailed
+from ....protocol.errors import ExecutionFailed, LocalError
 from .kinds.llama import LlamaSource
 from .loaded import LoadedModels
-from .record import RegisteredModel
 from .served import ServedModel
-from .sizing import idle_vram
+from .sizing import size_of_files
 from .sources import AvailableModel
-
-_EXTRA_MEMORY_SHARE = 0.25  # of the device. The rest is left for other models, concurrent requests and jobs.
 
 
 async def with_chat_context(
     llama: LlamaSource, models: LoadedModels, entry: ServedModel, shortest: AvailableModel
 ) -> AvailableModel:
     """Return the model with the longest context that fits beside the current work. A loaded model keeps its own."""
-    if not entry.context_choices or entry.context_choices[0].stamp != shortest.stamp:
-        entry.context_choices = await _context_choices(llama, models, entry.registered, shortest)
-    if (entry.loaded or entry.users) and entry.availability and entry.availability.stamp == shortest.stamp:
+    if entry.availability is None or entry.availability.stamp != shortest.stamp:
+        entry.model_size = None
+        with suppress(ExecutionFailed, LocalError):  # A context that cannot be measured must not withdraw the model.
+            registered = entry.registered
+            projector = str(registered.projector_path or "")
+            entry.model_size = await size_of_files(llama, models, registered.gguf_paths, projector=projector)
+    elif entry.loaded or entry.users:
         return entry.availability
-    fitting = (
-        choice for choice in entry.context_choices[::-1] if models.has_room_for(choice) and models.has_vram_for(choice)
-    )
-    return next(fitting, shortest)
-
-
-async def _context_choices(
-    llama: LlamaSource, models: LoadedModels, registered: RegisteredModel, shortest: AvailableModel
-) -> list[AvailableModel]:
-    """Double the context up to the model's own, as long as it suits the idle device."""
-    header = await trio.to_thread.run_sync(read_gguf_header, registered.files[0])
-    context = registered.record.manifest.context_length
-    choices = [shortest]
-    with suppress(ExecutionFailed):  # A context that cannot be measured must not withdraw the shorter ones.
-        device_bytes = (await idle_vram(llama, models) if shortest.uses_gpu else 0) or models.ram_budget_bytes
-        limit_bytes = min(device_bytes, shortest.size + _EXTRA_MEMORY_SHARE * device_bytes)
-        while context < header.context_length:
-            context = min(2 * context, header.context_length)
-            choice = await llama.probe(registered.with_context(context))
-            if choice.size > limit_bytes:
-                break
-            choices.append(replace(choice, chat_context=context))
-    return choices
+    if entry.model_size is None or not (contexts := entry.model_size.contexts_with_room(models)):
+        return shortest
+    return replace(entry.model_size.contexts[max(contexts)], stamp=shortest.stamp, chat_context=max(contexts))

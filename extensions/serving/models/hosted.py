@@ -24,7 +24,7 @@ from .kinds.llama import LlamaSource
 from .memory import check_fits_budget
 from .registry import ModelRegistry
 from .served import ServedModel
-from .sizing import ModelSize, choose_size
+from .sizing import ModelSize, choose_size, size_of_files
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,9 +77,8 @@ async def check_weights_fit(registry: ModelRegistry, weight_bytes: int) -> None:
 async def fit_published(registry: ModelRegistry, paths: list[Path], quantisation: str) -> ModelSize:
     """Return the contexts with which a published model's shards fit the idle device. Raises LocalError."""
     header = await trio.to_thread.run_sync(read_gguf_header, paths[0])
-    file_bytes = sum(path.stat().st_size for path in paths)
     quantisation = known_quantisation(quantisation.removeprefix("UD-") or header.quantisation)
-    return await choose_size(llama_source(registry), registry.loaded_models, paths, {quantisation: file_bytes}, 0)
+    return await size_of_files(llama_source(registry), registry.loaded_models, paths, quantisation)
 
 
 async def with_projector(
@@ -91,10 +90,8 @@ async def with_projector(
     """
     text_size = files.size
     await trio.to_thread.run_sync(check_projector, projector, text_size.header)
-    file_sizes = {text_size.quantisation: text_size.file_bytes}
-    size = await choose_size(
-        llama_source(registry), registry.loaded_models, paths, file_sizes, 0, projector=str(projector)
-    )
+    llama = llama_source(registry)
+    size = await size_of_files(llama, registry.loaded_models, paths, text_size.quantisation, str(projector))
     needed_context = min(max(text_size.contexts), HOSTED_CONTEXT_USUAL)
     if size.limit_bytes != text_size.limit_bytes or max(size.contexts) < needed_context:
         raise LocalError("does not fit into the memory beside the model", field="mmproj", fix="leave it out")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING
 
 import structlog
 import trio
@@ -19,6 +20,9 @@ from ..backends.llama_cpp.options import BASE_VARIANT, Variant
 from .record import RegisteredModel
 from .session import Speed
 from .sources import AvailableModel, ModelHandle, ModelSource
+
+if TYPE_CHECKING:
+    from .sizing import ModelSize
 
 log = structlog.get_logger()
 
@@ -54,7 +58,7 @@ class ServedModel:
     source: ModelSource | None = None  # set only for a model that a buyer has requested (`sharing.py`)
     shared: ServedModel | None = None  # the entry that is loaded in place of such a model
     variant: Variant = BASE_VARIANT
-    context_choices: list[AvailableModel] = field(default_factory=list)  # see `chat_context.py`
+    model_size: ModelSize | None = None  # see `chat_context.py`
     is_requested: bool = False  # A private model has no offer until its home asks for it (`hosting/private.py`).
     cpu_notice: str = ""  # why the latest load left layers on the CPU, although the node has a GPU
 

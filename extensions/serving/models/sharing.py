@@ -114,7 +114,7 @@ class SharedProcesses:
         member = self._members.get(entry)
         if member is None or self._loaded_models.fits(entry.process):
             return False
-        return max(self._contexts_with_room(member.files), default=member.context) < member.context
+        return max(member.files.size.contexts_with_room(self._loaded_models), default=member.context) < member.context
 
     def regroup(self) -> None:
         """Assign each model to a process. One that is no longer needed is unloaded after its last response."""
@@ -140,16 +140,10 @@ class SharedProcesses:
 
     def _with_best_context(self, files: HostedFiles, buyers: Set[bytes]) -> _Member:
         """Take the context of a model to share a process with, or else the longest that fits beside current work."""
-        contexts = sorted(self._contexts_with_room(files) or files.size.contexts, reverse=True)
+        contexts = sorted(files.size.contexts_with_room(self._loaded_models) or files.size.contexts, reverse=True)
         candidates = [_Member(files, buyers, context) for context in contexts]
         keys = {member.sharing_key for member in self._members.values()}
         return next((member for member in candidates if member.sharing_key in keys), candidates[0])
-
-    def _contexts_with_room(self, files: HostedFiles) -> list[int]:
-        """Return the contexts that can run now: entirely on the GPU, if any does."""
-        models = {context: model.enlarged(files.size.adapter_bytes) for context, model in files.size.contexts.items()}
-        contexts = [context for context, model in models.items() if self._loaded_models.has_room_for(model)]
-        return [context for context in contexts if self._loaded_models.has_vram_for(models[context])] or contexts
 
     def _may_join(self, member: _Member, group: list[_Member]) -> bool:
         """Return whether a model suits a process, and its adapter does not take the room that it would have alone."""

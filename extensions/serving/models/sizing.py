@@ -1,4 +1,4 @@
-"""Chooses the quantisation and the possible contexts of a model that a buyer requests."""
+"""Chooses the quantisation and the context of a GGUF model, whether its owner has added it or a buyer requests it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ....protocol.limits.hosting import HOSTED_CONTEXT_MIN, HOSTED_CONTEXT_USUAL
 from ..backends.llama_cpp.options import LoadOptions
 from .kinds.llama import LlamaSource
 from .loaded import LoadedModels
-from .sources import AvailableModel
+from .sources import AvailableModel, stat_files
 
 _FIX = "choose a smaller model, or a node with more memory"
 _ADAPTER_SHARE = 0.06  # of the weights, always left for adapters, so that they and their base get the same size
@@ -32,6 +32,12 @@ class ModelSize:
     adapter_bytes: int  # the memory that these contexts leave for adapters
     limit_bytes: int  # the memory of its device, or of GPU and RAM together if it needs both
     header: GgufHeader
+
+    def contexts_with_room(self, models: LoadedModels) -> list[int]:
+        """Return the contexts that can run beside the node's current work: entirely on the GPU, if any does."""
+        sizes = {context: model.enlarged(self.adapter_bytes) for context, model in self.contexts.items()}
+        contexts = [context for context, model in sizes.items() if models.has_room_for(model)]
+        return [context for context in contexts if models.has_vram_for(sizes[context])] or contexts
 
 
 def context_steps(header: GgufHeader) -> tuple[int, ...]:
@@ -53,6 +59,9 @@ async def choose_size(
 ) -> ModelSize:
     """Return the first quantisation of `file_sizes` that fits the idle device, or the last if RAM can hold the rest.
 
+    Its contexts are those that fit that device too. On a CPU, what one needs beyond the shortest may take only a
+    quarter of the memory for models.
+
     `paths` are the shards of the first, whose weights are not read. A model with a `header_digest` is measured
     only once. Raises LocalError or ExecutionFailed.
     """
@@ -65,7 +74,7 @@ async def choose_size(
     if header_digest:
         llama.measured_headers[header_digest] = measured
     shortest = measured[min(measured)]
-    vram_bytes = await idle_vram(llama, models) if shortest.uses_gpu else 0
+    vram_bytes = await _idle_vram(llama, models) if shortest.uses_gpu else 0
     limit_bytes = vram_bytes or models.ram_budget_bytes
     for quantisation, file_bytes in allowed_sizes.items():
         reserve_bytes = max(adapter_bytes, round(_ADAPTER_SHARE * file_bytes))
@@ -73,11 +82,7 @@ async def choose_size(
             context: model.enlarged(file_bytes - measured_bytes)
             for context, model in measured.items()
             if model.size + file_bytes - measured_bytes + reserve_bytes <= limit_bytes
-            and (
-                vram_bytes
-                or context <= HOSTED_CONTEXT_USUAL
-                or model.size - measured_bytes <= _LONG_CONTEXT_RAM_SHARE * limit_bytes
-            )
+            and (vram_bytes or model.size - shortest.size <= _LONG_CONTEXT_RAM_SHARE * limit_bytes)
         }
         if contexts:
             return ModelSize(quantisation, file_bytes, contexts, reserve_bytes, limit_bytes, header)
@@ -88,6 +93,14 @@ async def choose_size(
         raise LocalError(f"even in {quantisation}, {error}", field="from", fix=_FIX) from None
     limit_bytes = models.capacity_bytes(uses_gpu=smallest.uses_gpu)
     return ModelSize(quantisation, file_bytes, {min(measured): smallest}, adapter_bytes, limit_bytes, header)
+
+
+async def size_of_files(
+    llama: LlamaSource, models: LoadedModels, paths: Sequence[Path], quantisation: str = "", projector: str = ""
+) -> ModelSize:
+    """Return the size of a model whose GGUF shards are finished. Raises LocalError or ExecutionFailed."""
+    file_sizes, _ = stat_files(tuple(paths), MODEL_FILE_MAX_BYTES)
+    return await choose_size(llama, models, paths, {quantisation: sum(file_sizes)}, 0, projector=projector)
 
 
 async def _measure(
@@ -105,7 +118,7 @@ async def _measure(
     return dict(zip(contexts, measured, strict=True))
 
 
-async def idle_vram(llama: LlamaSource, models: LoadedModels) -> int:
+async def _idle_vram(llama: LlamaSource, models: LoadedModels) -> int:
     """Return the VRAM that one model can have, or 0 without a GPU."""
     if models.has_gpu_slot:
         return models.device_bytes

@@ -1,12 +1,5 @@
 """Derives from llama.cpp's dry runs how much memory to reserve for a model, and how much of it goes to the GPU.
 
-A model on demand gets the longest context that fits its GPU, or 4,096 tokens if it does not fit there whole. If it
-fills the GPU, it answers one request at a time. On a CPU, it gets up to 8,192 tokens that fit `--models-memory`, and
-more while its cache and buffers take at most a quarter of that.
-
-A model that is loaded during a job takes a context that fits beside it. A model on demand keeps that context until the
-node drops it. An embedding model gets at most 8,192 tokens.
-
 If memory is short, a model first gets fewer sequences, and then keeps some layers in RAM.
 """
 

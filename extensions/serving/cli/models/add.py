@@ -159,7 +159,7 @@ def add(options: AddOptions) -> None:
     click.echo(f"added {options.model}, with the model id {registered.id.hex()}")
     click.echo(f"  {manifest.kind}, {manifest.quantisation}, context {manifest.context_length}")
     if draft.record.extends_context:
-        limit = "its server's" if draft.record.server else "the model's own, within a quarter of the device's memory"
+        limit = "its server's" if draft.record.server else "as much of the model's own as the device allows"
         click.echo(f"  chats get a longer context: {limit}")
     elif options.context is None and draft.record.server:
         click.echo("  if the server has the memory for a longer context, give --context")

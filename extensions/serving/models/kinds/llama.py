@@ -49,7 +49,7 @@ def draft_gguf(
         tokenizer="model",
         quantisation=known_quantisation(header.quantisation),
     )
-    if context is None and header.context_length > manifest.context_length and not header.dimensions:
+    if context is None and header.context_length > manifest.context_length:
         location["extends_context"] = True
     return ModelDraft(checked_record(manifest, price, **location))
 

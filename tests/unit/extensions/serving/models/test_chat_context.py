@@ -9,6 +9,7 @@ from msgspec import structs
 pytest.importorskip("xllamacpp")
 
 from cyxnode.executor.answers.compute import AnswerCompute
+from cyxnode.extensions.serving.models.hosted import fit_published
 from cyxnode.extensions.serving.models.kinds.llama import LlamaSource, draft_gguf
 from cyxnode.extensions.serving.models.kinds.server import ServerSource, draft_server
 from cyxnode.extensions.serving.models.record import RegisteredModel, write_record
@@ -67,14 +68,16 @@ async def test_chats_get_the_models_context_and_jobs_end_where_they_do_on_other_
         assert providers.verifiers_of(b"short", 4_096) == set()
 
 
-async def test_the_context_shrinks_with_the_memory_for_models(tmp_path):
+async def test_the_context_shrinks_with_the_memory_as_it_does_on_demand(tmp_path):
     path = byte_model(tmp_path).path
     registered = RegisteredModel(draft_gguf("bytes", Path(path)).record, tmp_path)
     sizes = [(await LlamaSource().probe(registered.with_context(context))).size for context in (4_096, 8_192)]
     least_budget = 4 * (sizes[1] - sizes[0])
-    for budget, context in (least_budget, 8_192), (least_budget - 1, 4_096):
+    for budget, context in (least_budget, 8_192), (least_budget - 1, 7_168):
         async with node(tmp_path / str(context), path, budget=budget) as registry:
             assert registry.offers()[0].context_length == context
+            on_demand = await fit_published(registry, [Path(path)], "Q8_0")
+            assert max(on_demand.contexts) == context
 
 
 @pytest.mark.parametrize(("chosen_context", "context"), [(None, model_server.CONTEXT), (4_096, 4_096)])

@@ -55,7 +55,7 @@ async def files_on(card, adapter="", adapter_bytes=0, template="", base="/base")
         (True, 8, 2, ("Q8_0", 8_192)),
         (True, 16, 0, ("Q4_K_M", 24_576)),
         (True, 30, 0, ("Q4_K_M", 4_096)),
-        (False, 2, 0, ("Q8_0", 32_768)),
+        (False, 2, 0, ("Q8_0", 40_960)),
     ],
 )
 async def test_quantisation_and_context_follow_the_memory(tmp_path, has_gpu, weights_gb, adapter_gb, expected):
