@@ -40,7 +40,6 @@ HOST_STALLED_S = 600.0  # a node whose progress stands still for this long is gi
 HOST_PREPARATION_MAX_S = 12 * 3_600.0  # A node could report false progress for ever.
 HOST_READY_TTL_S = 10.0  # how long a node's offer is used without asking again
 ADAPTER_STORED_S = 2 * HOST_PREPARATION_MAX_S  # how long the blob store keeps an adapter after its last use
-FAILED_WORKERS_MAX = 3  # A chat gives up after this many workers have failed without a response.
 # Script jobs
 LARGE_UPLOAD_BYTES = 10**9  # a larger folder is sent only after a confirmation
 LARGE_UPLOAD_FILES = 20_000  # and so is one with more files

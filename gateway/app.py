@@ -41,9 +41,9 @@ from .page.metrics import Caches
 from .page.own_nodes import OwnNodes
 from .refusals import Refused
 from .routes.serving import Suppliers, bind, shared
+from .routing.dispatcher import Dispatcher
 from .routing.market import Market
 from .routing.request import InferenceRequest
-from .routing.router import Router
 from .runs.catalogue import Catalogue
 from .runs.key_models import KeyModels, StoredAdapters
 from .runs.planning import ModelSlots
@@ -68,7 +68,7 @@ class GatewayContext:
     """The services that all endpoints share."""
 
     market: Market
-    router: Router
+    dispatcher: Dispatcher
     budgets: Budgets
     session: JobSession
     answers: ResponseHistory = field(default_factory=ResponseHistory)
@@ -107,7 +107,7 @@ class GatewayContext:
         stream.remaining_budget = partial(self.budgets.remaining, key)
         stream.charge = partial(charge, stream.charge)
         salted_task = structs.replace(request.task, salt=key.digest)
-        response = await self.router.answer(replace(request, task=salted_task), stream, self.market_of(key))
+        response = await self.dispatcher.answer(replace(request, task=salted_task), stream, self.market_of(key))
         ended_at = trio.current_time()
         keep_receipt(self.session.service.party, key, response)
         self.answers.add(

@@ -8,8 +8,8 @@ from typing import Any, get_type_hints
 from msgspec import Struct
 from starlette.responses import Response
 
+from ..extensions.serving.conversations.busy import NodesBusy
 from ..protocol.errors import CyxError
-from ..scheduler.buyer.auction.busy import NodesBusy
 from .dialects import anthropic, ollama, openai
 from .dialects.reply import json_response
 from .refusals import status_of

@@ -30,7 +30,7 @@ from .logprobs import LogprobAligner
 from .notices import notice_headers
 
 Answer = Callable[[InferenceRequest, ResponseStream], Awaitable[CompletedResponse]]
-"""A function that runs an inference request, like `Router.answer`."""
+"""A function that runs an inference request, like `Dispatcher.answer`."""
 SendEvents = Callable[[bytes], Awaitable[None]]
 _ChunkKind = Literal["text", "reasoning", "keep-alive"]
 

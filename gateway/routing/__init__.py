@@ -1,1 +1,1 @@
-"""The pool of open inference contracts, and the router that assigns requests to them."""
+"""Finds the model that a request names, and passes the request to the serving extension's router."""

@@ -9,7 +9,7 @@ import msgspec
 from ...extensions.serving.router.output_limit import within_units
 from ...extensions.serving.router.providers import ModelProviders, conversation_request
 from ...protocol.errors import LocalError, PromptError
-from ...protocol.inference import InferTask, max_prompt_tokens
+from ...protocol.inference import InferTask, max_billable_tokens, max_prompt_tokens
 from ...protocol.limits.compute import GENERATED_TOKEN_UNITS, PROMPT_TOKEN_UNITS
 from ...protocol.units import MicroCyx
 from ..limits import (
@@ -59,4 +59,8 @@ def fit_task(task: InferTask, providers: ModelProviders, budget: MicroCyx, *, ha
         limit = max(BUDGETED_TOKENS_MIN, within_units(task, units).num_predict)
     else:  # If a response could use up the contract, every request would need a new one.
         limit = max(1, -(-(units - max_prompt_tokens(task) * PROMPT_TOKEN_UNITS) // (2 * GENERATED_TOKEN_UNITS)))
-    return msgspec.structs.replace(task, num_predict=min(task.num_predict, limit))
+    task = msgspec.structs.replace(task, num_predict=min(task.num_predict, limit))
+    if units < max_billable_tokens(task):
+        fix = "request fewer tokens, or start the gateway with a higher --budget"
+        raise LocalError("could cost more than the budget of one contract", field="max_tokens", fix=fix)
+    return task

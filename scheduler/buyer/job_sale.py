@@ -30,7 +30,7 @@ from ..wire.party import Party
 from ..wire.supervision import plain_nursery
 from .auction.declines import QUEUEING_REASONS
 from .auction.effects import Sold, Unsold
-from .auction.patience import ChatPatience, JobPatience
+from .auction.patience import JobPatience
 from .auction.sale import Sale, Sales
 from .extension import KindSelling
 from .funds import Funds
@@ -170,6 +170,11 @@ class JobSeller:
         """Whether the job waits for providers that are busy or away. One that a worker has left does not."""
         job = self.job
         return job.is_resumable and not job.plan.cause and self.pricing.network.is_patient(job.request.terms)
+
+    @property
+    def _is_wanted_now(self) -> bool:
+        """Whether the request does not wait: it lasts only as long as its caller, who has given it no time to wait."""
+        return not (self.job.is_resumable or self.pricing.network.is_patient(self.job.request.terms))
 
     @property
     def _is_in_sweep(self) -> bool:
@@ -409,12 +414,11 @@ class JobSeller:
         if quote.jury is not None and quote.jury.min_jury and quote.jury.obstacle:
             recorder.warn(quote.jury.obstacle)
         upload = UploadMeter(recorder, request.data_bytes - request.hub_bytes)
-        patience = JobPatience(self._waits_for_busy_nodes)
-        if quote.model_nodes:
-            patience = ChatPatience(self._is_patient, model_nodes=quote.model_nodes, is_standby=quote.is_standby)
+        candidates = frozenset(self.pricing.offers(request) if self._is_wanted_now else ())
+        patience = JobPatience(self._waits_for_busy_nodes, candidates)
         sale = Sale(self.sales, announce, encoded, recorder.emit, sellers, upload.add, patience, backlogs_ms)
         sale.is_cancelled = lambda: self.job.stop is not None
-        sale.known_sellers = quote.model_nodes & sellers.only  # Not every model has a registry.
+        sale.known_sellers = candidates & sellers.only  # Not every pool has a registry.
         if (selling := part_for_kind(KindSelling, request.kind)) is not None:
             selling.prepare(sale, job, request, providers, recorder)
         sale.judge_only_nodes = providers.judge_only_nodes()

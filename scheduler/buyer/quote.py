@@ -33,8 +33,6 @@ class Quote:
     slowest_mflop_per_s: int = 0  # The throughput of the slowest live node that could win.
     jury: JuryChoice | None = None  # None if the request's minimum jury applies regardless of who is online.
     absent_nodes: frozenset[NodeId] = frozenset()  # The named nodes that were offline when the job was priced.
-    model_nodes: frozenset[NodeId] = frozenset()  # For a conversation, the live nodes that serve its model.
-    is_standby: bool = False  # Whether a conversation is bought in reserve, while another worker serves the model.
 
     @staticmethod
     def of(job: JobRequest | Quote) -> Quote:

@@ -15,9 +15,7 @@ import trio
 
 from ...protocol.contract.accounts import NO_DIGEST, Contract
 from ...protocol.contract.draw import JURORS_MIN
-from ...protocol.job_kinds import traits
 from ...protocol.limits.job import STOPS_SEARCH_S
-from ...protocol.limits.trade import IGNORED_S
 from ...protocol.messages.deal import Progress
 from ...protocol.units import JobId, NodeId
 from ..contract.events import JobEvent
@@ -152,17 +150,6 @@ class BuyerService(Pricing):
             await self.stop_delivery.attempt_all(but={run.job.log.number for run in self.runs})
             self.stops_attempted.set()
             await trio.sleep(STOPS_SEARCH_S)
-
-    async def cancel_conversations(self) -> bool:
-        """Cancel the auctions of conversations but no other job, and return whether there was any."""
-        runs = [run for run in self.runs if traits(run.job.log.kind).is_interactive]
-        for run in runs:
-            await run.cancel()
-        return bool(runs)
-
-    def avoid(self, worker: NodeId, for_s: float = IGNORED_S) -> None:
-        """Ignore a failed worker's bids for `for_s` seconds."""
-        self.sales.ignored.ignore(worker, self.party.wire.clock.monotonic_ms(), for_s)
 
     def running(self, save: Save, observe: Callable[[JobUpdate], None] | None = None) -> AbstractContextManager[JobRun]:
         """Return a context with a new JobRun, which reports its events to `observe`."""

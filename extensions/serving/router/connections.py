@@ -7,8 +7,7 @@ units are used up, or its worker fails.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import trio
@@ -19,9 +18,12 @@ from ....protocol.inference import InferTask
 from ....protocol.limits.conversation import IDLE_RESERVATION_S
 from ....protocol.units import MicroCyx, NodeId
 from ....scheduler.buyer.auction.sellers import ANYBODY, Sellers
+from ....scheduler.buyer.request import JobRequest
 from ..conversations.buyer import Conversation
 from .affinity import CacheAffinity
+from .budget import Budget
 from .limits import CONNECTION_IDLE_S, CONNECTIONS_MAX, SOLD_OUT_S
+from .output_limit import within_units
 
 
 @dataclass(slots=True, eq=False)
@@ -30,10 +32,12 @@ class WorkerConnection:
 
     conversation: Conversation
     pool: ConnectionPool
+    budget: Budget
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     free: bool = False
     was_reserved: bool = True  # whether the worker still reserved capacity for us when the last request began
     charge: Callable[[MicroCyx], None] = lambda cost: None  # charges the current user for signed usage
+    reserved: int = 0  # what the current request holds of `budget`
     _billed_units: int = 0
 
     @property
@@ -53,7 +57,20 @@ class WorkerConnection:
         """
         cost = self.price(self.conversation.usage.units) - self.price(self._billed_units)
         self._billed_units = self.conversation.usage.units
-        self.charge(MicroCyx(cost))
+        self.budget.settle(self.reserved, cost)
+        self.reserved = 0
+        if cost:
+            self.charge(MicroCyx(cost))
+
+    async def reserve(self, task: InferTask, *, may_shorten: bool) -> InferTask:
+        """Reserve the price of a task's longest response, and return the task, shortened to fit if that is allowed."""
+        usage = self.conversation.usage
+        terms = self.conversation.contract.terms
+        task = within_units(task, usage.units_left) if may_shorten else task
+        tasks = task, within_units(task, 0) if may_shorten else task
+        most, least = (self.price(usage.units + usage.max_units(each)) - self.price(usage.units) for each in tasks)
+        self.reserved = await self.budget.reserve(most, least)
+        return task if self.reserved == most else within_units(task, self.reserved * terms.units // terms.price)
 
     def price(self, units: int) -> int:
         """Return the price of `units` billable tokens in micro-CYX."""
@@ -68,21 +85,31 @@ class WorkerConnection:
         """Close the connection. The tokens received so far are paid for."""
         self.free = False
         self.scope.cancel()
+        self.pool.remove(self)
+
+
+@dataclass(slots=True, eq=False)
+class Purchase:
+    """A running auction. Its contract goes to whichever request is first in line."""
+
+    excluded: frozenset[NodeId]
+    withdrawn: trio.Event = field(default_factory=trio.Event)
 
 
 @dataclass(slots=True)
 class ConnectionPool:
     """The connections for one model and one worker preference. `failure` is the error of the last purchase."""
 
-    waiting: int = 0  # requests waiting for a connection
-    buying: int = 0  # purchases in progress
-    buying_standbys: int = 0  # those of them that exclude the pool's workers
+    cache_waiters: int = 0  # requests that wait outside the line, for the worker that has their earlier turns
+    line: list[JobRequest] = field(default_factory=list)  # the contract that each request needs, in order of arrival
+    purchases: list[Purchase] = field(default_factory=list)
     failure: CyxError | None = None
     no_other_workers: bool = False  # only the workers already in the pool will sell a contract
     ended_at: float = -math.inf  # when a connection last closed
     changed: trio.Event = field(default_factory=trio.Event)
     affinity: CacheAffinity = field(default_factory=CacheAffinity)
     _open: list[WorkerConnection] = field(default_factory=list)
+    _is_closed: bool = False
     _sold_out_size: int = 0  # the pool's size when a purchase last failed
     _sold_out_until: float = -math.inf
 
@@ -98,11 +125,6 @@ class ConnectionPool:
 
     def __len__(self) -> int:
         return len(self._open)
-
-    @property
-    def awaited_purchases(self) -> int:
-        """The purchases that a request can wait for. With no worker left, it does not wait for a standby."""
-        return self.buying if self._open else self.buying - self.buying_standbys
 
     @property
     def workers(self) -> frozenset[NodeId]:
@@ -139,28 +161,48 @@ class ConnectionPool:
             connection.close()
         return None
 
-    @contextmanager
-    def add(self, conversation: Conversation, *, is_standby: bool = False) -> Iterator[WorkerConnection]:
-        """Add a newly bought contract to the pool while the context is open."""
-        connection = WorkerConnection(conversation, self)
-        self._open.append(connection)
-        connection.release()
-        self.buying -= 1
-        self.buying_standbys -= is_standby
-        self.failure = None
+    def finish(self, purchase: Purchase, result: WorkerConnection | CyxError) -> None:
+        """Record the end of a purchase. A failure means that the model is sold out, or has no other worker."""
+        self.purchases.remove(purchase)
+        if isinstance(result, WorkerConnection):
+            self._open.append(result)
+            self.failure = None
+            result.release()
+            if self._is_closed:
+                result.close()
+        elif purchase.withdrawn.is_set():
+            pass
+        elif not purchase.excluded.isdisjoint(self.workers):
+            self.no_other_workers = True
+        else:
+            self.failure = result
+            self._sold_out_size = max(1, len(self._open))
+            self._sold_out_until = trio.current_time() + SOLD_OUT_S
         self.notify()
-        try:
-            yield connection
-        finally:
-            connection.pool._end(connection)
 
-    def _end(self, connection: WorkerConnection) -> None:
+    def remove(self, connection: WorkerConnection) -> None:
+        """Remove a connection. With the last one, the purchases that were to add to it are withdrawn too."""
+        if connection not in self._open:
+            return
         self._open.remove(connection)
         self.no_other_workers = False
         self.failure = None
         self.ended_at = trio.current_time()
         self._sold_out_until = -math.inf
+        if not self._open:
+            self._withdraw_purchases()
         self.notify()
+
+    def close(self) -> None:
+        """Close all connections, and end all purchases."""
+        self._is_closed = True
+        self._withdraw_purchases()
+        for connection in tuple(self._open):
+            connection.close()
+
+    def _withdraw_purchases(self) -> None:
+        for purchase in self.purchases:
+            purchase.withdrawn.set()
 
     def transfer(self, connection: WorkerConnection, other: ConnectionPool) -> None:
         """Move a connection to the pool `other`."""
@@ -176,24 +218,9 @@ class ConnectionPool:
 
     def close_idle(self, worker: NodeId) -> None:
         """Close the free connections to `worker`. A pause, a training or a crash ends all its contracts together."""
-        for connection in self._open:
+        for connection in tuple(self._open):
             if connection.free and connection.worker == worker:
                 connection.close()
-
-    def record_failure(self, error: CyxError, excluded: frozenset[NodeId] = frozenset()) -> None:
-        """Record a failed purchase.
-
-        If the purchase excluded some workers, it only shows that there is no other worker. Otherwise the model counts
-        as sold out.
-        """
-        self.buying -= 1
-        self.buying_standbys -= bool(excluded)
-        self.no_other_workers = self.no_other_workers or bool(excluded)
-        if not excluded:
-            self.failure = error
-            self._sold_out_size = max(1, len(self._open))
-            self._sold_out_until = trio.current_time() + SOLD_OUT_S
-        self.notify()
 
     def notify(self) -> None:
         """Wake all tasks that wait for a connection."""

@@ -6,11 +6,10 @@ While a node prepares the model, `chat` gives up on it after ten minutes without
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from hashlib import sha256
-from typing import TypeVar
 
 import msgspec
 import trio
@@ -24,7 +23,6 @@ from ....protocol.limits.hosting import HOSTING_POLL_S
 from ....protocol.messages.hosting import PREPARING_STATES, HostRequest, HostStatus, HubModel
 from ....protocol.messages.presence import ModelOffer
 from ....protocol.units import NodeId, base58
-from ....scheduler.buyer.auction.busy import NodesBusy
 from ....scheduler.buyer.auction.sellers import Sellers
 from ....scheduler.buyer.named_nodes import absence_error, find_named_nodes
 from ....scheduler.buyer.service import BuyerService
@@ -35,7 +33,6 @@ from .gated import access_proof, check_public
 from .providers import FIND_TIMEOUT_S, POLL_INTERVAL_S, HostedModel, ModelProviders, Offers
 from .uploads import sharing_uploads
 
-T = TypeVar("T")
 LAST_HOST = b"chat/host/"  # the journal's prefix for the node that last served a model
 GATED_MODEL = b"chat/gated/"  # and for a repository to which this buyer has proved its access
 _ACTIVITIES = {
@@ -145,29 +142,6 @@ class Hosts:
             ((node, offer),) = preparation.offers.items()
         self.service.providers.private_offers[node, offer.model] = offer
         return ModelProviders(model.name, offer.model, {node: offer}, Sellers(only=frozenset({node})), model)
-
-    async def use(
-        self,
-        model: HostedModel,
-        sellers: Sellers,
-        buy: Callable[[ModelProviders], Awaitable[T]],
-        on_progress: OnProgress = lambda progress: None,
-    ) -> T:
-        """Prepare a model and call `buy` with its offer. If that node is busy for long, try the next one."""
-        errors = list[NodesBusy]()
-        for _ in range(limits.HOSTS_TRIED_MAX):
-            try:
-                providers = await self.prepare(model, sellers, on_progress)
-            except CyxError:
-                if not errors:
-                    raise
-                break
-            try:
-                return await buy(providers)
-            except NodesBusy as error:
-                errors.append(error)
-                sellers = replace(sellers, but=sellers.but.union(providers.nodes))
-        raise min(errors, key=lambda error: error.wait_s or math.inf)
 
     async def _prepare_anywhere(
         self, model: HostedModel, sellers: Sellers, on_progress: OnProgress

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 import msgspec
 import trio
@@ -19,10 +20,10 @@ from ....protocol.errors import CyxError, LocalError, RemoteError, TransientErro
 from ....protocol.evidence.responses import SignedResponse
 from ....protocol.inference import InferTask
 from ....protocol.limits.compute import PROMPTS_MAX
-from ....protocol.limits.conversation import ANSWER_SILENT_S
 from ....protocol.limits.job import CLOSING_TIMEOUT_S
 from ....protocol.order import ConversationOrder, encode_order
 from ....protocol.problems import Problem
+from ....protocol.units import NodeId
 from ....scheduler.buyer.auction.effects import Unsold
 from ....scheduler.buyer.interactive import InteractiveBuying
 from ....scheduler.buyer.job import Job
@@ -35,13 +36,13 @@ from ....scheduler.buyer.request import JobRequest, JobResult
 from ....scheduler.contract.events import Kept, Reached, ending
 from ....scheduler.contract.stage_facts import problem_facts
 from ....scheduler.contract.watcher import ContractWatcher, FollowedContract
-from ....scheduler.wire.supervision import plain_nursery
 from ..conversations.buyer import Conversation, open_conversation
 from ..conversations.usage import MeteredResponse
+from .exchange import ask_worker, unless_stopped
+from .failover import WORKER_ERRORS, WorkerFailed, with_failover
+from .limits import STOP_TIMEOUT_S
+from .response_stream import ResponseStream
 
-WORKERS_TRIED_MAX = 4
-STALL_TIMEOUT_S = 2 * ANSWER_SILENT_S  # A worker that neither writes nor reports progress for this long has failed.
-STOP_TIMEOUT_S = 10.0  # After a cancellation, the worker has this long to end its response.
 CLOSE_POLL_S = 0.2
 INTERRUPTED = Problem.with_fix("the process that had its prompts has exited", "submit the unanswered prompts again")
 
@@ -55,6 +56,7 @@ class ConversationJob:
     chain: ContractWatcher
     successors: Successors
     _responses: list[SignedResponse] = field(default_factory=list)
+    _failure: CyxError | None = None  # that of the previous worker
 
     @property
     def recorder(self) -> JobRecorder:
@@ -62,26 +64,32 @@ class ConversationJob:
 
     async def run(self) -> JobResult:
         """Run a job that is placed to its end."""
-        job = self.job
         sale = await self.seller.find_worker()
         if isinstance(sale, Unsold):
             return await self._end("unsold", sale.problem)
-        for attempt in range(1, WORKERS_TRIED_MAX + 1):
-            if (failure := await self._converse(sale, job.request)) is None:
-                return await self._end("completed")
-            is_final = self._responses or job.stop or isinstance(failure, LocalError) or attempt == WORKERS_TRIED_MAX
-            if is_final or not await self.successors.exists(job.request, sale.worker):
-                break
-            self.recorder.stage("left", str(failure))
-            job.save(quote=job.plan.with_sellers(but=job.request.terms.sellers.but | {sale.worker}).quote)
-            try:
-                sale = await self.seller.find_worker()
-            except CyxError as error:
-                return await self._end("failed", replace(Problem.of(error), text=f"{failure}; {error}"))
-            if isinstance(sale, Unsold):
-                break
-        assert failure is not None
-        return await self._end("failed", Problem.of(failure))
+        try:
+            await with_failover(partial(self._attempt, sale), self._may_replace)
+        except CyxError as error:
+            return await self._end("failed", Problem.of(error))
+        return await self._end("completed")
+
+    async def _attempt(self, first_contract: Contract, failed_workers: frozenset[NodeId]) -> None:
+        job = self.job
+        if self._failure is None:
+            return await self._converse(first_contract, job.request)
+        self.recorder.stage("left", str(self._failure))
+        job.save(quote=job.plan.with_sellers(but=job.request.terms.sellers.but | failed_workers).quote)
+        try:
+            sale = await self.seller.find_worker()
+        except CyxError as error:
+            raise replace(Problem.of(error), text=f"{self._failure}; {error}").as_error(CyxError) from None
+        if isinstance(sale, Unsold):
+            raise self._failure
+        await self._converse(sale, job.request)
+
+    async def _may_replace(self, failure: WorkerFailed) -> bool:
+        self._failure = failure.error
+        return not (self._responses or self.job.stop) and await self.successors.exists(self.job.request, failure.worker)
 
     async def resume(self) -> JobResult:
         """Return the stored responses of an earlier process, and end the job if that process did not."""
@@ -94,8 +102,8 @@ class ConversationJob:
             return await self._end("completed")
         return await self._end("failed", INTERRUPTED)
 
-    async def _converse(self, contract: Contract, request: JobRequest) -> CyxError | None:
-        """Ask one worker for all responses and settle its contract. Return the error that ended this early, if any."""
+    async def _converse(self, contract: Contract, request: JobRequest) -> None:
+        """Ask one worker for all responses, and settle its contract before any error is raised."""
         order = request.order
         task = request.task
         assert isinstance(order, ConversationOrder) and task is not None
@@ -121,33 +129,17 @@ class ConversationJob:
             self.recorder.emit(Reached("carried", detail, unverified=True))
         await self._settle(contract, conversation.usage.units)
         await conversation.reset_stream()
-        return failure
+        if failure is not None:
+            raise WorkerFailed(contract.worker, failure) if isinstance(failure, WORKER_ERRORS) else failure
 
     async def _ask(self, conversation: Conversation, task: InferTask) -> MeteredResponse:
-        """Return one paid response. Raises the errors of `Conversation.ask`, and TransientError if it stalls."""
-        with trio.move_on_after(STALL_TIMEOUT_S) as timeout:
-
-            def extend_timeout(_: str) -> None:
-                timeout.deadline = trio.current_time() + STALL_TIMEOUT_S
-
-            async with plain_nursery() as nursery:
-                nursery.start_soon(self._stop_when_cancelled, conversation, timeout)
-                response = await conversation.ask(
-                    task, extend_timeout, on_reasoning=extend_timeout, on_status=extend_timeout
-                )
-                nursery.cancel_scope.cancel()
-            if not response.units:
-                raise TransientError("the worker ended its response before it had read the prompt")
-            return response
-        raise TransientError(f"the worker sent no token for {STALL_TIMEOUT_S:.0f} s")
-
-    async def _stop_when_cancelled(self, conversation: Conversation, request_scope: trio.CancelScope) -> None:
-        await self.job.stopping.wait()
-        with trio.move_on_after(STOP_TIMEOUT_S):
-            with suppress(TransientError):  # The pending request notices an unreachable worker.
-                await conversation.stop()
-            await trio.sleep_forever()
-        request_scope.cancel()
+        """Return one paid response. Raises the errors of `ask_worker`."""
+        stream = ResponseStream(lambda text: None, self.job.stopping)
+        async with unless_stopped(self.job.stopping, STOP_TIMEOUT_S):
+            response, _ = await ask_worker(conversation, task, stream)
+        if not response.units:
+            raise TransientError("the worker ended its response before it had read the prompt")
+        return response
 
     def _keep(self, response: MeteredResponse, *, is_last: bool) -> None:
         signed_response = SignedResponse(

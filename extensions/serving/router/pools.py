@@ -42,6 +42,10 @@ class ModelConnections:
                 return connection
         return None
 
+    def close(self) -> None:
+        for pool in self._by_choice.values():
+            pool.close()
+
     def notify(self) -> None:
         """Wake all tasks that wait for a connection."""
         for pool in self._by_choice.values():

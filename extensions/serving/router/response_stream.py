@@ -15,10 +15,14 @@ from typing import Any, Literal
 import msgspec
 import trio
 
+from ....protocol.errors import CyxError
 from ....protocol.inference import CallDelta, InferTask, TokenLogprobs, merge_calls
+from ....protocol.messages.conversation import Outcome
 from ....protocol.tool_text import call_text
 from ....protocol.units import JobId, MicroCyx, NodeId
+from ..conversations.buyer import Conversation
 from .hosts import OnProgress
+from .providers import ModelProviders
 from .think_tags import ThinkTagParser
 
 CALL_ID_PATTERN = re.compile(r"call_[0-9a-f]{24}")  # matches the id of a `ResponseToolCall`
@@ -66,6 +70,7 @@ class CompletedResponse:
     quantisation: str = ""  # of the model that answered
     signed: bytes = b""  # the worker's Answered, in its envelope
     first_text_ns: int = 0  # time.monotonic_ns() when the first text reached a `ReplyApp`, or 0
+    outcome: Outcome = "end"  # the worker's own reason, which tells a full context from a limit or a stop
     reasoning: str = ""
     reasoning_tokens: int = 0  # part of `generated_tokens`; an estimate if the worker reports no token ids
     details: ResponseDetails = field(default_factory=ResponseDetails)
@@ -98,6 +103,10 @@ class ResponseStream:
     on_reasoning: Callable[[str], None] = lambda text: None
     on_call_progress: Callable[[], None] = lambda: None
     on_load_progress: OnProgress = lambda progress: None  # called while a node prepares a hosted model
+    on_connect: Callable[[ModelProviders, Conversation], None] = lambda providers, conversation: None
+    """Called before each attempt, with the contract that it uses."""
+    on_status: Callable[[str], None] = lambda status: None  # called with what the worker does without output
+    on_failure: Callable[[CyxError], None] = lambda error: None  # called when a worker is given up
     reasoning: str = ""
     reasoning_tokens: int = 0
     calls: tuple[ResponseToolCall, ...] = ()  # set by `finish`

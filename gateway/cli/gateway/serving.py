@@ -104,13 +104,13 @@ async def build_app(
     from ...app import gateway as gateway_app
     from ...auth.budgets import Budgets
     from ...auth.keys import Keys
+    from ...routing.dispatcher import Dispatcher
     from ...routing.market import Market
-    from ...routing.router import Router
 
     service = session.service
     sellers = Sellers() if isinstance(session, OfflineSession) else await service.resolve(options.node)
     market = Market(service, sellers.only, options.prefer == "fastest", options.usd_per_cyx)
     budgets = Budgets(Keys(session.folder / FOLDER), options.daily_budget)
-    router = Router(service, market, session.nursery, budget, partial(budgets.spend, budgets.gateway_account))
-    context = GatewayContext(market, router, budgets, session, setup=setup)
+    dispatcher = Dispatcher(market, session.nursery, budget, partial(budgets.spend, budgets.gateway_account))
+    context = GatewayContext(market, dispatcher, budgets, session, setup=setup)
     return gateway_app(context, local=is_loopback(host), no_key=no_key, resume=resume), context

@@ -12,12 +12,12 @@ import trio
 
 from ....client.requester.session import JobSession
 from ....client.world import SystemClock
+from ....extensions.serving.conversations.busy import NodesBusy
 from ....extensions.serving.router.hosts import LoadProgress
 from ....extensions.serving.router.response_stream import CompletedResponse, ResponseStream
 from ....protocol.errors import CyxError, LocalError
 from ....protocol.limits.shared import MICRO
 from ....protocol.units import JobId, MicroCyx, base58
-from ....scheduler.buyer.auction.busy import NodesBusy
 from ....scheduler.wire.supervision import plain_nursery, supervised
 from ...auth.keys import Key, Keys
 from ...dialects.sampling import SamplingFields

@@ -17,7 +17,7 @@ A cancellation leads to VOIDING from each open state, and a winner that starts l
 Without a viable bid, the announce is repeated every second, for as long as the auction's `patience` lasts. The first
 bid opens the `bidding`, which usually closes 0.3 s later. The bids' `winner_rule` then orders them, and the first one
 wins if the chain confirms its node's track record and stake. These three objects hold all that differs between a market
-and a group, and between a job and a chat.
+and a group.
 
 For example, three of four invited nodes bid for a small job, and the fourth stays silent. The buyer puts no value on
 time. Bids rank by `ranking.cost`, which doubles a newcomer's price, and adds half for a node that has been paid
@@ -118,7 +118,8 @@ class Auction:
     def on_bid(self, bid: Signed[Bid], now_ms: int) -> None:
         node = bid.sender
         self.bidding.on_bid(self.bidders.announce, bid)
-        if self.bidders.set_aside_if_ignored(bid):
+        if node in self.bidders.shunned and self.bidders.sellers.admit(node):
+            self.bidders.has_shunned_bid = True
             self.declines.record_reason(node, "ignored after a timeout on an earlier award")
             return
         if self.winners.may_bid_again(node, self.announced):
@@ -190,8 +191,7 @@ class Auction:
         if self.state not in ENDED_STATES:
             self.state = AuctionState.UNSOLD
             unsold = explain_unsold(self.bidders, self.declines, is_cancelled=self.is_cancelled)
-            long_waits = self.patience.long_waits(self.declines)
-            self.outcome = replace(unsold, is_overtaken=self._is_overtaken, long_waits=long_waits)
+            self.outcome = replace(unsold, is_overtaken=self._is_overtaken)
 
     # decisions ------------------------------------------------------------------------------------------------------
 
@@ -199,9 +199,6 @@ class Auction:
         """Advance the auction to `now_ms`, and return the effects that are due. There are none after it has ended."""
         if self.state in ENDED_STATES:
             return []
-        self.patience.readmit(self.bidders, self.declines, self.announced, has_candidates=self.has_candidates)
-        for bid in self.bidders.take_readmitted():
-            self.on_bid(bid, now_ms)
         for entry in self.winners.time_out(now_ms):
             cause = "it fetched the order but did not start" if entry.has_order else "it did not fetch the order"
             self._report_failure(entry, cause)

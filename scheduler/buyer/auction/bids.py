@@ -109,23 +109,7 @@ class BidBook:
     precedence: list[BidEntry] = field(default_factory=list)  # The ranking, with late bids moved back.
     reading: set[NodeId] = field(default_factory=set)  # Bidders whose escrow account is being read.
     shunned: frozenset[NodeId] = frozenset()  # The nodes that have failed the buyer in earlier jobs.
-    readmitted: set[NodeId] = field(default_factory=set)  # Those of them that may bid in this auction after all.
-    ignored_bids: dict[NodeId, Signed[Bid]] = field(default_factory=dict)
-
-    @property
-    def ignored(self) -> frozenset[NodeId]:
-        return self.shunned - self.readmitted
-
-    def set_aside_if_ignored(self, bid: Signed[Bid]) -> bool:
-        """Keep the bid of an ignored node for the case that it is readmitted, and return whether it is one."""
-        is_ignored = bid.sender in self.ignored and self.sellers.admit(bid.sender)
-        if is_ignored:
-            self.ignored_bids[bid.sender] = bid
-        return is_ignored
-
-    def take_readmitted(self) -> list[Signed[Bid]]:
-        """Remove and return the bids that were set aside, and whose nodes are no longer ignored."""
-        return [self.ignored_bids.pop(node) for node in self.ignored_bids.keys() - self.ignored]
+    has_shunned_bid: bool = False
 
     def add(self, bid: Signed[Bid], *, is_late: bool = False) -> bool:
         """Add a node's first valid bid, and return whether it was added. A full book evicts a bid that cannot win."""
@@ -173,7 +157,7 @@ class BidBook:
     @property
     def may_become_viable(self) -> bool:
         """Whether a bid may win later, because its node is only ignored for now, is slow, or has its stake in use."""
-        return bool(self.ignored_bids) or any(
+        return self.has_shunned_bid or any(
             (entry.timed_out or not entry.due_ms) and self.sellers.admit(node) for node, entry in self.bids.items()
         )
 

@@ -86,7 +86,8 @@ def explain_unsold(bidders: BidBook, declines: Declines, *, is_cancelled: bool) 
     if not is_cancelled and (declines.last_failure or not (declines.reasons or has_bid)):
         codes.append(CauseCode.NO_RESPONSE)
     node_reasons = {node: decline.reason for node, decline in declines.latest.items()}
-    return Unsold(cause, node_reasons, fix, cause_codes=tuple(codes))
+    busy_declines = tuple(decline for decline in declines.latest.values() if decline.reason in QUEUEING_REASONS)
+    return Unsold(cause, node_reasons, fix, busy_declines=busy_declines, cause_codes=tuple(codes))
 
 
 def why_unsold(

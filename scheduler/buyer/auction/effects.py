@@ -71,7 +71,7 @@ class Unsold:
     reasons: Mapping[NodeId, Reason] = field(default_factory=dict, compare=False)  # Each declining node's reason.
     fix: str = ""
     is_overtaken: bool = False  # So many later jobs have started that the chain no longer takes its number.
-    long_waits: tuple[NoBid, ...] = ()  # For a conversation, the declines of the nodes that are training or paused.
+    busy_declines: tuple[NoBid, ...] = field(default=(), compare=False)  # Those of the busy or paused nodes.
     cause_codes: tuple[str, ...] = field(default=(), compare=False)
 
     @property

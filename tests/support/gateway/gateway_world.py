@@ -17,8 +17,8 @@ from cyxnode.client.requester.session import JobSession
 from cyxnode.gateway.app import GatewayContext, gateway
 from cyxnode.gateway.auth.budgets import Budgets
 from cyxnode.gateway.auth.keys import Keys
+from cyxnode.gateway.routing.dispatcher import Dispatcher
 from cyxnode.gateway.routing.market import Market
-from cyxnode.gateway.routing.router import Router
 from cyxnode.gateway.server import serve_app
 from cyxnode.protocol.language_model import ModelManifest
 from cyxnode.scheduler.wire.supervision import plain_nursery
@@ -49,7 +49,7 @@ async def opened(
         keys = Keys(folder / "keys")
         context = GatewayContext(
             market,
-            Router(world.service, market, nursery),
+            Dispatcher(market, nursery),
             Budgets(keys),
             JobSession(world.service, nursery, folder),
         )

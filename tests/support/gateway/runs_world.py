@@ -23,8 +23,8 @@ from cyxnode.gateway.auth.budgets import Budgets
 from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.capture.messages import CapturedRun, CaptureTask
 from cyxnode.gateway.capture.process import CaptureProcess, ForwardedRounds
+from cyxnode.gateway.routing.dispatcher import Dispatcher
 from cyxnode.gateway.routing.market import Market
-from cyxnode.gateway.routing.router import Router
 from cyxnode.prepare.datasets.eval_cases import EvalCase
 from cyxnode.scheduler.buyer.request import JobRequest
 from cyxnode.scheduler.buyer.service import open_requester
@@ -66,7 +66,7 @@ class RunsWorld:
             await trio.sleep(6)
             market = Market(service)
             self.session = JobSession(service, nursery, self.folder)
-            context = GatewayContext(market, Router(service, market, nursery), Budgets(self.keys), self.session)
+            context = GatewayContext(market, Dispatcher(market, nursery), Budgets(self.keys), self.session)
             transport = httpx.ASGITransport(checked(gateway(context)))
             headers = {"x-api-key": self.secret}
             async with httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1/v1", headers=headers) as http:

@@ -29,7 +29,7 @@ class RecordingRouter:
 @pytest.mark.slow
 async def test_each_key_has_its_own_stable_prefix_cache_salt(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with opened(tmp_path) as here:
-        context = replace(here.context, router=(router := RecordingRouter()))  # type: ignore[arg-type]
+        context = replace(here.context, dispatcher=(router := RecordingRouter()))  # type: ignore[arg-type]
         context.keys.add("laptop")
         for key in context.keys.all() * 2:
             await context.answer(key, InferenceRequest("sim", InferTask(prompts=("Hello",))), ResponseStream(print))

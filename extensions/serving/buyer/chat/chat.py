@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from typing import Annotated, Literal
 
 import msgspec
+import trio
 from msgspec import UNSET, Meta
 
 from .....client.requester.client import Client, home_of, in_session
 from .....client.requester.session import JobSession
 from .....client.requester.stored_limits import with_stored_limits
 from .....common.screen import print_notes
-from .....protocol.contract.money import earned
 from .....protocol.errors import LocalError
 from .....protocol.inference import InferTask, Turn
 from .....protocol.language_model import check_task
@@ -25,8 +25,10 @@ from .....protocol.units import base58
 from .....scheduler.buyer.terms import JobTerms, terms_of
 from ...router.output_limit import NO_LIMIT
 from ...router.providers import HostedModel
-from .connecting import ChatConnector
+from ...router.response_stream import ResponseStream
+from ...router.router import open_router
 from .images import read_image
+from .loading import showing_loading
 from .naming import is_path, read_folder, resolve_model
 
 
@@ -86,7 +88,7 @@ def chat(
 
     `node` limits which nodes may get the adapter and the prompt, and `budget` limits the price in CYX. `on_text` is
     called from the network's thread with each piece of text. Pass an open `client` to keep the connection between
-    calls. Raises LocalError for invalid input, and TransientError if the nodes are busy or the worker fails.
+    calls. Raises LocalError for invalid input, and TransientError if the nodes are busy or keep failing.
     """
     fields = {
         "model": os.path.abspath(os.path.expanduser(model)) if isinstance(model, os.PathLike) else model,
@@ -137,21 +139,23 @@ async def _respond(
     on_text: Callable[[str], object] | None,
 ) -> ChatResponse:
     def forward_text(text: str) -> None:
-        if on_text is not None and text:
+        if on_text is not None:
             on_text(text)
 
     sellers = await session.service.resolve(terms.sellers)
-    connector = ChatConnector(session.service, await resolve_model(session, source, sellers), sellers)
-    providers, conversation, response = await connector.ask_once(terms.budget, task, forward_text)
-    if conversation.cpu_notice:
-        print_notes([f"this node is slow: {conversation.cpu_notice}"])
+    model = await resolve_model(session, source, sellers)
+    async with open_router(session.service, JobTerms(budget=terms.budget)) as router:
+        with showing_loading(ResponseStream(forward_text), trio.current_time()) as stream:
+            response = await router.answer(await router.providers_of(model, sellers), task, stream)
+    if response.details.cpu_notice:
+        print_notes([f"this node is slow: {response.details.cpu_notice}"])
     return ChatResponse(
         text=response.text,
         reasoning=response.reasoning,
         stop_reason=response.outcome,
         prompt_tokens=response.prompt_tokens,
         generated_tokens=response.generated_tokens,
-        cost_micro_cyx=earned(conversation.contract.terms, conversation.usage.units),
-        node=base58(conversation.contract.worker),
-        quantisation=providers.quantisation_on(conversation.contract.worker),
+        cost_micro_cyx=router.spent,
+        node=base58(response.worker),
+        quantisation=response.quantisation,
     )

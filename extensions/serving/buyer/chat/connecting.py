@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
 
 import trio
-from rich.console import Console
 
-from .....client.limits import FAILED_WORKERS_MAX
-from .....common.screen import PHASE_LINES_S, Show, log_line, terminal_bar
 from .....protocol.errors import TransientError
 from .....protocol.inference import InferTask
 from .....protocol.units import MicroCyx, NodeId
@@ -18,10 +15,10 @@ from .....scheduler.buyer.auction.sellers import ANYBODY, Sellers
 from .....scheduler.buyer.service import BuyerService
 from ...conversations.buyer import Conversation, ConversationEnded
 from ...conversations.converse import converse
-from ...conversations.usage import MeteredResponse
-from ...router.hosts import Hosts, LoadProgress, OnProgress
-from ...router.output_limit import NO_LIMIT, OutputLimiter, within_units
+from ...router.hosts import Hosts
+from ...router.output_limit import NO_LIMIT, OutputLimiter
 from ...router.providers import HostedModel, ModelProviders, conversation_request
+from .loading import showing_progress
 
 
 @dataclass(slots=True)
@@ -59,56 +56,6 @@ class ChatConnector:
                 return
             hosts = Hosts(self.service)
             self.model = await hosts.store(self.model)
-            with self._showing_progress() as on_progress:
-                connection = await hosts.use(self.model, self.sellers, buy, on_progress)
+            with showing_progress(self.started_at) as on_progress:
+                connection = await buy(await hosts.prepare(self.model, self.sellers, on_progress))
             yield connection
-
-    async def ask_once(
-        self, budget: MicroCyx, task: InferTask, on_text: Callable[[str], None]
-    ) -> tuple[ModelProviders, Conversation, MeteredResponse]:
-        """Buy one response. A worker that fails before any text is not paid, and is replaced."""
-        has_text = False
-        failures = 0
-
-        def forward_text(text: str) -> None:
-            nonlocal has_text
-            has_text = has_text or bool(text)
-            on_text(text)
-
-        while True:
-            async with self.connect(budget, task) as (providers, conversation):
-                fitted_task = providers.fitted(task)
-                if task.num_predict == NO_LIMIT:
-                    fitted_task = within_units(fitted_task, conversation.usage.units_left)
-                try:
-                    return providers, conversation, await conversation.ask(fitted_task, forward_text)
-                except TransientError as error:
-                    failures += 1
-                    if has_text or conversation.usage.units or failures == FAILED_WORKERS_MAX:
-                        raise
-                    self.record_failure(conversation.contract.worker, error)
-
-    @contextmanager
-    def _showing_progress(self) -> Iterator[OnProgress]:
-        """Write a line for each step of the loading, with a bar on a terminal and with further lines in a log."""
-        console = Console(stderr=True)
-        activity = ""
-        line_at = 0.0
-        bar: Show | None = None
-
-        def show(progress: LoadProgress) -> None:
-            nonlocal activity, line_at, bar
-            now = trio.current_time()
-            text = ": ".join(filter(None, (progress.activity, progress.amount)))
-            if progress.activity != activity or (bar is None and now >= line_at + PHASE_LINES_S):
-                bar_context.close()
-                activity = progress.activity
-                line_at = now
-                log_line(now - self.started_at, "preparing", text)
-                has_bar = console.is_interactive and progress.total_bytes
-                bar = bar_context.enter_context(terminal_bar(console)) if has_bar else None
-            if bar is not None:
-                bar(progress.fraction, progress.amount)
-
-        with ExitStack() as bar_context:
-            yield show

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -17,15 +18,15 @@ from .....cli.options.seeding import IN_HOME, seed_options
 from .....cli.options.settings import bundled, faucet_option, profile_options
 from .....cli.submit.options import BuyerOptions, node_option
 from .....cli.submit.prices import parse_budget
-from .....client.limits import FAILED_WORKERS_MAX
 from .....common.options import Heading, option
 from .....common.text import plain_lines
-from .....protocol.errors import CyxError, LocalError, PromptError, TransientError
-from .....protocol.inference import Image, InferTask, Turn, max_billable_tokens
+from .....protocol.errors import CyxError, PromptError
+from .....protocol.inference import Image, InferTask, Turn
 from .....protocol.language_model import check_task
 from .....protocol.limits.compute import PREDICT_MAX
 from .....protocol.units import MicroCyx, base58, format_cyx
 from .....scheduler.buyer.auction.sellers import Sellers
+from .....scheduler.buyer.terms import JobTerms
 from ..generation import generation_options
 from ..prompts import is_model_name, make_task, parse_model
 from .history import ChatHistory, without_oldest
@@ -34,9 +35,10 @@ from .terminal import END_OF_INPUT, InputLines
 
 if TYPE_CHECKING:
     from .....scheduler.buyer.service import BuyerService
-    from ...buyer.chat.connecting import ChatConnector
     from ...conversations.buyer import Conversation
     from ...router.providers import HostedModel, ModelProviders
+    from ...router.response_stream import ResponseStream
+    from ...router.router import Router
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,18 +125,18 @@ class _Chat:
     budget: MicroCyx
     lines: InputLines = field(default_factory=InputLines)
     images: tuple[Image, ...] = ()  # They go with the next prompt.
-    # There is one conversation per contract, and the last is the current one.
-    conversations: list[Conversation] = field(default_factory=list)
-    pending_prompt: str | None = None  # The prompt to send again if its worker fails.
-    answering: bool = False
-    is_connected: bool = False
+    history: ChatHistory = field(default_factory=ChatHistory)
+    conversations: list[Conversation] = field(default_factory=list)  # one for each contract, and the current one last
+    started_at: float = 0.0  # The times in the log count from here.
+    _stream: ResponseStream | None = None  # the response in progress, or the wait for the first contract
+    _context: int = 0  # of the current worker, in tokens
+    _cpu_notice: str = ""  # the one that was shown last
 
     async def run(self, model: str | HostedModel) -> None:
-        """Join the network, chat until the input ends, and print a summary."""
+        """Join the network, and chat until the input ends."""
         from .....cli.submit.render import JobView
         from .....client.requester.session import JobSession
         from .....scheduler.wire.supervision import plain_nursery
-        from ...buyer.chat.connecting import ChatConnector
         from ...buyer.chat.naming import resolve_model
 
         open_buyer, folder = self.options.join()
@@ -143,102 +145,96 @@ class _Chat:
             session = JobSession(service, nursery, folder, training_view.observe)
             sellers = await service.resolve(self.options.node)
             async with training_view.live_display():
-                connector = ChatConnector(service, await resolve_model(session, model, sellers), sellers)
-            await nursery.start(self._handle_interrupts, service)
-            history = ChatHistory(self.options.system)
-            try:
-                while not await self._chat_with_worker(connector, history):
-                    click.echo("looking for another worker", err=True)
-            finally:
-                if self.conversations:
-                    self._print_summary()
+                resolved_model = await resolve_model(session, model, sellers)
+            await nursery.start(self._handle_interrupts)
+            await self.converse(service, resolved_model, sellers)
             nursery.cancel_scope.cancel()
 
-    async def _chat_with_worker(self, connector: ChatConnector, history: ChatHistory) -> bool:
-        """Chat with one worker.
+    async def converse(self, service: BuyerService, model: ModelProviders | HostedModel, sellers: Sellers) -> None:
+        """Buy a contract before the first prompt, answer all prompts, and print a summary."""
+        from ...router.exchange import RequestCancelled
+        from ...router.router import open_router
 
-        Returns True when the input ends, and False if another contract is needed, because this one is used up, or its
-        worker has failed or closed it. An unanswered prompt is then sent to the next worker.
-        """
-        remaining_budget = MicroCyx(max(1, self.budget - self._cost()) if self.budget else 0)
-        prompt = self.pending_prompt or "?"
-        task = self.options.task(prompt, history.turns_before(prompt, self.images), self.images)
-        async with connector.connect(remaining_budget, task) as (providers, conversation):
-            self.conversations.append(conversation)
-            quantisation = providers.quantisation_on(conversation.contract.worker)
-            click.echo(f"quantisation {quantisation}, context of {providers.context:,} tokens", err=True)
-            self.is_connected = True
-            try:
-                return await self._converse(connector, providers, history)
-            except TransientError as error:
-                if sum(not attempt.usage.number for attempt in self.conversations) >= FAILED_WORKERS_MAX:
-                    raise
-                connector.record_failure(conversation.contract.worker, error)
-                click.echo(plain_lines(str(error)), err=True)
+        async def limit_piped_prompts(providers: ModelProviders, conversation: Conversation) -> None:
+            terms = conversation.contract.terms
+            if not (self.budget or self.lines.is_interactive):
+                router.connector.budget.limit = max(terms.price, providers.cost(terms.units))
+
+        self.started_at = trio.current_time()
+        self.history.system = self.options.system
+        try:
+            async with open_router(service, JobTerms(budget=self.budget)) as router:
+                providers = await router.providers_of(model, sellers)
+                with self._streaming(ResponsePrinter()) as stream:
+                    await router.run(providers, self.options.task("?", images=self.images), limit_piped_prompts, stream)
+                while await self._next_turn(router, providers):
+                    pass
+        except RequestCancelled:
+            raise KeyboardInterrupt from None
+        finally:
+            if self.conversations:
+                self._print_summary()
+
+    async def _next_turn(self, router: Router, providers: ModelProviders) -> bool:
+        """Answer the next prompt, and return False if the input has ended. At a terminal, an error ends only a turn."""
+        prompt = None
+        try:
+            if (prompt := await self._next_prompt()) is None:
                 return False
-            finally:
-                self.is_connected = False
+            await self._respond(router, providers, prompt)
+        except CyxError as error:
+            if not self.lines.is_interactive:
+                raise
+            click.echo(f"error: {plain_lines(str(error))}", err=True)
+        if prompt is not None:
+            self.images = ()
+        return True
 
-    async def _converse(self, connector: ChatConnector, providers: ModelProviders, history: ChatHistory) -> bool:
-        """Answer prompts. Returns True when the input ends, and False if the next prompt needs a new contract."""
-        while True:
-            is_new_prompt = self.pending_prompt is None
-            try:
-                self.pending_prompt = prompt = self.pending_prompt or await self._next_prompt()
-                if prompt is None:
-                    return True
-                turns = history.turns_before(prompt, self.images)
-                task = await connector.fitted(providers, self.budget, self.options.task(prompt, turns, self.images))
-                if is_new_prompt and not self.conversations[-1].usage.covers(task) and self._may_renew(providers, task):
-                    return False
-                self.answering = True
-                await self._respond(providers, history, prompt, turns)
-            except LocalError as error:
-                if not self.lines.is_interactive:
-                    raise
-                click.echo(f"error: {plain_lines(str(error))}", err=True)
-            finally:
-                self.answering = False
-            if self.pending_prompt is not None:
-                self.images = ()
-            self.pending_prompt = None
-
-    async def _respond(
-        self, providers: ModelProviders, history: ChatHistory, prompt: str, turns: tuple[Turn, ...]
-    ) -> None:
-        """Print the response to a prompt, with fewer `turns` after each overflow. A refused prompt is free."""
-        from ...router.output_limit import within_units
-
-        conversation = self.conversations[-1]
+    async def _respond(self, router: Router, providers: ModelProviders, prompt: str) -> None:
+        """Print the response to a prompt, with fewer turns after each overflow. A refused prompt is free."""
         printer = ResponsePrinter()
-        shown_notice = conversation.cpu_notice
+        turns = self.history.turns_before(prompt, self.images)
         while True:
-            task = providers.fitted(self.options.task(prompt, turns, self.images))
-            if self.options.num_predict is None:
-                task = within_units(task, conversation.usage.units_left)
             try:
-                answer = await conversation.ask(
-                    task, printer.text, on_reasoning=printer.reasoning, on_status=printer.status
-                )
+                with self._streaming(printer) as stream:
+                    response = await router.answer(providers, self.options.task(prompt, turns, self.images), stream)
                 break
             except PromptError as error:
                 if not (error.is_too_long and turns):
                     raise
                 turns = without_oldest(turns)
         limit = "--num-predict" if self.options.num_predict else "the budget; a higher --budget allows more"
-        printer.finish("context" if answer.generated_tokens >= providers.context else answer.outcome, limit)
-        if conversation.cpu_notice not in ("", shown_notice):
-            click.echo(f"(this node is slow: {conversation.cpu_notice})", err=True)
-        printer.dropped(history.add(turns, prompt, answer.text, self.images))
+        printer.finish("context" if response.generated_tokens >= self._context else response.outcome, limit)
+        if response.details.cpu_notice not in ("", self._cpu_notice):
+            click.echo(f"(this node is slow: {response.details.cpu_notice})", err=True)
+        self._cpu_notice = response.details.cpu_notice
+        printer.dropped(self.history.add(turns, prompt, response.text, self.images))
 
-    def _may_renew(self, providers: ModelProviders, task: InferTask) -> bool:
-        """Return whether to buy another contract for `task`. Piped prompts without a budget get only one."""
-        if self.budget:
-            units = max_billable_tokens(task)
-            if self.options.num_predict is None:  # A shorter response will do, but the new contract must be worth it.
-                units = min(units, 2 * self.conversations[-1].usage.units_left)
-            return providers.cost(units) <= self.budget - self._cost()
-        return self.lines.is_interactive or not any(conversation.usage.number for conversation in self.conversations)
+    @contextmanager
+    def _streaming(self, printer: ResponsePrinter) -> Iterator[ResponseStream]:
+        """Open a stream that prints its response and what it waits for, and that Ctrl-C stops."""
+        from ...buyer.chat.loading import showing_loading
+        from ...router.response_stream import ResponseStream
+
+        self._stream = ResponseStream(
+            printer.text,
+            on_reasoning=printer.reasoning,
+            on_status=printer.status,
+            on_failure=printer.failure,
+            on_connect=self._note_contract,
+        )
+        try:
+            with showing_loading(self._stream, self.started_at) as stream:
+                yield stream
+        finally:
+            self._stream = None
+
+    def _note_contract(self, providers: ModelProviders, conversation: Conversation) -> None:
+        if not self.conversations or self.conversations[-1] is not conversation:
+            self.conversations.append(conversation)
+            self._context = providers.context
+            quantisation = providers.quantisation_on(conversation.contract.worker)
+            click.echo(f"quantisation {quantisation}, context of {providers.context:,} tokens", err=True)
 
     async def _next_prompt(self) -> str | None:
         """Return the next prompt, after attaching the image of each `/image FILE` that is typed before it.
@@ -255,18 +251,17 @@ class _Chat:
             click.echo("the image goes with your next prompt", err=True)
         return line
 
-    async def _handle_interrupts(self, service: BuyerService, task_status: Any) -> None:
+    async def _handle_interrupts(self, task_status: Any) -> None:
         """Handle Ctrl-C, which cancels the loading, the auction or a response, but does not end the conversation."""
         with trio.open_signal_receiver(signal.SIGINT) as signals:
             task_status.started()
             async for _ in signals:
-                if self.answering:
-                    with suppress(CyxError):  # If the worker is unreachable, the pending request reports that.
-                        await self.conversations[-1].stop()
-                elif self.is_connected:
+                if self._stream is not None:
+                    self._stream.stop_requested.set()
+                elif self.conversations:
                     click.echo(f"\n{END_OF_INPUT} ends the conversation", err=True)
                     self.lines.show_prompt()
-                elif not await service.cancel_conversations():
+                else:
                     raise KeyboardInterrupt
 
     def _cost(self) -> int:

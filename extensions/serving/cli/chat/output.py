@@ -7,6 +7,7 @@ from dataclasses import dataclass
 import click
 
 from .....common.text import plain, plain_lines
+from .....protocol.errors import CyxError
 
 
 @dataclass(slots=True)
@@ -34,6 +35,11 @@ class ResponsePrinter:
             self._end_reasoning()
             self._has_output = True
             click.echo(plain_lines(text), nl=False)
+
+    def failure(self, error: CyxError) -> None:
+        """Say why a worker is replaced. The next one continues the response."""
+        line_end = "\n" * self._has_output
+        click.echo(f"{line_end}{plain_lines(str(error))}\nlooking for another worker", err=True)
 
     def finish(self, outcome: str, length_limit: str = "--num-predict") -> None:
         """End the response's line, and say so if a limit has cut it off."""

@@ -55,7 +55,7 @@ async def test_no_contract_is_bought_for_what_the_model_cannot_read(autojump_clo
             await router.answer(IMAGE_REQUEST, ResponseStream(lambda _: None))
         with pytest.raises(LocalError, match="4096 tokens") as caught:
             await say(router, "boat " * 60_000)
-        assert is_context_overflow(caught.value) and not router._pools
+        assert is_context_overflow(caught.value) and not router.router.connector._pools
 
 
 async def test_images_go_to_the_node_that_reads_them(autojump_clock: MockClock) -> None:

@@ -8,8 +8,8 @@ from msgspec import UNSET, structs
 
 from cyxnode.extensions.serving.buyer.asking import find_model, inference_request
 from cyxnode.extensions.serving.conversations.buyer import Conversation, open_conversation
+from cyxnode.extensions.serving.router import router
 from cyxnode.extensions.serving.text.engine_names import TORCH_ENGINE
-from cyxnode.gateway.routing import router
 from cyxnode.protocol.evidence.receipt import open_receipt, verify_receipt
 from cyxnode.protocol.inference import InferTask
 from cyxnode.scheduler.buyer.terms import JobTerms

@@ -12,9 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from cyxnode.extensions.serving.buyer.asking import find_model
-from cyxnode.extensions.serving.buyer.chat.connecting import ChatConnector
 from cyxnode.extensions.serving.cli.chat.chat import ChatOptions, _Chat
-from cyxnode.extensions.serving.cli.chat.history import ChatHistory
 from cyxnode.extensions.serving.cli.chat.terminal import InputLines
 from cyxnode.extensions.serving.conversations.converse import converse
 from cyxnode.extensions.serving.router.providers import CONVERSATION_S, ModelProviders, conversation_request
@@ -116,14 +114,12 @@ async def test_a_chat_fails_over_when_its_idle_slot_was_taken(
         options = ChatOptions(model="sim", profile=None, bootstrap=None, budget=None, faucet=False, **sampling)  # type: ignore[arg-type]
         chat = _Chat(options, MicroCyx(0), Hesitant(somebody_pays))  # type: ignore[arg-type]
         served = await find_model(here.service, "sim", nodes=5)
-        history = ChatHistory()
-        while not await chat._chat_with_worker(ChatConnector(here.service, served), history):
-            pass
+        await chat.converse(here.service, served, served.sellers)
         first, second = (conversation.contract.worker for conversation in chat.conversations)
         assert (
             first != second
             and [conversation.usage.number for conversation in chat.conversations] == [1, 1]
-            and len(history.turns) == 4
+            and len(chat.history.turns) == 4
         )
 
 

@@ -6,7 +6,6 @@ import pytest
 
 import cyxnode
 from cyxnode.extensions.serving.buyer.asking import find_model
-from cyxnode.extensions.serving.buyer.chat.connecting import ChatConnector
 from cyxnode.extensions.serving.cli.chat.chat import ChatOptions, _Chat
 from cyxnode.extensions.serving.cli.chat.history import ChatHistory
 from cyxnode.extensions.serving.cli.chat.output import ResponsePrinter
@@ -67,9 +66,9 @@ class ShortContext(ScriptedModels):
 
 async def chat_without_limit(models, prompts, budget=0):
     async with talkers(nodes=1, min_jurors=0, serve=lambda _: models) as world:
-        connector = ChatConnector(world.service, await find_model(world.service, "sim"))
+        served = await find_model(world.service, "sim")
         chat = _Chat(replace(OPTIONS, num_predict=None), budget, Lines(prompts))
-        assert await chat._chat_with_worker(connector, ChatHistory())
+        await chat.converse(world.service, served, served.sellers)
         return chat
 
 
@@ -107,16 +106,20 @@ def test_python_refuses_bad_arguments_without_a_network(arguments, error):
 async def test_a_used_up_contract_is_renewed_at_a_terminal_but_not_for_a_pipe(autojump_clock, monkeypatch):
     monkeypatch.setattr("cyxnode.extensions.serving.router.providers.CONVERSATION_S", 1)
     async with talkers(nodes=2) as world:
-        connector = ChatConnector(world.service, await find_model(world.service, "sim"))
+        served = await find_model(world.service, "sim")
 
         async def responses_by_contract(lines):
             chat = _Chat(OPTIONS, 0, lines)
-            history = ChatHistory()
-            while not await chat._chat_with_worker(connector, history):
-                pass
+            await chat.converse(world.service, served, served.sellers)
             return [conversation.usage.number for conversation in chat.conversations]
 
         counts = await responses_by_contract(Lines([LONG] * 4))
         assert sum(counts) == 4 and len(counts) > 1
-        with pytest.raises(LocalError, match="too few units left"):
-            await responses_by_contract(Lines([LONG] * 4, is_interactive=False))
+        with pytest.raises(LocalError, match="budget: does not cover the next response"):
+            await responses_by_contract(Lines([LONG] * 9, is_interactive=False))
+
+
+@pytest.mark.slow
+async def test_a_chat_under_a_budget_keeps_its_one_contract(autojump_clock):
+    chat = await chat_without_limit(ScriptedModels([{"text": "Yes."}]), ["a", "b", "c"], budget=200_000)
+    assert [conversation.usage.number for conversation in chat.conversations] == [3]

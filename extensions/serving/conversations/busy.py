@@ -1,4 +1,4 @@
-"""Recognizes that no node can take a conversation for a while, and says until when."""
+"""The error for a request whose nodes are all busy or paused, which says until when."""
 
 from __future__ import annotations
 
@@ -7,20 +7,15 @@ from collections.abc import Iterable
 
 from ....common.text import clock_text, plain
 from ....protocol.errors import TransientError
-from ....protocol.messages.trade import NoBid, Reason
+from ....protocol.messages.trade import NoBid
 
 
 class NodesBusy(TransientError):
-    """The nodes that could serve a model are training or paused. `wait_s` is None if they name no end."""
+    """The nodes that could serve a model are busy or paused. `wait_s` is None if they name no end."""
 
     def __init__(self, message: str, wait_s: int | None = None) -> None:
         self.wait_s = wait_s
         super().__init__(message)
-
-
-def is_long_wait(decline: NoBid) -> bool:
-    """Return whether a node is paused or has a long job. A node that is busy with other chats bids again soon."""
-    return decline.reason is Reason.DRAINING or (decline.reason is Reason.BUSY and decline.wait_s > 0)
 
 
 def busy_error(model: str, declines: Iterable[NoBid], now_ms: int) -> NodesBusy:

@@ -10,14 +10,16 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 from cyxnode.extensions.serving.conversations import response as growing
+from cyxnode.extensions.serving.conversations.busy import NodesBusy
 from cyxnode.extensions.serving.conversations.buyer import Conversation
 from cyxnode.extensions.serving.conversations.usage import LogprobsCallback, MeteredResponse, TextCallback
+from cyxnode.extensions.serving.router import router as router_module
 from cyxnode.extensions.serving.router.limits import CACHED_WORKER_WAIT_S, FAILED_WORKER_COOLDOWN_S
 from cyxnode.extensions.serving.router.response_stream import ResponseStream
 from cyxnode.gateway.refusals import status_of
-from cyxnode.gateway.routing import router as router_module
+from cyxnode.gateway.routing.dispatcher import Dispatcher
 from cyxnode.gateway.routing.request import InferenceRequest
-from cyxnode.protocol.errors import CyxError, ExecutionFailed, LocalError
+from cyxnode.protocol.errors import ExecutionFailed, LocalError, RemoteError
 from cyxnode.protocol.inference import InferTask, Turn
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S
 from cyxnode.protocol.units import JobId, NodeId
@@ -30,6 +32,14 @@ from support.gateway.gateway_lines import LONG, open_router, say, workers
 from support.market.conversation_world import MODEL, Pretending
 
 pytestmark = pytest.mark.slow
+
+
+def avoid(here: Dispatcher, worker: NodeId) -> None:
+    here.router.connector.failures.record(worker, RemoteError("it has stalled"))
+
+
+def avoided_nodes(here: Dispatcher) -> frozenset[NodeId]:
+    return here.router.connector.failures.nodes
 
 
 async def test_a_standby_worker_gets_a_contract(autojump_clock: MockClock) -> None:
@@ -54,14 +64,14 @@ async def test_a_worker_whose_idle_slot_was_taken_is_not_blamed(autojump_clock: 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(say, here, LONG)
             assert (await say(here, "b")).worker != second
-        assert not world.service.sales.ignored.nodes(world.service.party.wire.clock.monotonic_ms())
+        assert not avoided_nodes(here)
 
 
 async def test_avoided_workers_are_used_when_no_other_is_left(autojump_clock: MockClock) -> None:
     """All workers may share one model server that has since restarted."""
     async with open_router() as (here, world):
         for node in world.nodes.values():
-            world.service.avoid(node.party.me)
+            avoid(here, node.party.me)
         assert (await say(here, "a")).text
 
 
@@ -72,14 +82,14 @@ async def test_an_avoided_worker_is_used_when_the_others_have_died_unnoticed(
     """The buyer's records still show the others as alive, and in one case no longer show the avoided worker."""
     async with open_router() as (here, world):
         avoided, *others = (node.party.me for node in world.nodes.values())
-        world.service.avoid(avoided)
+        avoid(here, avoided)
         if others_fate == "die and are avoided":
             offers = Pricing.offers
             monkeypatch.setattr(
                 Pricing, "offers", lambda *args: {node: each for node, each in offers(*args).items() if node != avoided}
             )
             for node in others:
-                world.service.avoid(node)
+                avoid(here, node)
         if others_fate == "die after their bids":
             on_bid = Auction.on_bid
 
@@ -94,7 +104,7 @@ async def test_an_avoided_worker_is_used_when_the_others_have_died_unnoticed(
                 world.kill(node)
         with trio.fail_after(20):
             assert (await say(here, "a")).worker == avoided
-        assert avoided in world.service.sales.ignored.nodes(world.service.party.wire.clock.monotonic_ms())
+        assert avoided in avoided_nodes(here)
 
 
 @pytest.mark.parametrize("others_fate", ["die", "are avoided"])
@@ -102,9 +112,9 @@ async def test_an_avoided_worker_is_no_standby_for_a_healthy_one(others_fate: st
     """The healthy worker has free slots, so it does not answer the standby's auction with BUSY."""
     async with open_router(models=[replace(MODEL, kind="server", name="big")]) as (here, world):
         healthy, avoided, *others = (node.party.me for node in world.nodes.values())
-        world.service.avoid(avoided)
+        avoid(here, avoided)
         for node in others:
-            (world.kill if others_fate == "die" else world.service.avoid)(node)
+            world.kill(node) if others_fate == "die" else avoid(here, node)
         assert (await say(here, "a", to="big")).worker == healthy
         await trio.sleep(10)
         contracts = await world.service.party.ledger.contracts(world.service.party.me)
@@ -117,9 +127,9 @@ async def test_a_standby_that_cannot_be_bought_does_not_delay_a_failover(
 ) -> None:
     async with open_router(models=[replace(MODEL, kind="server", name="big")]) as (here, world):
         first, avoided, *others = (node.party.me for node in world.nodes.values())
-        world.service.avoid(avoided)
+        avoid(here, avoided)
         for node in others:
-            (world.kill if others_fate == "die" else world.service.avoid)(node)
+            world.kill(node) if others_fate == "die" else avoid(here, node)
         assert (await say(here, "a", to="big")).worker == first
         await trio.sleep(2)
         world.kill(first)
@@ -134,7 +144,7 @@ async def test_a_standby_that_cannot_be_bought_does_not_delay_a_chats_next_turn(
         async with open_router(models=[replace(MODEL, kind="server", name="big")]) as (here, world):
             first, *others = (node.party.me for node in world.nodes.values())
             for node in others:
-                world.service.avoid(node)
+                avoid(here, node)
             turns = (Turn("user", "a"), Turn("assistant", (await say(here, "a", to="big")).text))
             await trio.sleep(2)
             world.kill(first)
@@ -146,12 +156,15 @@ async def test_a_standby_that_cannot_be_bought_does_not_delay_a_chats_next_turn(
 
 
 @pytest.mark.parametrize("chain_latency_s", [0, 0.3, 1, 2])
-async def test_a_failover_waits_for_the_funds_that_a_standbys_auction_has_reserved(
-    chain_latency_s: float, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("death_after_s", [0, 0.1, 2, 45])
+async def test_a_failover_never_competes_with_a_standbys_auction_for_funds(
+    chain_latency_s: float, death_after_s: float, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each auction reserves the whole budget, and the buyer's funds cover only one auction at a time."""
+    reserved_amounts = list[int]()
 
     async def fill_purse_slowly(*args: Any, **options: Any) -> str:
+        reserved_amounts.append(options["balance"])
         await trio.sleep(chain_latency_s)
         return await fill_purse(*args, **options)
 
@@ -159,21 +172,39 @@ async def test_a_failover_waits_for_the_funds_that_a_standbys_auction_has_reserv
     async with open_router(int(0.6 * BALANCE), [replace(MODEL, kind="server", name="big")]) as (here, world):
         first, *others = (node.party.me for node in world.nodes.values())
         for node in others:
-            world.service.avoid(node)
+            avoid(here, node)
         assert (await say(here, "a", to="big")).worker == first
-        await trio.sleep(2)
+        await trio.sleep(death_after_s)
         world.kill(first)
-        assert (await say(here, "a", to="big")).worker != first
+        with trio.fail_after(20):
+            assert (await say(here, "a", to="big")).worker != first
+        assert max(reserved_amounts) < BALANCE
 
 
-async def test_an_avoided_worker_is_not_used_while_the_others_are_only_busy(autojump_clock: MockClock) -> None:
+async def test_an_avoided_worker_gets_no_request_that_a_healthy_one_can_take_later(autojump_clock: MockClock) -> None:
     async with open_router() as (here, world):
-        avoided, *others = world.nodes.values()
-        world.service.avoid(avoided.party.me)
+        healthy, *others = (node.party.me for node in world.nodes.values())
         for node in others:
-            assert node.leaser.take(JobId(b"of somebody else"), "train", b"")
-        with pytest.raises(CyxError, match="no worker accepted the job"):
-            await say(here, "a")
+            avoid(here, node)
+        await say(here, "a")
+        async with trio.open_nursery() as nursery:
+            for _ in range(3):
+                nursery.start_soon(say, here, LONG)
+        assert workers(here) == [healthy]
+
+
+async def test_a_node_that_the_auctions_ignore_is_used_when_no_other_is_left(autojump_clock: MockClock) -> None:
+    async with open_router() as (here, world):
+        for node in world.nodes.values():
+            world.service.sales.ignored.ignore(node.party.me, world.service.party.wire.clock.monotonic_ms())
+        assert (await say(here, "a")).text
+
+
+async def test_a_failed_worker_loses_its_place_as_the_fastest(autojump_clock: MockClock) -> None:
+    async with open_router() as (here, _):
+        fastest = (await here.market.find("sim:fastest")).sellers.first[0]
+        avoid(here, fastest)
+        assert (await say(here, "a", to="sim:fastest")).worker != fastest
 
 
 async def test_a_failed_worker_is_avoided_only_for_the_cooldown(
@@ -183,8 +214,6 @@ async def test_a_failed_worker_is_avoided_only_for_the_cooldown(
         raise ExecutionFailed("the model server broke off")
 
     async with open_router() as (here, world):
-        clock = world.service.party.wire.clock
-        ignored = world.service.sales.ignored
         await say(here, "a")
         await trio.sleep(5)
         _, second = workers(here)  # nobody has asked it yet
@@ -192,9 +221,9 @@ async def test_a_failed_worker_is_avoided_only_for_the_cooldown(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(say, here, LONG)
             assert (await say(here, "b")).worker != second
-        assert ignored.nodes(clock.monotonic_ms()) == {second}
+        assert avoided_nodes(here) == {second}
         await trio.sleep(FAILED_WORKER_COOLDOWN_S)
-        assert not ignored.nodes(clock.monotonic_ms())
+        assert not avoided_nodes(here)
 
 
 async def test_a_worker_that_stalls_mid_response_is_avoided_for_longer(
@@ -217,11 +246,10 @@ async def test_a_worker_that_stalls_mid_response_is_avoided_for_longer(
         return await trio.sleep_forever()
 
     monkeypatch.setattr(Conversation, "ask", stall_once)
-    async with open_router() as (here, world):
+    async with open_router() as (here, _):
         assert (await say(here, "a")).worker not in stalled_workers
         await trio.sleep(FAILED_WORKER_COOLDOWN_S)
-        clock = world.service.party.wire.clock
-        assert world.service.sales.ignored.nodes(clock.monotonic_ms()) == set(stalled_workers)
+        assert avoided_nodes(here) == set(stalled_workers)
 
 
 async def test_old_contracts_that_have_ended_do_not_count_as_failures(autojump_clock: MockClock) -> None:
@@ -237,7 +265,7 @@ async def test_old_contracts_that_have_ended_do_not_count_as_failures(autojump_c
         response_stream.take("Good")  # by a worker that was replaced
         response = await here.answer(InferenceRequest("sim", InferTask(prompts=("a",), num_predict=9)), response_stream)
         assert response.worker == last
-        assert not world.service.sales.ignored.nodes(world.service.party.wire.clock.monotonic_ms())
+        assert not avoided_nodes(here)
 
 
 async def test_a_worker_that_dies_in_mid_answer_is_replaced(autojump_clock: MockClock) -> None:
@@ -281,7 +309,7 @@ async def test_a_full_network_gives_status_503(autojump_clock: MockClock) -> Non
     async with open_router() as (here, world):
         for node in world.nodes.values():
             assert node.leaser.take(JobId(b"of somebody else"), "train", b"")
-        with pytest.raises(CyxError, match="no worker accepted the job") as caught:
+        with pytest.raises(NodesBusy, match=r"^every node that can serve sim is unavailable: ") as caught:
             await say(here, "a")
         assert status_of(caught.value) == 503
 

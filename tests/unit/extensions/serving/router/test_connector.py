@@ -6,14 +6,17 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import groupby
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
 import trio
 from msgspec.structs import replace
 from trio.testing import MockClock
 
+from cyxnode.extensions.serving.conversations.busy import NodesBusy
 from cyxnode.extensions.serving.conversations.buyer import Conversation
-from cyxnode.extensions.serving.router.connections import ConnectionPool
+from cyxnode.extensions.serving.router.budget import Budget
+from cyxnode.extensions.serving.router.connections import ConnectionPool, Purchase, WorkerConnection
 from cyxnode.extensions.serving.router.limits import CONNECTION_IDLE_S, CONNECTIONS_MAX, SOLD_OUT_S
 from cyxnode.extensions.serving.router.response_stream import CompletedResponse, ResponseStream
 from cyxnode.gateway.refusals import Refused
@@ -23,7 +26,6 @@ from cyxnode.protocol.inference import InferTask, Turn
 from cyxnode.protocol.language_model import model_id
 from cyxnode.protocol.messages.trade import Decline, Reason
 from cyxnode.protocol.pool_ids import model_pool
-from cyxnode.scheduler.buyer.auction.busy import NodesBusy
 from cyxnode.simulation.world.world import BALANCE
 from support.gateway.gateway_lines import LONG, open_router, say
 from support.market.conversation_world import MODEL
@@ -89,11 +91,13 @@ async def test_concurrent_prompts_queue_when_funds_cover_one_contract(autojump_c
         responses.append(await here.answer(request, ResponseStream(lambda text: speakers.append(prompt))))
 
     async with open_router(budget=BALANCE * 2 // 3) as (here, _), trio.open_nursery() as nursery:
+        await here.market.find("sim")
         for prompt in "abcd":
             nursery.start_soon(one, prompt)
+            await trio.sleep(0.01)
     assert len(responses) == 4 and all(answer.text and answer.cost > 0 for answer in responses)
     assert len({answer.job for answer in responses}) == 1
-    assert sorted(prompt for prompt, _ in groupby(speakers)) == list("abcd"), "no two answers overlap"
+    assert [prompt for prompt, _ in groupby(speakers)] == list("abcd"), "one after another, in order of arrival"
 
 
 async def test_insufficient_funds_give_status_402_immediately(autojump_clock: MockClock) -> None:
@@ -187,24 +191,27 @@ async def test_a_model_server_serves_prompts_up_to_its_max_concurrency(autojump_
         assert len({one.job for one in responses}) > 5, "more contracts than there are nodes"
 
 
+def sold_out_pool() -> tuple[ConnectionPool, WorkerConnection]:
+    pool = ConnectionPool(purchases=[first := Purchase(frozenset()), second := Purchase(frozenset())])
+    connection = WorkerConnection(cast(Conversation, Mock()), pool, Budget())
+    pool.finish(first, connection)
+    pool.finish(second, TransientError("all others are busy"))
+    assert pool.failure is not None and pool.capacity == 1
+    return pool, connection
+
+
 async def test_a_purchase_failure_is_cleared_when_a_contract_ends() -> None:
     """Prompts that wait for the only worker would all be refused when its contract is used up."""
-    lines = ConnectionPool()
-    conversation = cast(Conversation, None)
-    with lines.add(conversation):
-        lines.record_failure(TransientError("all others are busy"))
-        assert lines.failure is not None and lines.capacity == 1
-    assert lines.failure is None and lines.capacity == CONNECTIONS_MAX
+    pool, connection = sold_out_pool()
+    connection.close()
+    assert pool.failure is None and pool.capacity == CONNECTIONS_MAX
 
 
 async def test_capacity_is_restored_after_the_sold_out_period(autojump_clock: MockClock) -> None:
     """Other nodes may have capacity by then, and no contract ends under steady load."""
-    lines = ConnectionPool()
-    conversation = cast(Conversation, None)
-    with lines.add(conversation):
-        lines.record_failure(TransientError("all others are busy"))
-        await trio.sleep(SOLD_OUT_S)
-        assert lines.capacity == CONNECTIONS_MAX
+    pool, _ = sold_out_pool()
+    await trio.sleep(SOLD_OUT_S)
+    assert pool.capacity == CONNECTIONS_MAX
 
 
 async def test_an_answer_ends_before_a_stop_word(autojump_clock: MockClock) -> None:

@@ -9,9 +9,9 @@ from structlog.testing import capture_logs
 
 from cyxnode.extensions.serving.router.limits import CONNECTION_IDLE_S
 from cyxnode.extensions.serving.router.response_stream import ResponseStream
+from cyxnode.gateway.routing.dispatcher import Dispatcher
 from cyxnode.gateway.routing.market import Market
 from cyxnode.gateway.routing.request import InferenceRequest
-from cyxnode.gateway.routing.router import Router
 from cyxnode.protocol.inference import InferTask, Turn
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from support.gateway.gateway_lines import LONG, open_router, say
@@ -32,7 +32,7 @@ class EightPlaces(SimulatedModels):
 
 async def test_eight_requests_run_on_one_node_at_once(autojump_clock):
     async with talkers(serve=EightPlaces, nodes=1) as world, plain_nursery() as nursery:
-        router = Router(world.service, Market(world.service), nursery)
+        router = Dispatcher(Market(world.service), nursery)
         texts = [[] for _ in range(8)]
 
         async def ask(pieces):
@@ -67,7 +67,7 @@ async def test_more_chats_than_connections_each_stay_on_their_node(autojump_cloc
 
 async def test_the_idle_connections_to_a_lost_worker_are_not_tried_one_by_one(autojump_clock):
     async with talkers(serve=EightPlaces, nodes=1) as world, plain_nursery() as nursery:
-        router = Router(world.service, Market(world.service), nursery)
+        router = Dispatcher(Market(world.service), nursery)
         async with plain_nursery() as requests:
             for _ in range(8):
                 requests.start_soon(say, router, LONG)
@@ -81,12 +81,12 @@ async def test_the_idle_connections_to_a_lost_worker_are_not_tried_one_by_one(au
 
 async def test_a_missing_spare_worker_causes_no_warning(autojump_clock):
     async with talkers(serve=EightPlaces, nodes=2) as world, plain_nursery() as nursery:
-        router = Router(world.service, Market(world.service), nursery)
+        router = Dispatcher(Market(world.service), nursery)
         await router.market.refresh()
         world.kill(world.peers["node0"].node_id)
         with capture_logs() as events:
             assert (await say(router, LONG)).worker == world.peers["node1"].node_id
             await trio.sleep(120)
         levels = {event["event"]: event["log_level"] for event in events}
-        assert "no inference session" not in levels and levels["no spare worker"] == "info"
+        assert "no inference session" not in levels and levels["no contract bought"] == "info"
         nursery.cancel_scope.cancel()

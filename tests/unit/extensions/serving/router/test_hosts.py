@@ -10,11 +10,16 @@ from msgspec import structs
 
 from cyxnode.client import limits
 from cyxnode.extensions.serving.buyer.chat.adapter_folder import read_adapter
+from cyxnode.extensions.serving.conversations.busy import NodesBusy
 from cyxnode.extensions.serving.router.hosts import Hosts
+from cyxnode.extensions.serving.router.response_stream import ResponseStream
+from cyxnode.extensions.serving.router.router import open_router
 from cyxnode.protocol.errors import LocalError, TransientError
+from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.messages.hosting import HostStatus, adapter_job, config_proof
-from cyxnode.scheduler.buyer.auction.busy import NodesBusy
+from cyxnode.protocol.messages.trade import Decline, Reason
 from cyxnode.scheduler.buyer.auction.sellers import ANYBODY, Sellers
+from cyxnode.scheduler.buyer.terms import JobTerms
 from support.market.talkers_world import talkers
 from support.serving.scripted_hosts import run_threads_inline, save_adapter, scripted_hosts
 
@@ -95,14 +100,14 @@ async def test_loading_times_out_only_when_it_stands_still(autojump_clock, tmp_p
 
 async def test_busy_nodes_are_tried_in_turn_and_the_earliest_end_is_reported(autojump_clock, tmp_path):
     async with network(tmp_path) as (hosts, model, nodes):
-        waits = {host.id: wait_s for host, wait_s in zip(nodes, (600, 60, None), strict=True)}
-
-        async def buy(providers):
-            raise NodesBusy("busy", waits.pop(*providers.nodes))
-
+        for host, wait_s in zip(nodes, (600, 60, 900), strict=True):
+            decline = Decline(Reason.BUSY, "a training is running", wait_s)
+            host.node.leaser.sharing_obstacle = lambda pool, decline=decline: decline
         with pytest.raises(NodesBusy) as busy:
-            await hosts.use(model, ANYBODY, buy)
-        assert busy.value.wait_s == 60 and not waits
+            async with open_router(hosts.service, JobTerms()) as router:
+                task = InferTask(prompts=("Hi",), num_predict=9)
+                await router.answer(await router.providers_of(model, ANYBODY), task, ResponseStream(print))
+        assert busy.value.wait_s == 60 and all(host.starts for host in nodes)
 
 
 async def test_a_gated_model_gets_the_proof_of_access(autojump_clock, tmp_path, monkeypatch):

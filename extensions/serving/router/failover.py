@@ -1,0 +1,89 @@
+"""Replaces a worker that fails, and remembers it, so that the next auctions prefer other nodes.
+
+A worker that has merely failed is never shut out while no other works, because one model server that restarts can make
+all workers fail at once. Only a worker that has been caught serving another model is excluded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field, replace
+from typing import TypeVar
+
+from ....protocol.errors import CyxError, ExecutionFailed, RemoteError, TransientError
+from ....protocol.limits.trade import IGNORED_S
+from ....protocol.units import NodeId
+from ....scheduler.buyer.auction.sellers import Sellers
+from ....scheduler.buyer.service import BuyerService
+from ....scheduler.contract.ignore_list import IgnoreList
+from .limits import FAILED_WORKER_COOLDOWN_S, WORKERS_TRIED_MAX
+
+T = TypeVar("T")
+WORKER_ERRORS = (TransientError, RemoteError, ExecutionFailed)  # Another worker may succeed after these.
+
+
+@dataclass
+class WorkerFailed(Exception):
+    """Ends one attempt of `with_failover`. It does not count if the worker had only closed an idle contract."""
+
+    worker: NodeId
+    error: CyxError
+    counts: bool = True
+
+
+async def _always(failure: WorkerFailed) -> bool:
+    return True
+
+
+async def with_failover(
+    attempt: Callable[[frozenset[NodeId]], Awaitable[T]],
+    may_replace: Callable[[WorkerFailed], Awaitable[bool]] = _always,
+) -> T:
+    """Call `attempt` with the workers that have failed it so far, until it does not raise WorkerFailed.
+
+    Raises TransientError after WORKERS_TRIED_MAX failures, and the worker's own error if it may not be replaced.
+    """
+    failures = list[WorkerFailed]()
+    while len(failures) < WORKERS_TRIED_MAX:
+        try:
+            return await attempt(frozenset(failure.worker for failure in failures))
+        except WorkerFailed as failure:
+            if not await may_replace(failure):
+                raise failure.error from None
+            if failure.counts:
+                failures.append(failure)
+    count = len({failure.worker for failure in failures})
+    workers = "1 worker has" if count == 1 else f"{count} workers have"
+    raise TransientError(f"{workers} failed in {len(failures)} attempts; the last error: {failures[-1].error}")
+
+
+@dataclass(slots=True)
+class FailedWorkers:
+    """The workers that have recently failed one buyer's requests."""
+
+    service: BuyerService
+    _failed: IgnoreList = field(default_factory=IgnoreList)
+    _excluded: IgnoreList = field(default_factory=IgnoreList)
+
+    def record(self, worker: NodeId, error: CyxError) -> None:
+        """Remember a failure briefly, or for long if the worker has stalled or overcharged."""
+        for_s = IGNORED_S if isinstance(error, RemoteError) else FAILED_WORKER_COOLDOWN_S
+        self._failed.ignore(worker, self._now_ms, max(for_s, self._failed.remaining_s(worker, self._now_ms)))
+
+    def exclude(self, worker: NodeId) -> None:
+        self._excluded.ignore(worker, self._now_ms)
+
+    @property
+    def nodes(self) -> frozenset[NodeId]:
+        """The failed workers, and the nodes that the buyer's auctions ignore. Those may bid once they rank last."""
+        return self._failed.nodes(self._now_ms) | self.service.sales.ignored.nodes(self._now_ms)
+
+    def ranked(self, sellers: Sellers) -> Sellers:
+        """Return sellers in which the failed workers come last, however fast or cheap they are."""
+        last = sellers.last | self.nodes
+        first = tuple(node for node in sellers.first if node not in last)
+        return replace(sellers, first=first, last=last, but=sellers.but | self._excluded.nodes(self._now_ms))
+
+    @property
+    def _now_ms(self) -> int:
+        return self.service.party.wire.clock.monotonic_ms()
