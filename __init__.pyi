@@ -37,8 +37,9 @@ from .extensions.scripts.buyer.run_script import run_script as run_script
 from .extensions.serving.buyer.chat.chat import ChatResponse as ChatResponse
 from .extensions.serving.buyer.chat.chat import chat as chat
 from .extensions.serving.buyer.evaluation.evaluate import evaluate as evaluate
-from .extensions.serving.buyer.evaluation.evaluator import EvaluatedRow as EvaluatedRow
-from .extensions.serving.buyer.evaluation.evaluator import Evaluation as Evaluation
+from .extensions.serving.buyer.evaluation.results import Comparison as Comparison
+from .extensions.serving.buyer.evaluation.results import EvaluatedRow as EvaluatedRow
+from .extensions.serving.buyer.evaluation.results import Evaluation as Evaluation
 from .extensions.serving.buyer.evaluation.scoring import Score as Score
 from .extensions.serving.buyer.infer import infer as infer
 from .extensions.serving.export.export import ExportedModel as ExportedModel

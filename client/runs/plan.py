@@ -49,3 +49,5 @@ class RunPlan:
     """Notes that the user saw during the capture. They are recorded like `notes`, but not emitted."""
     trained_keys: bytes | None = None
     """The hashes of a fine-tuning's prompts, which an evaluation leaves out."""
+    classes: tuple[str, ...] = ()
+    """Its answers, if they are a few classes. An evaluation tells them to the base model."""

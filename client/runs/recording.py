@@ -9,7 +9,7 @@ from functools import partial
 import msgspec
 import structlog
 
-from ...prepare.datasets.eval_cases import TRAINED_DOCUMENT
+from ...prepare.datasets.eval_cases import CLASSES_DOCUMENT, TRAINED_DOCUMENT
 from ...prepare.finetuning.adapter_files import DOCUMENTS_KEY
 from ...prepare.finetuning.lineage import RunOrigin
 from ...prepare.finetuning.settings import ORIGIN_FILE
@@ -46,7 +46,7 @@ class Recording:
             await self._host.compute(partial(link_start, self.record, settings))
             self.record.set_settings(settings)
             if plan.trained_keys is not None:
-                self.record.set_documents({TRAINED_DOCUMENT: plan.trained_keys})
+                self.record.set_documents({TRAINED_DOCUMENT: plan.trained_keys, CLASSES_DOCUMENT: plan.classes})
             for note in plan.shown_notes:
                 self.record.add_note(note)
 

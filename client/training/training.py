@@ -82,6 +82,7 @@ class Training:
             describe=partial(prepared_settings, self.job, self.request.terms, identity),
             shown_notes=self.job.notes,
             trained_keys=self.job.trained_keys,
+            classes=self.job.classes,
         )
 
     def estimate(self, client: Client) -> Estimate:

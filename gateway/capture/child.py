@@ -149,6 +149,7 @@ class ModelService:
             first_round=[] if rounds is None else rounds.first_round,
             cases=prepared.cases,
             trained_keys=prepared.trained_keys,
+            classes=prepared.classes,
             guessing=guessing,
         )
 

@@ -47,6 +47,7 @@ class CapturedRun:
     cases: tuple[EvalCase, ...] = ()  # the held-out prompts of a fine-tuning
     guessing: dict[str, float] = field(default_factory=dict)  # see `guessing_metrics`
     trained_keys: bytes | None = None  # see `TrainedPrompts`
+    classes: tuple[str, ...] = ()  # see `TrainedPrompts`
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,7 +27,7 @@ from ...client.runs.plan import RunPlan
 from ...extensions.serving.buyer.chat.adapter_folder import read_adapter
 from ...extensions.serving.buyer.chat.job_adapter import with_origin
 from ...extensions.serving.models.home_registry import home_identities, register_model, registered_model
-from ...prepare.datasets.eval_cases import TRAINED_DOCUMENT
+from ...prepare.datasets.eval_cases import CLASSES_DOCUMENT, TRAINED_DOCUMENT
 from ...prepare.finetuning.settings import CONFIG
 from ...prepare.spec import SPECS, FinetuneSpec, JobSpec
 from ...protocol.errors import CyxError, ExecutionFailed, LocalError
@@ -171,7 +171,7 @@ class ActiveRun:
             steps = plan.rounds.rounds * plan.rounds.first_round[0].units
         documents = {CASES_DOCUMENT: captured.cases, GUESSING_DOCUMENT: captured.guessing, STEPS_DOCUMENT: steps}
         if captured.trained_keys is not None:
-            documents[TRAINED_DOCUMENT] = captured.trained_keys
+            documents |= {TRAINED_DOCUMENT: captured.trained_keys, CLASSES_DOCUMENT: captured.classes}
         self._record.set_documents(documents)
         await trio.to_thread.run_sync(link_start, self._record, settings)
         if not self.jobs:  # A resumed run has been priced.

@@ -6,11 +6,12 @@ import hashlib
 import heapq
 from bisect import bisect_left
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 CASES_DEFAULT = 200  # The 95 % confidence interval of an accuracy is then at most 7 points to either side.
 TRAINED_DOCUMENT = "trained_keys"  # the name of `TrainedPrompts.keys` in a run's record
+CLASSES_DOCUMENT = "classes"  # that of `TrainedPrompts.classes`
 KEY_BYTES = 7
 LABEL_WORDS_MAX = 4  # A longer answer is not the name of a class.
 
@@ -42,6 +43,16 @@ class EvalCase:
         """A hash that is equal for prompts that differ only in case and spacing."""
         return self.answer_key.prompt
 
+    @property
+    def has_system(self) -> bool:
+        return self.messages[0][0] == "system"
+
+    def with_system(self, system: str) -> EvalCase:
+        """Return the case with this system message, unless it is empty or the case has its own."""
+        if not system or self.has_system:
+            return self
+        return replace(self, messages=(("system", system), *self.messages))
+
 
 @dataclass(frozen=True, slots=True)
 class TrainedPrompts:
@@ -51,16 +62,26 @@ class TrainedPrompts:
     data_hash: str = ""
     holds_out_tenth: bool = False  # whether `hold_out` chose the validation set, by its default share
     has_unknown_start: bool = False  # whether it continues an adapter whose prompts are not among the keys
+    columns: tuple[str, ...] = ()  # the setting of that name
+    system: str = ""  # the setting of that name, which is no part of the keys
+    classes: tuple[str, ...] = ()  # its answers, if they are a few classes
 
-    def has(self, case: EvalCase) -> bool:
-        """Return whether the keys have a case's prompt, or its answer to the same last message."""
+    def has(self, case: EvalCase, system: str = "") -> bool:
+        """Return whether the keys have a case's prompt, or its answer to the same last message.
+
+        A system message may be a setting on one side and a part of the rows on the other. `system` is the case's.
+        """
         keys = self.keys or b""
+        forms = {case, case.with_system(system)}
+        if case.messages[0] == ("system", self.system):
+            forms.add(replace(case, messages=case.messages[1:]))
 
         def key_at(index: int) -> int:
             return int.from_bytes(keys[index * KEY_BYTES : (index + 1) * KEY_BYTES])
 
         indices = range(len(keys) // KEY_BYTES)
-        return any(key_at(bisect_left(indices, key, key=key_at)) == key for key in case.answer_key[:2])
+        case_keys = (key for form in forms for key in form.answer_key[:2])
+        return any(key_at(bisect_left(indices, key, key=key_at)) == key for key in case_keys)
 
 
 class CaseDraw(NamedTuple):
@@ -69,6 +90,7 @@ class CaseDraw(NamedTuple):
     cases: list[EvalCase]
     notes: list[str]
     is_trained_on: bool = False  # True if the source had only prompts that were trained on.
+    classes: tuple[str, ...] = ()  # those of the whole source and of the training data, if the answers are classes
 
 
 @dataclass(slots=True)

@@ -32,6 +32,7 @@ class TokenExamples:
     held_out: int
     notes: tuple[str, ...] = ()
     keys: AnswerKeys | None = None  # Data that came already tokenized has none.
+    classes: tuple[str, ...] = ()  # The answers of the whole source, if they are a few classes.
 
     @property
     def rows(self) -> int:

@@ -23,7 +23,7 @@ from ..readers.table_kinds import VALUES_ADVICE, source_kind
 from ..spec import FinetuneSpec
 from .base_model import BaseModel
 from .data_report import DataReport, Lengths, Sample
-from .lora import length_limit, tokenize_source
+from .lora import length_limit, set_template, tokenize_source
 from .objectives import ObjectiveChoice
 from .starting_adapter import starting_point
 from .table_head import table_head
@@ -31,7 +31,7 @@ from .table_head import table_head
 SAMPLES_MAX = 20
 HISTOGRAM_BINS_MAX = 32
 REPORT_INTERVAL_S = 0.25
-_TOKENIZER_SETTINGS = ("model", "revision", "adapter", "chat_template")
+_TOKENIZER_SETTINGS = ("model", "revision", "adapter", "chat_template", "system")
 
 
 class Inspector:
@@ -42,8 +42,7 @@ class Inspector:
         name, settings, adapter = starting_point(spec.value("model"), spec)
         self._base = BaseModel(name, settings.revision or None)
         self._tokenizer = self._base.tokenizer() if adapter is None else adapter.saved.load_tokenizer(self._base)
-        if settings.chat_template:
-            self._tokenizer.chat_template = settings.chat_template
+        set_template(self._tokenizer, settings)
 
     def suits(self, spec: FinetuneSpec) -> bool:
         """Return whether `spec` uses the same tokenizer."""

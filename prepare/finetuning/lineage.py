@@ -25,6 +25,7 @@ class LearntPrompts(msgspec.Struct, frozen=True):
 
     keys: bytes = b""  # see `TrainedPrompts`
     is_complete: bool = True  # False if one of them came from another tool, or learnt data that was already tokenized
+    classes: tuple[str, ...] = ()  # the answers of the last training, if they are a few classes
 
     def store(self) -> Path:
         """Keep the file until the adapter is written, and return its folder. Raises LocalError."""

@@ -33,6 +33,7 @@ from ..jobs.job_file import OTHER_NAMES
 from ..jobs.quantization import mark_nf4, nf4_experts, nf4_layers, nf4_record
 from ..jobs.recipe import whole
 from ..jobs.settings import JOB_NAMES, job_and_rest
+from ..readers.default_system import set_default_system
 from ..readers.load import load_tokens
 from ..readers.model_columns import model_columns
 from ..spec import UNSET, FinetuneSpec
@@ -119,8 +120,7 @@ def lora_data(
     start = None if starting_adapter is None else starting_adapter.saved
     tokenizer = base.tokenizer() if start is None else start.load_tokenizer(base)
     length = length_limit(settings.max_length or None, base.context)
-    if settings.chat_template:
-        tokenizer.chat_template = settings.chat_template
+    set_template(tokenizer, settings)
     begin_phase("reading and tokenising the data")
     choice = ObjectiveChoice(settings)
     index = PromptIndex(choice.rules) if settings.hold_out else None
@@ -129,17 +129,20 @@ def lora_data(
     job = _for_objective(job, objective, options)
     _check_form(train, objective)
     file_entries = inference_files(base, tokenizer, choice.prompting, start)
-    notes = inference_notes(base, tokenizer, choice.prompting, start is not None or bool(settings.chat_template))
+    notes = inference_notes(base, tokenizer, choice.prompting, bool(start or settings.chat_template or settings.system))
     if isinstance(train, Columns):
         notes += check_tokenized_answers(train, base.generation_settings().get("eos_token_id"), tokenizer)
     learnt = learnt_prompts(None if start is None else start.folder)
     job, cases = _with_validation(replace(job, data=train, tokenizer=tokenizer), length, choice, index, learnt, notes)
     job = plan_batches(job, base.config, device, objective, settings, gpu_precision)
     keys = job.data.trained_keys if isinstance(job.data, TokenData) else None
-    learnt = LearntPrompts(merged_keys(learnt.keys, keys or b""), learnt.is_complete and keys is not None)
+    classes = train.classes if isinstance(train, TokenExamples) else ()
+    learnt = LearntPrompts(merged_keys(learnt.keys, keys or b""), learnt.is_complete and keys is not None, classes)
     file_entries[TRAINED_KEY] = str(learnt.store())
     if isinstance(job.data, TokenData):
-        job = replace(job, data=replace(job.data, cases=tuple(cases), trained_keys=keys and learnt.keys))
+        job = replace(
+            job, data=replace(job.data, cases=tuple(cases), trained_keys=keys and learnt.keys, classes=classes)
+        )
     if isinstance(job.data, TokenData) or choice.prompting is not None:  # Otherwise `prepare` makes the same check.
         job = _with_notes(job, notes)
     return LoraData(job, terms, settings, base, objective, starting_adapter, file_entries)
@@ -253,6 +256,14 @@ def _check_form(examples: TokenExamples | Columns, objective: Objective) -> None
         return
     if objective.sequences and examples["labels"].shape[1:-1] != (len(objective.sequences),):
         raise examples.refusal(f"has no {objective.noun}", "give records of text, not tokens")
+
+
+def set_template(tokenizer: Any, settings: FinetuneSpec) -> None:
+    """Apply the settings `chat_template` and `system` to a tokenizer. Raises LocalError."""
+    if settings.chat_template:
+        tokenizer.chat_template = settings.chat_template
+    if settings.system:
+        set_default_system(tokenizer, settings.system)
 
 
 def length_limit(max_length: int | None, context: int | None) -> int:

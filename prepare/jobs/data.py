@@ -83,6 +83,7 @@ class TokenData:
     preview: Preview | None
     cases: tuple[EvalCase, ...] = ()  # held-out prompts with their answers
     trained_keys: bytes | None = None  # see `TrainedPrompts`
+    classes: tuple[str, ...] = ()  # see `TrainedPrompts`
 
     def first_batches(self) -> TrainingData:
         """Return the first training and validation batch as columns, which show what inputs the model gets."""

@@ -91,6 +91,10 @@ class PreparedJob:
         return None if self.tokens is None else self.tokens.trained_keys
 
     @property
+    def classes(self) -> tuple[str, ...]:
+        return () if self.tokens is None else self.tokens.classes
+
+    @property
     def cases(self) -> tuple[EvalCase, ...]:
         return () if self.tokens is None else self.tokens.cases
 

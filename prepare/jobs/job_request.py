@@ -40,6 +40,7 @@ class CachedJob:
     preview: Preview | None
     cases: tuple[EvalCase, ...]
     trained_keys: bytes | None
+    classes: tuple[str, ...]
     origin: Origin | None = None
 
 

@@ -1,4 +1,4 @@
-"""Collects the keys of a source's answers while it is tokenized."""
+"""Collects the keys and the classes of a source's answers while it is tokenized."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from ..datasets.answer_classes import ClassCounter
 from ..datasets.answer_keys import ANSWER, NOT_TRAINED, AnswerKeys
-from ..datasets.eval_cases import AnswerKey, answer_keys, hash_key, normalized
+from ..datasets.eval_cases import AnswerKey, answer_keys, hash_key, normalized, without_reasoning
 from .chat_examples import Examples
 from .chat_forms import ChatTranscript, Message
 
@@ -20,6 +21,7 @@ class KeyCollector:
     def __init__(self) -> None:
         self._answers = array("q")
         self._last_prompts = array("q")
+        self.class_counter = ClassCounter()
 
     def add(self, examples: Examples, content: str | Sequence[ChatTranscript], *, is_document: bool) -> None:
         """Add a record whose content is a text, a conversation, or the two of a preference pair."""
@@ -27,6 +29,8 @@ class KeyCollector:
             self._add_text(examples, content, is_document)
         elif examples:
             self._add_conversations(examples, content)
+            if answer := without_reasoning(content[0].messages[content[0].answers[-1]]["content"] or "").strip():
+                self.class_counter.add(answer)
 
     def result(self) -> AnswerKeys:
         return AnswerKeys(np.frombuffer(self._answers, ANSWER), np.array(self._last_prompts))

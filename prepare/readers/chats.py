@@ -183,6 +183,7 @@ def chat_tokens(
         held_out=validation_rows,
         notes=encoder.notes(),
         keys=keys.result(),
+        classes=keys.class_counter.classes(),
     )
 
 

@@ -25,6 +25,7 @@ from .role_guesses import class_column, guess_roles, layout_roles, nested_column
 from .table_kinds import VALUES_ADVICE, table_kind
 
 HEAD_ROWS = 50
+PLAIN_TEXTS_FIX = ", or --columns text=text for the texts"
 _COMBINATIONS = ({"prompt", "answer"}, {"prompt", "answer", "rejected"}, {"answer", "rejected"}, {"messages"})
 
 
@@ -115,7 +116,7 @@ def _doubt_about(rows: list[Mapping[str, Any]], source: str) -> LocalError | Non
         return LocalError(f"is {layout.name}, which is not read as conversations", field=source, fix=layout.fix)
     if column := class_column(rows[0]):
         option = _option_for({"text": "prompt", column: "answer"})
-        fix = f"give {option} to learn that as the answer, or --columns text=text for the texts"
+        fix = f"give {option} to learn that as the answer{PLAIN_TEXTS_FIX}"
         return LocalError(f"has the column {column!r} beside text", field=source, fix=fix)
     if any(map(layout_roles, rows)):
         return None

@@ -108,6 +108,15 @@ class FinetuneSpec(JobSpec, frozen=True, kw_only=True):
             default_text="by their names",
         ),
     ] = UNSET
+    system: Annotated[
+        str | UnsetType,
+        Setting(
+            Text(),
+            "System message for the conversations that have none. It stays the adapter's default.",
+            group=Heading.DATA,
+            metavar="TEXT",
+        ),
+    ] = UNSET
     skip_invalid: Annotated[
         bool | UnsetType,
         Setting(Switch(), "Leave out rows that have errors, and list them.", group=Heading.DATA, default=False),

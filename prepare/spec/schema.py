@@ -17,7 +17,9 @@ _TITLES = {  # Any other setting is labelled by its name.
     "lr_scheduler_kwargs": "LR scheduler arguments",
     "lr_scheduler_type": "LR scheduler type",
     "memory_mb": "Memory (MB)",
+    "system": "System message",
 }
+_MULTILINE_TYPES = {"chat_template": "text/x-jinja", "system": "text/plain"}  # A form gives these several lines.
 
 
 def json_schema(kind: type[Spec], *, remote: bool = False) -> Schema:
@@ -48,8 +50,8 @@ def _property(name: str, setting: Setting, defaults: Schema) -> Schema:
         schema["default"] = setting.default
     elif placeholder := default_text(setting):
         schema["x-placeholder"] = placeholder
-    if name == "chat_template":  # A form needs several lines for it.
-        schema["contentMediaType"] = "text/x-jinja"
+    if name in _MULTILINE_TYPES:
+        schema["contentMediaType"] = _MULTILINE_TYPES[name]
     if setting.aliases:
         schema["x-aliases"] = setting.aliases
     return schema

@@ -36,6 +36,7 @@ class Capture(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     preview: Preview | None
     cases: tuple[EvalCase, ...]
     trained_keys: bytes | None
+    classes: tuple[str, ...]
     messages: tuple[Message, ...]
     gpu_precision: Precision | None  # the network's answer, if the capture has asked for it
 
@@ -62,6 +63,7 @@ class CapturedFinetuning:
             capture.preview,
             capture.cases,
             capture.trained_keys,
+            capture.classes,
         )
 
     def with_late_settings(self, spec: FinetuneSpec) -> CapturedFinetuning:

@@ -147,6 +147,7 @@ class Captures:
             preview=prepared.preview,
             cases=prepared.cases,
             trained_keys=prepared.trained_keys,
+            classes=prepared.classes,
             messages=(*data.messages, *messages),
             gpu_precision=data.gpu_precision,
         )

@@ -51,11 +51,18 @@ class HostedModel:
     only: frozenset[NodeId] = frozenset()  # the nodes to which its training was limited
     may_use_token: bool = True  # False for a gateway's added key, which gets no gated model on the owner's token
     base_paths: Mapping[str, Path] = field(default_factory=dict, compare=False)  # a local base model's files, by CID
+    system: str = ""  # the default system message of its training
 
     @property
     def is_private(self) -> bool:
         """Whether it is a private model of the buyer's own registry, which only that home's nodes have."""
         return self.source.repository.startswith(PRIVATE_PREFIX)
+
+    def as_trained(self, task: InferTask) -> InferTask:
+        """Give a task the reasoning switch and the system message of the training, unless it has its own."""
+        takes_system = not (task.system or task.plain or task.dimensions or any(t.role == "system" for t in task.turns))
+        thinking = self.thinking if task.thinking is UNSET else task.thinking
+        return structs.replace(task, thinking=thinking, system=self.system if takes_system else task.system)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,9 +79,9 @@ class ModelProviders:
     hosted: HostedModel | None = None
 
     def fitted(self, task: InferTask) -> InferTask:
-        """Limit a task's output to the context, and give it an adapter's reasoning switch unless it has its own."""
-        thinking = self.hosted.thinking if self.hosted is not None and task.thinking is UNSET else task.thinking
-        return structs.replace(task, num_predict=min(task.num_predict, self.context), thinking=thinking)
+        """Limit a task's output to the context, and give it an adapter's defaults."""
+        task = task if self.hosted is None else self.hosted.as_trained(task)
+        return structs.replace(task, num_predict=min(task.num_predict, self.context))
 
     @property
     def offer(self) -> ModelOffer:

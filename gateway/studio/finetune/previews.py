@@ -31,6 +31,7 @@ PREVIEW_SETTINGS = (
     "revision",
     "adapter",
     "chat_template",
+    "system",
     "data",
     "columns",
     "skip_invalid",

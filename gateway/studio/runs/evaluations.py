@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
 
 import trio
 
@@ -15,13 +14,16 @@ from ....client.record.lineage import start_of
 from ....client.record.scores import VALIDATION_SET, add_score
 from ....client.record.store import CASES_DOCUMENT, RunRecord
 from ....client.requester.offline import Offline
-from ....extensions.serving.buyer.evaluation.evaluator import CONCURRENCY_MAX, EvalSettings, Evaluation, Evaluator
+from ....extensions.serving.buyer.evaluation.buying import CONCURRENCY_MAX, Response
+from ....extensions.serving.buyer.evaluation.evaluator import EvalSettings, Evaluator, Subject
+from ....extensions.serving.buyer.evaluation.results import Evaluation
 from ....extensions.serving.buyer.evaluation.scoring import is_free_text, metric_for
 from ....extensions.serving.buyer.evaluation.trained import trained_prompts
 from ....extensions.serving.router.response_stream import CompletedResponse, ResponseStream
-from ....prepare.datasets.eval_cases import CaseDraw, EvalCase
+from ....prepare.datasets.answer_classes import classes_of
+from ....prepare.datasets.eval_cases import CASES_DEFAULT, CLASSES_DOCUMENT, CaseDraw, EvalCase, TrainedPrompts
 from ....protocol.bounded_dict import BoundedDict
-from ....protocol.errors import CyxError, LocalError
+from ....protocol.errors import CyxError, LocalError, PromptError
 from ....protocol.inference import InferTask
 from ....protocol.units import JobId
 from ....scheduler.wire.supervision import plain_nursery, supervised
@@ -52,7 +54,7 @@ class EvaluationFields(EvalSettings, frozen=True, kw_only=True):
 class _ActiveEvaluation:
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     ended: trio.Event = field(default_factory=trio.Event)
-    evaluator: Evaluator | None = None
+    progress: float = 0.0
 
 
 class Evaluations:
@@ -69,10 +71,10 @@ class Evaluations:
         active = self._active.get(training.id)
         is_interrupted = active is None and record is not None and record.document(_STARTED_DOCUMENT, bool)
         return EvaluationState(
-            prompts=0 if record is None else len(_held_out_cases(record)),
+            prompts=0 if record is None else len(_held_out_draw(record).cases),
             is_free=_has_test_funds(training),
             is_active=active is not None,
-            progress=active.evaluator.progress if active and active.evaluator else 0.0,
+            progress=active.progress if active else 0.0,
             error=self._errors.get(training.id, _INTERRUPTED if is_interrupted else ""),
             result=None if record is None else record.document(_RESULT_DOCUMENT, Evaluation),
         )
@@ -85,7 +87,7 @@ class Evaluations:
             raise Refused(409, "is being evaluated", field="run_id", fix="wait, or stop the evaluation")
         if training.record is None:
             raise LocalError("has no record for the result", field="run_id", fix="use cyxnode eval")
-        if not (fields.data or _held_out_cases(training.record)):
+        if not (fields.data or _held_out_draw(training.record).cases):
             raise LocalError("is needed, since the run has no held-out prompts", field="data", fix="give a file's id")
         self._errors.pop(training.id, None)
         self._active[training.id] = _ActiveEvaluation()
@@ -104,17 +106,15 @@ class Evaluations:
         try:
             record.set_documents({_STARTED_DOCUMENT: True})
             with active.scope:
+                trained = trained_prompts(record)
                 if fields.data:
-                    source, draw = await self._read(runs, record, fields)
+                    source, draw = await self._read(runs, trained, fields)
                 else:
-                    source, draw = VALIDATION_SET, CaseDraw(_held_out_cases(record)[: fields.limit], [])
-                active.evaluator = Evaluator(lambda _: draw, fields, source)
-                baseline = f"{model}:base"
-                if start_of(record) is not None:
-                    baseline = training.id + START_SUFFIX
-                    active.evaluator.baseline = "starting adapter"
-                result = await self._evaluate(runs.key, model, baseline, active.evaluator)
-                add_score(record, active.evaluator.score(result))
+                    source, draw = VALIDATION_SET, _held_out_draw(record, fields.limit)
+                evaluator = Evaluator(draw, fields, source)
+                subject = Subject(model, trained.system, "starting adapter" if start_of(record) else "base model")
+                result = await self._evaluate(training, subject, evaluator)
+                add_score(record, evaluator.score(subject, result))
                 record.set_documents({_RESULT_DOCUMENT: result})
             if active.scope.cancelled_caught:
                 self._errors[training.id] = "The evaluation was stopped."
@@ -129,31 +129,44 @@ class Evaluations:
             active.ended.set()
             record.close()
 
-    async def _evaluate(self, key: Key, model: str, baseline: str, evaluator: Evaluator) -> Evaluation:
-        async def ask(name: str, task: InferTask) -> tuple[str, bool]:
-            stream = ResponseStream(lambda text: None, charge=evaluator.charge)
-            response = await self._answer(key, InferenceRequest(name, task), stream)
-            return response.text, response.ended == "length"
+    async def _evaluate(self, training: Training, subject: Subject, evaluator: Evaluator) -> Evaluation:
+        active = self._active[training.id]
+        baseline = f"{subject.name}:base" if subject.baseline == "base model" else training.id + START_SUFFIX
+        costs = list[int]()
+        responses = list[list[Response]]()
 
-        for name, queue in (model, evaluator.tuned), (baseline, evaluator.base):
+        async def ask(name: str, tasks: Iterator[tuple[int, InferTask]], answered: list[Response]) -> None:
+            for index, task in tasks:
+                stream = ResponseStream(lambda text: None, charge=costs.append)
+                try:
+                    response = await self._answer(training.runs.key, InferenceRequest(name, task), stream)
+                    answered[index] = Response(response.text, response.ended == "length", False)
+                except PromptError as error:
+                    if not error.is_too_long:
+                        raise
+                active.progress += 0.5 / len(answered)
+
+        for name, tasks in zip((subject.name, baseline), evaluator.tasks(subject), strict=True):
+            responses.append([Response("", False, True)] * len(tasks))
+            pending = enumerate(tasks)
             async with plain_nursery() as nursery:
                 for _ in range(CONCURRENCY_MAX):
-                    nursery.start_soon(queue.drain, partial(ask, name))
-        return evaluator.result()
+                    nursery.start_soon(ask, name, pending, responses[-1])
+        return evaluator.result(subject, responses[0], responses[1], sum(costs))
 
-    async def _read(self, runs: KeyRuns, record: RunRecord, fields: EvaluationFields) -> tuple[str, CaseDraw]:
+    async def _read(self, runs: KeyRuns, trained: TrainedPrompts, fields: EvaluationFields) -> tuple[str, CaseDraw]:
         """Return a source's name and its cases. Another process reads it, since it may unpack to any size."""
         spec = await trio.to_thread.run_sync(with_local_paths, fields.data_spec().updated({"data": fields.data}), runs)
         folder = runs.work_folder(f"evaluation-{secrets.token_hex(12)}")
         async with self._reading:
             process = CaptureProcess(folder, lambda note: None)
-            draw: CaseDraw = await process.call_once("read_cases", spec, fields.limit, trained_prompts(record))
+            draw: CaseDraw = await process.call_once("read_cases", spec, fields.limit, trained)
         uploads = runs.files.records
         name = uploads.get(fields.data).filename if uploads.has(fields.data) else fields.data
         if draw.is_trained_on:
             message = f"the run was trained on the prompts of {name}, so a score would not show what it has learnt"
             raise LocalError(message, field="data", fix="give a file with other prompts")
-        return name, CaseDraw(draw.cases, [f"the prompts are from {name}", *map(runs.without_paths, draw.notes)])
+        return name, draw._replace(notes=[f"the prompts are from {name}", *map(runs.without_paths, draw.notes)])
 
 
 def _has_test_funds(training: Training) -> bool:
@@ -165,7 +178,10 @@ def _has_test_funds(training: Training) -> bool:
         return False
 
 
-def _held_out_cases(record: RunRecord) -> list[EvalCase]:
+def _held_out_draw(record: RunRecord, limit: int = CASES_DEFAULT) -> CaseDraw:
     cases = record.document(CASES_DOCUMENT, list[EvalCase]) or []
     answers = [case.expected for case in cases]
-    return cases[:_FREE_TEXT_CASES] if cases and is_free_text(answers, metric_for(answers)) else cases
+    classes = classes_of(answers, record.document(CLASSES_DOCUMENT, tuple[str, ...]) or ())
+    if cases and not classes and is_free_text(answers, metric_for(answers)):
+        limit = min(limit, _FREE_TEXT_CASES)
+    return CaseDraw(cases[:limit], [], classes=classes)

@@ -8,7 +8,7 @@ from msgspec import UNSET, Struct, UnsetType
 
 from ....client.record.activity import JobActivity
 from ....client.record.states import JobState
-from ....extensions.serving.buyer.evaluation.evaluator import Evaluation
+from ....extensions.serving.buyer.evaluation.results import Evaluation
 from ....node.status.status import JobRow
 from ....protocol.evidence.verification import Basis, Verification
 from ....scheduler.buyer.log.account import Money

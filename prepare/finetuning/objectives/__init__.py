@@ -10,6 +10,7 @@ from ...readers.chat_examples import Changes, Examples
 from ...readers.chat_forms import ConversationError, filled_columns
 from ...readers.chat_records import ChatRecord
 from ...readers.chat_template import ChatEncoder
+from ...readers.default_system import SYSTEM_ROLES
 from ...readers.prompting import Prompting
 from ...readers.row_rules import RowRules
 from ...spec import UNSET, FinetuneSpec
@@ -19,6 +20,7 @@ from .objective import Objective as Objective
 from .sft import SFT as SFT
 
 OBJECTIVES = {"sft": SFT, "dpo": DPO}
+_OWN_SYSTEM = "trained with a system message of their own, in place of --system"
 
 
 class ObjectiveChoice:
@@ -43,6 +45,8 @@ class ObjectiveChoice:
         changes.is_length_chosen = bool(self._settings.max_length)
         examples = objective.examples(record, encoder, changes)
         self.prompting = encoder.prompting
+        if self._settings.system and not isinstance(changes.content, str):
+            changes.add(_OWN_SYSTEM, record, changes.content[0].messages[0]["role"] in SYSTEM_ROLES)
         return examples
 
     @property
@@ -53,11 +57,14 @@ class ObjectiveChoice:
     def settle(self) -> Objective:
         """Return the objective, after the training data has been read.
 
-        Pre-tokenized data defaults to SFT. Raises LocalError if a setting belongs to another objective.
+        Pre-tokenized data defaults to SFT. Raises LocalError if a setting does not suit the data.
         """
         objective = self.objective
         self._objective = objective
         self._chosen_by = "the training data"
+        if self._settings.system and not (self.prompting and self.prompting.uses_template):
+            message = "is for conversations, and the data is plain text, already formatted or already tokenized"
+            raise LocalError(message, field="system", fix="leave it out, or give prompts and answers")
         for other in OBJECTIVES.values():
             for name in other.settings:
                 if getattr(self._settings, name) is not UNSET and name not in objective.settings:

@@ -16,6 +16,7 @@ from .....common.text import plain, size_text
 from .....prepare.finetuning.saved_adapter import PICKLED_WEIGHTS, SavedAdapter, adapter_error
 from .....prepare.finetuning.settings import CONFIG, WEIGHTS, Limitations
 from .....prepare.finetuning.text_aliases import without_aliases
+from .....prepare.readers.default_system import split_default_system
 from .....protocol.envelope.cid import cid_of
 from .....protocol.errors import LocalError
 from .....protocol.hub import REPOSITORY_PATTERN
@@ -53,6 +54,8 @@ def read_adapter(folder: Path, name: str, *, allows_local_base: bool = True) -> 
     except (msgspec.ValidationError, re.error) as error:
         raise adapter_error(f"{CONFIG} is invalid", error) from None
     trained_stops = saved.prompting.stop_tokens if saved.prompting else ()
+    # The system message goes into each task, since a node runs a process of its own for each template.
+    system, template = split_default_system(saved.default_template())
     adapter = {
         "weights": cid_of(weights),
         "size": len(weights),
@@ -60,7 +63,7 @@ def read_adapter(folder: Path, name: str, *, allows_local_base: bool = True) -> 
         "layer_alphas_micro": layer_alphas,
         "rslora": config.use_rslora,
         "nf4": saved.quantization.precision if saved.quantization else None,
-        "chat_template": saved.default_template(),
+        "chat_template": template,
         "bos_token": saved.special_token("bos_token"),
         "eos_token": saved.special_token("eos_token"),
         "stop_tokens": (*saved.stop_token_ids, *trained_stops),
@@ -73,7 +76,7 @@ def read_adapter(folder: Path, name: str, *, allows_local_base: bool = True) -> 
         raise adapter_error("nodes do not accept its settings", error, OWNER_FIX) from None
     thinking = saved.prompting.template_arguments.get("enable_thinking") if saved.prompting else None
     thinking = thinking if isinstance(thinking, bool) else msgspec.UNSET
-    return HostedModel(name, model, weights, thinking, base_paths=base_paths)
+    return HostedModel(name, model, weights, thinking, base_paths=base_paths, system=system)
 
 
 def base_of(model: HostedModel) -> HostedModel:

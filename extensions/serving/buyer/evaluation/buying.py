@@ -2,72 +2,69 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
 
 import trio
 
-from .....client.record.lineage import start_of
-from .....client.record.scores import add_score
 from .....client.requester.session import JobSession
-from .....common.screen import print_notes
 from .....protocol.contract.money import earned
-from .....protocol.errors import CyxError, LocalError, TransientError
+from .....protocol.errors import CyxError, LocalError, PromptError, TransientError
 from .....protocol.inference import InferTask, max_billable_tokens
 from .....protocol.units import MicroCyx, format_cyx
 from .....scheduler.buyer.terms import JobTerms
 from .....scheduler.wire.supervision import plain_nursery
 from ...conversations.buyer import Conversation
 from ...router.providers import HostedModel, ModelProviders
-from ..chat.adapter_folder import read_adapter
 from ..chat.connecting import ChatConnector
-from ..chat.job_adapter import AdapterName
-from ..chat.naming import resolve_model
-from .evaluator import CONCURRENCY_MAX, Evaluation, Evaluator, TaskQueue
-from .trained import find_run, step_of, trained_prompts
 
+CONCURRENCY_MAX = 4
 FAILED_ATTEMPTS_MAX = 3
 _TASKS_PER_CONTRACT_MIN = 8  # Fewer are not worth another contract's fees.
 
 
-async def buy_evaluation(
-    session: JobSession, source: str | HostedModel, evaluator: Evaluator, terms: JobTerms
-) -> Evaluation:
-    """Ask an adapter and then what it started from, and add the score to its run's record.
+@dataclass(frozen=True, slots=True)
+class Response:
+    text: str
+    is_cut_off: bool = False
+    is_too_long: bool = False  # The prompt exceeds the model's context.
 
-    Raises LocalError, or TransientError if the nodes are busy or fail.
-    """
+
+@dataclass(frozen=True, slots=True)
+class Responses:
+    responses: list[list[Response]]  # by request and task
+    cost_micro_cyx: int
+    notes: list[str]
+
+
+async def buy_responses(
+    session: JobSession,
+    requests: Sequence[tuple[HostedModel, Sequence[InferTask]]],
+    terms: JobTerms,
+    *,
+    what: str = "",
+    on_progress: Callable[[float], None] = lambda share: None,
+) -> Responses:
+    """Ask each model its tasks. Raises LocalError, or TransientError if the nodes are busy or fail."""
     started_at = trio.current_time()
     sellers = await session.service.resolve(terms.sellers)
-    adapter = await resolve_model(session, source, sellers)
-    if (
-        not isinstance(adapter, HostedModel)
-        or adapter.source.adapter is None
-        or AdapterName.parse(adapter.name).is_base
-    ):
-        fix = "give an adapter's folder, or a fine-tuning's id or run name"
-        raise LocalError("is a model without an adapter", field="adapter", fix=fix)
-    record, folder = find_run(session.job_index, adapter.name)
-    evaluator.leave_out(trained_prompts(record, folder))
-    if evaluator.is_trained_on:
-        print_notes(
-            ["the adapter was trained on these prompts, so there will be no verdict; give data that it has not seen"]
-        )
-    if (start := start_of(record)) is None:
-        base = AdapterName.parse(f"{adapter.name}:base").select(adapter)
-    else:
-        evaluator.baseline = "starting adapter"
-        base = await trio.to_thread.run_sync(read_adapter, start, f"{adapter.name}:start")
-        base = replace(base, trainer=adapter.trainer, only=adapter.only)
-    for model, queue in (adapter, evaluator.tuned), (base, evaluator.base):
+    tally = _Tally(sum(len(tasks) for _, tasks in requests), on_progress)
+    responses = []
+    for model, tasks in requests:
         connector = ChatConnector(session.service, model, sellers, started_at)
-        await QueueBuyer(connector, queue, evaluator, terms.budget).run()
-    result = evaluator.result()
-    if record is not None and not evaluator.is_trained_on:
-        try:
-            add_score(record, evaluator.score(result, step_of(adapter.name)))
-        except LocalError as error:  # The responses are paid, so they are still shown.
-            print_notes([f"the score is not stored: {error}"])
-    return result
+        buyer = QueueBuyer(connector, deque(enumerate(tasks)), tally, terms.budget)
+        await buyer.run()
+        responses.append([buyer.responses[index] for index in range(len(tasks))])
+    return Responses(responses, tally.cost_micro_cyx, [])
+
+
+@dataclass(slots=True)
+class _Tally:
+    total: int
+    on_progress: Callable[[float], None]
+    done: int = 0
+    cost_micro_cyx: int = 0
 
 
 @dataclass(slots=True)
@@ -75,29 +72,30 @@ class QueueBuyer:
     """Answers one model's tasks. With a `budget`, it has one contract at a time, which may use all that is left."""
 
     connector: ChatConnector
-    queue: TaskQueue
-    evaluator: Evaluator
+    pending: deque[tuple[int, InferTask]]
+    tally: _Tally
     budget: MicroCyx
+    responses: dict[int, Response] = field(default_factory=dict)
     _failure: CyxError | None = None
 
     async def run(self) -> None:
         failed_attempts = 0
-        while tasks_left := len(self.queue.pending):
+        while tasks_left := len(self.pending):
             providers = await self._attempt()
-            if self.budget and self.queue.pending:
-                next_cost = providers.cost(max_billable_tokens(providers.fitted(self.queue.pending[0][1])))
-                if self.evaluator.cost_micro_cyx + next_cost > self.budget:
+            if self.budget and self.pending:
+                next_cost = providers.cost(max_billable_tokens(providers.fitted(self.pending[0][1])))
+                if self.tally.cost_micro_cyx + next_cost > self.budget:
                     raise self._budget_error()
-            failed_attempts += len(self.queue.pending) == tasks_left
+            failed_attempts += len(self.pending) == tasks_left
             if failed_attempts == FAILED_ATTEMPTS_MAX:
                 raise self._failure or self._budget_error()
 
     async def _attempt(self) -> ModelProviders:
-        longest = max((task for _, task in self.queue.pending), key=max_billable_tokens)
-        budget = MicroCyx(max(1, self.budget - self.evaluator.cost_micro_cyx) if self.budget else 0)
+        longest = max((task for _, task in self.pending), key=max_billable_tokens)
+        budget = MicroCyx(max(1, self.budget - self.tally.cost_micro_cyx) if self.budget else 0)
         # The first conversation closes before the others are awaited, since they may be waiting for its place.
         async with plain_nursery() as nursery, self.connector.connect(budget, longest) as (providers, conversation):
-            count = min(providers.max_concurrency, CONCURRENCY_MAX, len(self.queue.pending) // _TASKS_PER_CONTRACT_MIN)
+            count = min(providers.max_concurrency, CONCURRENCY_MAX, len(self.pending) // _TASKS_PER_CONTRACT_MIN)
             for _ in range(0 if budget else count - 1):
                 nursery.start_soon(self._add_conversation, providers, longest)
             await self._drain(providers, conversation)
@@ -111,19 +109,30 @@ class QueueBuyer:
             self._failure = error
 
     async def _drain(self, providers: ModelProviders, conversation: Conversation) -> None:
-        async def ask(task: InferTask) -> tuple[str, bool]:
-            response = await conversation.ask(providers.fitted(task))
-            return response.text, response.outcome in ("length", "context")
-
         try:
-            await self.queue.drain(ask, lambda task: conversation.usage.covers(providers.fitted(task)))
+            while self.pending and conversation.usage.covers(providers.fitted(self.pending[0][1])):
+                index, task = self.pending.popleft()
+                try:
+                    response = await conversation.ask(providers.fitted(task))
+                    self.responses[index] = Response(response.text, response.outcome in ("length", "context"))
+                except PromptError as error:
+                    if not error.is_too_long:
+                        raise
+                    self.responses[index] = Response("", is_too_long=True)
+                finally:
+                    if index not in self.responses:
+                        self.pending.appendleft((index, task))
+                self.tally.done += 1
+                self.tally.on_progress(self.tally.done / self.tally.total)
         except TransientError as error:
             self.connector.record_failure(conversation.contract.worker, error)
             self._failure = error
         finally:
-            self.evaluator.charge(earned(conversation.contract.terms, conversation.usage.units))
+            self.tally.cost_micro_cyx += earned(conversation.contract.terms, conversation.usage.units)
 
     def _budget_error(self) -> LocalError:
-        cost = format_cyx(self.evaluator.cost_micro_cyx)
-        message = f"does not cover the next response; {self.evaluator.progress:.0%} of them have cost {cost} CYX"
+        cost = format_cyx(self.tally.cost_micro_cyx)
+        message = (
+            f"does not cover the next response; {self.tally.done / self.tally.total:.0%} of them have cost {cost} CYX"
+        )
         return LocalError(message, field="budget", fix="raise it, or lower limit or max_tokens")

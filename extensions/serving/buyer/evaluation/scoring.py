@@ -11,7 +11,8 @@ from decimal import Decimal
 from statistics import median
 from typing import Literal
 
-from .....prepare.datasets.eval_cases import LABEL_WORDS_MAX, normalized
+from .....prepare.datasets.answer_classes import exact_form
+from .....prepare.datasets.eval_cases import LABEL_WORDS_MAX
 
 Metric = Literal["exact", "number"]
 _Z = 1.959964  # for 95 % confidence
@@ -47,7 +48,7 @@ def metric_for(answers: Sequence[str]) -> Metric:
 def compared_value(text: str, metric: Metric) -> str | Decimal | None:
     """Return a text without case, extra spaces and a final full stop, or else its last number if it has one."""
     if metric == "exact":
-        return normalized(text).removesuffix(".")
+        return exact_form(text)
     numbers = _NUMBER.findall(text.replace("\N{MINUS SIGN}", "-").replace("$", ""))
     return Decimal(numbers[-1].replace(",", "")) if numbers else None
 
@@ -74,8 +75,17 @@ def guessing_warning(score: Score, guessing_accuracy: float) -> str:
     )
 
 
-def base_warning(gains: int, losses: int, baseline: str) -> str:
-    """Return a sentence unless McNemar's test favours the adapter. It counts the rows that just one model has right."""
+def clear_difference(first: Sequence[bool], second: Sequence[bool]) -> int:
+    """Compare two models' right rows by McNemar's test. Return 1 if it favours the first, -1 the second, or else 0."""
+    gains = sum(mine and not other for mine, other in zip(first, second, strict=True))
+    losses = gains + sum(second) - sum(first)
     if abs(gains - losses) - 1 <= _Z * math.sqrt(gains + losses):
+        return 0
+    return 1 if gains > losses else -1
+
+
+def base_warning(difference: int, baseline: str) -> str:
+    """Return a sentence unless the `clear_difference` favours the adapter."""
+    if not difference:
         return f"The adapter is not clearly better than its {baseline}: the difference may be chance."
-    return f"The adapter is worse than its {baseline}." if losses > gains else ""
+    return f"The adapter is worse than its {baseline}." if difference < 0 else ""

@@ -1,8 +1,9 @@
-"""`cyxnode eval`: an adapter's score on a file, beside that of its base model."""
+"""`cyxnode eval`: the scores of adapters on a file, beside that of their base model."""
 
 from __future__ import annotations
 
 import json
+from collections import deque
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING
 
@@ -23,8 +24,8 @@ from .....scheduler.buyer.auction.sellers import Sellers
 from .....scheduler.buyer.terms import JobTerms
 
 if TYPE_CHECKING:
-    from ...buyer.evaluation.evaluator import Evaluation, Evaluator
-    from ...router.providers import HostedModel
+    from ...buyer.evaluation.comparing import EvalPlan
+    from ...buyer.evaluation.results import Evaluation
 
 ROWS_SHOWN = 5
 _TEXT_MAX_CHARS = 100
@@ -34,8 +35,10 @@ With `--metric exact`, a response must equal the answer, apart from case, spacin
 number`, their last numbers must be equal, and a comma separates thousands. That is the default for answers that are
 numbers, or end with one after `####`, `\\boxed` or "answer is".
 
-The same prompts are drawn each time, from the validation split if there is one. Those that the adapter or
-its ancestors were trained on are left out. A continued run is compared with the adapter that it started from, and
+If the answers are a few classes, the base model is told their names, and has to choose one of them.
+
+The same prompts are drawn each time, from the validation split if there is one. Those that any of the adapters or
+their ancestors were trained on are left out. A continued run is compared with the adapter that it started from, and
 `job status` lists a run's scores. A conversation is scored on its last answer.
 Plain texts, preference pairs and tool calls cannot be scored.
 """
@@ -45,19 +48,25 @@ Plain texts, preference pairs and tool calls cannot be scored.
 class EvalOptions(BuyerOptions):
     """The options of `cyxnode eval` that do not go into `EvalSettings`."""
 
-    adapter: str
+    adapters: tuple[str, ...]
     file: str
     node: Sellers
     as_json: bool
 
 
 @click.command("eval", epilog=DETAILS)
-@click.argument("adapter")
+@click.argument("adapters", nargs=-1, required=True, metavar="ADAPTER...")
 @click.argument("file")
 @option(
     "--columns",
     metavar="COLUMN=ROLE,…",
-    help="Roles of a table's columns, such as Ticket=prompt,Reply=answer.",
+    help="Roles of a table's columns, such as Ticket=prompt,Reply=answer (default: the run's).",
+    group=Heading.DATA,
+)
+@option(
+    "--system",
+    metavar="TEXT",
+    help="System message for the prompts that have none (default: the run's).",
     group=Heading.DATA,
 )
 @option("--skip-invalid", is_flag=True, help="Leave out rows that have errors, and list them.", group=Heading.DATA)
@@ -82,45 +91,52 @@ class EvalOptions(BuyerOptions):
 @faucet_option
 @bundled("options", EvalOptions)
 def evaluate(options: EvalOptions, **settings: object) -> None:
-    """Score an adapter and its base model on the prompts and answers in FILE. ADAPTER is a folder, or a fine-tuning's
-    id or run name. The worker can read the prompts, and jurors do not verify the responses."""
-    from ...buyer.chat.naming import is_path, read_folder
-    from ...buyer.evaluation.evaluate import evaluator_for
+    """Score adapters and their base model on the prompts and answers in FILE. ADAPTER is a folder, a fine-tuning's id
+    or run name, or a sweep's name. The worker can read the prompts, and jurors do not verify the responses."""
+    from .....client.requester.job_index import open_job_index
+    from ...buyer.evaluation.comparing import plan_evaluation
+    from ...buyer.evaluation.evaluate import eval_settings
+    from ...buyer.evaluation.results import comparison_of
 
     terms = JobTerms(budget=parse_budget(options.budget), sellers=options.node)
-    evaluator = evaluator_for(options.file, **settings)
-    source = read_folder(options.adapter) if is_path(options.adapter) else options.adapter
-    evaluation = trio.run(_evaluate, options, source, evaluator, terms)
+    with open_job_index(options.profile.home, options.profile.name) as job_index:
+        plan = plan_evaluation(job_index, options.adapters, options.file, eval_settings(**settings))
+    evaluations = trio.run(_evaluate, options, plan, terms)
+    result = evaluations[0] if plan.is_one_run else comparison_of(evaluations)
     if options.as_json:
-        click.echo(json.dumps(asdict(evaluation)))
+        click.echo(json.dumps(asdict(result)))
         return
+    if plan.is_one_run:
+        _print_first_rows(evaluations[0])
+    click.echo(plain_lines(str(result)))
+    if current_display().for_terms(terms).shows_prices:
+        click.echo(f"cost      {format_cyx(result.cost_micro_cyx)} CYX")
+
+
+def _print_first_rows(evaluation: Evaluation) -> None:
     for row in evaluation.rows[:ROWS_SHOWN]:
         for name in ("prompt", "expected", "base", "tuned"):
             label = "start" if name == "base" and evaluation.baseline != "base model" else name
             click.echo(f"{label:10}{plain(shortened(' '.join(getattr(row, name).split()), _TEXT_MAX_CHARS))}")
         click.echo()
-    click.echo(plain_lines(str(evaluation)))
-    if current_display().for_terms(terms).shows_prices:
-        click.echo(f"cost      {format_cyx(evaluation.cost_micro_cyx)} CYX")
 
 
-async def _evaluate(
-    options: EvalOptions, source: str | HostedModel, evaluator: Evaluator, terms: JobTerms
-) -> Evaluation:
+async def _evaluate(options: EvalOptions, plan: EvalPlan, terms: JobTerms) -> list[Evaluation]:
     from .....client.requester.session import JobSession
     from .....scheduler.wire.supervision import plain_nursery
-    from ...buyer.evaluation.buying import buy_evaluation
+    from ...buyer.evaluation.comparing import run_evaluation
 
     open_buyer, folder = options.join()
+    shares = deque([0.0], maxlen=1)
     async with open_buyer(lambda event: None) as service, plain_nursery() as nursery:
-        nursery.start_soon(_show_progress, evaluator)
-        evaluation = await buy_evaluation(JobSession(service, nursery, folder), source, evaluator, terms)
+        nursery.start_soon(_show_progress, shares)
+        evaluations = await run_evaluation(JobSession(service, nursery, folder), plan, terms, shares.append)
         nursery.cancel_scope.cancel()
-    return evaluation
+    return evaluations
 
 
-async def _show_progress(evaluator: Evaluator) -> None:
+async def _show_progress(shares: deque[float]) -> None:
     started_at = trio.current_time()
     while True:
         await trio.sleep(PHASE_LINES_S)
-        log_line(trio.current_time() - started_at, "evaluating", f"{evaluator.progress:.0%} of the responses")
+        log_line(trio.current_time() - started_at, "evaluating", f"{shares[-1]:.0%} of the responses")

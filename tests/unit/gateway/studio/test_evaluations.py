@@ -52,6 +52,25 @@ async def test_trained_prompts_are_left_out_and_alone_give_no_score(tmp_path, mo
         assert {row["prompt"] for row in result["rows"]} == {"d", "e"} and "3 of 5" in result["notes"][1]
 
 
+async def test_the_base_chooses_among_the_classes_of_the_training(tmp_path, monkeypatch, autojump_clock):
+    async def capture(_, task):
+        return replace(await world.capture(task), trained_keys=b"", classes=("z",))
+
+    async def answer(context, key, request, stream):
+        assert request.task.turns[0].text == "Be brief." and bool(request.task.form) == request.model.endswith(":base")
+        return SimpleNamespace(text='"a"' if request.task.form else request.task.prompts[0], ended="end")
+
+    monkeypatch.setattr(GatewayContext, "answer", answer)
+    async with runs_world(tmp_path, monkeypatch) as world, world.gateway() as http:
+        monkeypatch.setattr(CaptureProcess, "capture", capture)
+        run = await run_with(http, await start_run(http, hold_out=True, system="Be brief."))
+        await http.post(path := f"/studio/runs/{run['id']}/evaluation", json={})
+        await trio.sleep(10)
+        result = (await http.get(path)).json()["result"]
+    assert (result["tuned"]["correct"], result["base"]["correct"], result["classes"]) == (10, 1, [*"abcdefghijz"])
+    assert "the run's system message" in result["asked"]
+
+
 async def test_an_evaluation_that_a_restart_ends_is_reported(tmp_path, monkeypatch, autojump_clock):
     async with runs_world(tmp_path, monkeypatch) as world:
         async with world.gateway() as http:

@@ -11,12 +11,14 @@ import {
   Card,
   Disclosure,
   ErrorNotice,
+  Field,
   formatCount,
   formatCyx,
   Notice,
   Progress,
   Row,
   Stack,
+  TextArea,
 } from "../../ui";
 import type { Run } from "./types";
 
@@ -42,6 +44,7 @@ function Result({ result }: { result: Schemas["Evaluation"] }) {
   return (
     <>
       {result.is_good !== false && <p>{result.verdict}</p>}
+      {result.asked && <p className="muted small">{result.asked}</p>}
       {result.rows.slice(0, limit).map((row) => (
         <dl key={row.place + row.prompt} className="runs-answer">
           {cell(`Prompt, ${row.place}`, row.prompt)}
@@ -67,9 +70,10 @@ function Result({ result }: { result: Schemas["Evaluation"] }) {
 export function Answers({ run }: { run: Run }) {
   const name = run.id;
   const [file, setFile] = useState<string>();
+  const [system, setSystem] = useState("");
   const { data: state, error, reload } = useResource(PATH, { name, pollMs: POLL_MS });
   const start = useAction((data?: string) => {
-    const input = data ? { data, columns: run.settings?.columns, skip_invalid: true } : {};
+    const input = data ? { data, system: system || undefined, skip_invalid: true } : {};
     return api.post(PATH, { name, input }).then(reload);
   });
   const stop = useAction(() => api.post("/v1/studio/runs/{name}/evaluation/stop", { name }).then(reload));
@@ -107,11 +111,14 @@ export function Answers({ run }: { run: Run }) {
           <Stack gap={3}>
             <FileDrop
               label="Test file"
-              hint="It needs the columns of the training data. Up to 200 prompts that the run has not seen are asked."
+              hint="It has the columns of the training data, or conversations. Up to 200 prompts that the run has not seen are asked."
               purpose="fine-tune"
               value={file}
               onChange={setFile}
             />
+            <Field label="System message" help="For the prompts that have none. The default is that of the run.">
+              <TextArea rows={2} value={system} onChange={(event) => setSystem(event.target.value)} />
+            </Field>
             <Row>
               <Button disabled={!file || state.is_active} onClick={() => start.run(file)}>
                 Evaluate

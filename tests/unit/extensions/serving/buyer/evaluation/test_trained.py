@@ -5,12 +5,14 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from cyxnode.client.record.config_copy import write_config
 from cyxnode.client.record.job_records import JobRecords
-from cyxnode.client.requester.adapter import export_adapter
+from cyxnode.client.requester.adapter import export_adapter, write_adapter_config
 from cyxnode.client.runs.recording import Recording
 from cyxnode.extensions.serving.buyer.evaluation.trained import trained_prompts
 from cyxnode.prepare.finetuning.eval_data import read_cases
 from cyxnode.prepare.spec import FinetuneSpec
+from cyxnode.prepare.spec.late_settings import shaping_settings
 from support.models.tiny_model import conversations, save_tiny_model
 
 pytest.importorskip("peft")
@@ -27,6 +29,24 @@ def test_another_file_is_compared_with_the_record(tmp_path):
     trio.run(recording.begin, Finetuning(spec).training().plan)
     draw = read_cases(tmp_path / "test.jsonl", FinetuneSpec(), 10, trained_prompts(recording.record))
     assert {case.expected for case in draw.cases} == {"4", "5"}
+
+
+def test_the_record_and_the_folder_keep_columns_system_message_and_classes(tmp_path):
+    from cyxnode.client.training.finetuning import Finetuning
+
+    (data := tmp_path / "train.csv").write_text("text,category\na,x\nb,y\nc,x\nd,y\n")
+    settings = {"columns": ("text=prompt", "category=answer"), "system": "Sort it,\nplease."}
+    spec = FinetuneSpec(model=str(save_tiny_model(tmp_path / "tiny")), data=str(data), **settings)
+    assert "system" in shaping_settings(spec)
+    recording = Recording(SimpleNamespace(folder=tmp_path / "buyer", compute=trio.to_thread.run_sync), None)
+    finetuning = Finetuning(spec)
+    trio.run(recording.begin, finetuning.training().plan)
+    (folder := tmp_path / "adapter").mkdir()
+    write_adapter_config(finetuning.config, folder)
+    write_config(recording.record.settings(), recording.record.id, folder)
+    trained = trained_prompts(recording.record)
+    assert (trained.columns, trained.system, trained.classes) == (*settings.values(), ("x", "y"))
+    assert trained_prompts(None, folder) == trained
 
 
 def test_a_continued_run_names_its_parent_and_knows_what_that_has_learnt(tmp_path):
