@@ -31,9 +31,10 @@ def prepared(model, rows, **settings):
 @pytest.mark.parametrize("rows", [ROWS, PAIRS])
 def test_the_tokens_are_those_of_a_column_and_a_rows_own_message_wins(model, rows):
     rows = [rows[0] | {"system": "Own."}, *rows[1:]]
-    by_setting = prepared(model, rows, system=SYSTEM).job.data
+    with pytest.warns(match=r"1 of 4 .* a system message of their own"):
+        by_setting = prepared(model, rows, system=SYSTEM).job.data
     by_column = prepared(model, [{"system": SYSTEM} | row for row in rows]).job.data
-    assert by_setting.training.stream.tokens.tolist() == by_column.training.stream.tokens.tolist()
+    assert by_setting.train.stream.tokens.tolist() == by_column.train.stream.tokens.tolist()
     assert by_setting.trained_keys == prepared(model, rows).job.data.trained_keys
     assert by_setting.classes == ("no", "yes")
 
