@@ -52,4 +52,5 @@ def _shows_system(tokenizer: Any, templates: str | dict[str, str] | None) -> boo
 def _with_system(templates: str | dict[str, str], system: str) -> Any:
     if isinstance(templates, dict):
         return {name: _with_system(template, system) for name, template in templates.items()}
-    return _BEFORE + system.translate(str.maketrans(_ESCAPES)) + _AFTER + split_default_system(templates)[1]
+    literal = "".join(_ESCAPES.get(character, character) for character in system)
+    return _BEFORE + literal + _AFTER + split_default_system(templates)[1]
