@@ -86,6 +86,7 @@ __all__ = [
     "ChainUnreachable",
     "ChatResponse",
     "Client",
+    "Comparison",
     "ContractMoney",
     "Curve",
     "CyxError",

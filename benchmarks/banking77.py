@@ -1,8 +1,8 @@
 """Fine-tunes SmolLM2 on a part of Banking77 in Chromium, with the studio's defaults, and reads the run's page.
 
 FILE is the public `train.csv`, with the columns text and category. The part is all rows of `--categories` evenly spaced
-categories. The studio guesses the columns' roles, holds rows out and evaluates them by exact match. The base model is told
-the categories, and chooses among them.
+categories. The studio guesses the columns' roles, holds rows out and evaluates them by exact match. The base model is
+told the categories, and chooses among them.
 
 The file comes from `PolyAI-LDN/task-specific-datasets`. Five categories have 628 rows, of which 62 are held out.
 

@@ -35,6 +35,7 @@ RECORDS = (
     "Balance",
     "ChatResponse",
     "Evaluation",
+    "Comparison",
     "Score",
     "EvaluatedRow",
     "Stage",
