@@ -60,7 +60,7 @@ EXAMPLES = {
     "data": "other.jsonl",
     "columns": ["prompt=prompt", "rejected=answer"],
     "skip_invalid": True,
-    "system": "Answer briefly, in \"English\".",
+    "system": 'Answer briefly, in "English".',
     "target_markers": "class",
     "hold_out": True,
     "revision": "v2",
