@@ -289,7 +289,7 @@ async def test_both_models_answer_despite_a_failure_and_a_budget_holds(autojump_
     monkeypatch.setattr(Conversation, "ask", fail_once)
     clock_starts = []
     monkeypatch.setattr(
-        "cyxnode.extensions.serving.buyer.chat.connecting.log_line",
+        "cyxnode.extensions.serving.buyer.chat.loading.log_line",
         lambda seconds, *_: clock_starts.append(trio.current_time() - seconds),
     )
     async with talkers(nodes=1) as world:
