@@ -22,6 +22,7 @@ from statistics import median
 
 import psutil
 
+from cyxnode.install import compile_checkout
 from support.models.small_model import REPOSITORY, small_gguf
 from support.processes.commands import CYXNODE, LOGGED, cyxnode, environment, processes, ready_line, until
 
@@ -34,6 +35,7 @@ UNTIL_EXIT = "--until-stdin-closes"
 
 def measure(quick: bool, time_server: Callable[[str], float]) -> dict[str, float]:
     """Return both ratios and their seconds. `time_server` times llama.cpp from its start to a prompt's first token."""
+    compile_checkout()  # as an installation does. Bytecode is stale after an edit, and a sandbox cannot write any.
     repetitions = 1 if quick else 3
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))

@@ -87,6 +87,8 @@ class HostRequest(Message, frozen=True, kw_only=True):
     model: HubModel
     start: bool = False
     access: Bytes32 | None = None  # `config_proof`, for a gated repository
+    sequential: Literal[True] | UnsetType = UNSET
+    """The buyer sends one request at a time, so the model may start without the KV caches of further sequences."""
 
 
 class HostStatus(Message, frozen=True, kw_only=True):

@@ -11,7 +11,8 @@ from gguf import SpecialVocab
 from ....protocol.errors import LocalError
 from ....protocol.limits.hosting import STOP_TOKENS_MAX
 from ....protocol.messages.hosting import LoraAdapter, Token
-from .conversion import ChatSettings
+from .conversion_job import ChatSettings
+from .errors import no_template_error
 from .folder import GENERATION_CONFIG, read_json
 from .lora import MERGE_FIX
 from .vocabulary import read_token_texts
@@ -21,16 +22,13 @@ class _GenerationConfig(msgspec.Struct, frozen=True):
     eos_token_id: int | list[int] | None = None
 
 
-def chat_settings(
-    folder: Path, vocabulary_size: int, adapter: LoraAdapter | None, *, needs_template: bool = True
-) -> ChatSettings:
-    """Return the settings for the model in `folder`. Raises LocalError for an unknown token or a missing template."""
+def chat_settings(folder: Path, vocabulary_size: int, adapter: LoraAdapter | None) -> ChatSettings:
+    """Return the settings for the model in `folder`. Raises LocalError if an adapter lacks a token or a template."""
     texts = read_token_texts(folder, vocabulary_size)
     special = SpecialVocab(folder, n_vocab=vocabulary_size)
     template = (adapter.chat_template if adapter else "") or _default_template(special)
-    if needs_template and not template:
-        fix = "use an instruction-tuned model (Instruct, Chat), or put a chat_template.jinja into the adapter's folder"
-        raise LocalError("it has no chat template", field="from", fix=fix)
+    if adapter is not None and not template:
+        raise no_template_error()
     stop_tokens = [token_id for token_id in _configured_stops(folder) if token_id in texts][:STOP_TOKENS_MAX]
     bos_text = texts.get(special.special_token_ids.get("bos", -1), "")
     writes_bos = bos_text in template or "bos_token" in template
@@ -38,7 +36,7 @@ def chat_settings(
         writes_bos &= texts[_token_id(adapter.bos_token, texts)] == bos_text
     omits_bos = bool(special.add_special_token.get("bos")) and not writes_bos
     if adapter is None:
-        return ChatSettings("", tuple(stop_tokens), omits_bos)
+        return ChatSettings("", tuple(stop_tokens), omits_bos, lacks_template=not template)
     for role, token in ("bos", adapter.bos_token), ("eos", adapter.eos_token):
         if token is not None and (token_id := _token_id(token, texts)) != special.special_token_ids.get(role):
             template = f"{{% set {role}_token = {json.dumps(texts[token_id], ensure_ascii=False)} %}}\n{template}"

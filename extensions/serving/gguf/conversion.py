@@ -13,7 +13,7 @@ from contextlib import ExitStack, suppress
 from fcntl import F_SETPIPE_SZ, fcntl
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, Literal
+from typing import IO
 
 import msgspec
 import trio
@@ -29,50 +29,8 @@ from ....executor.sandbox.process import StartedProcess
 from ....executor.sandbox.sandbox import Sandbox, SandboxChoice, choose_sandbox, worker_command
 from ....protocol.causes import shortened
 from ....protocol.errors import ExecutionFailed, LocalError
-from ....protocol.messages.fields import Count, UInt53
-from ....protocol.messages.hosting import LoraAdapter
-from ....protocol.units import Precision
+from .conversion_job import ConversionJob, ConversionReport
 from .errors import NeedsGgufFile
-from .location import K_QUANTS
-
-SERVED_QUANTISATIONS = ("Q8_0", *K_QUANTS)  # from the most accurate to the smallest
-
-
-class ConversionJob(msgspec.Struct, frozen=True):
-    """One step of a conversion.
-
-    "plan" writes only the model's GGUF header, "adapter" the GGUF adapter, and "model" the whole model. The input files
-    are the shards, only for "model", and then the weights of `adapter` if there is one.
-    """
-
-    step: Literal["plan", "adapter", "model"]
-    shards: tuple[tuple[bytes, int], ...]  # the header and the size of each safetensors file
-    adapter: LoraAdapter | None = None
-    label: str = ""  # the name inside a converted adapter
-    quantisation: str = SERVED_QUANTISATIONS[0]
-    nf4: Precision | None = None
-    omits_bos: bool = False  # see `ChatSettings`
-    nf4_experts: bool = False
-    needs_template: bool = True  # False while an adapter that may bring a chat template is still being trained
-
-
-class ChatSettings(msgspec.Struct, frozen=True):
-    """What a model's process needs besides its files. An empty `template` stands for that of the GGUF file."""
-
-    template: str = ""
-    stop_tokens: tuple[Count, ...] = ()
-    omits_bos: bool = False
-    """The template writes no BOS token, so the file must not make llama.cpp add one as the tokenizer would."""
-
-
-class ConversionReport(msgspec.Struct, frozen=True):
-    """The outcome of a step. Only "plan" reports sizes, and "model" reports nothing but an error."""
-
-    sizes: tuple[UInt53, ...] = ()  # of the file in each of SERVED_QUANTISATIONS
-    chat: ChatSettings = ChatSettings()
-    merges_adapter: bool = False  # a part of the adapter must be merged, so the converted model is private
-    error: tuple[str, str, str] | None = None  # the message, field and fix of a LocalError
-    needs_gguf_file: bool = False  # that error is a NeedsGgufFile
 
 
 class Conversion:

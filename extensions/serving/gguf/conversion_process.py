@@ -21,7 +21,7 @@ from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.limits.data import HUB_FILES_MAX
 from .chat_settings import chat_settings
 from .configuration import read_architecture, stored_quantization
-from .conversion import SERVED_QUANTISATIONS, ConversionJob, ConversionReport
+from .conversion_job import SERVED_QUANTISATIONS, ConversionJob, ConversionReport
 from .encoder import EncoderShape
 from .errors import NeedsGgufFile
 from .location import K_QUANTS
@@ -57,7 +57,7 @@ def convert(job: ConversionJob, folder: Path, inputs: Sequence[memoryview], outp
         return ConversionReport(sizes)
     return ConversionReport(
         sizes,
-        chat_settings(folder, architecture.vocab_size, job.adapter, needs_template=job.needs_template),
+        chat_settings(folder, architecture.vocab_size, job.adapter),
         bool(weights.updates),
     )
 

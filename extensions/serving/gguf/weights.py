@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -140,12 +140,15 @@ def _unknown_tensor_error(tensor: StoredTensor) -> LocalError:
     return LocalError(f"it has {tensor.name[:80]!r}, which its architecture lacks", field="from", fix=fix)
 
 
+_tensor_name_map = lru_cache(maxsize=1)(get_tensor_name_map)  # A model and its adapter need the same one.
+
+
 def name_mapping(architecture: Architecture | EncoderShape) -> Callable[[str], list[str]]:
     """Return the function that gives llama.cpp's names for a tensor: two for a fused one, none for an unknown one."""
     layer_tensors = architecture.layer_tensors() if isinstance(architecture, Architecture) else {}
     named_like = architecture.NAMED_LIKE if isinstance(architecture, Architecture) else ""
     kind = next(arch for arch, name in MODEL_ARCH_NAMES.items() if name == (named_like or architecture.NAME))
-    name_map = get_tensor_name_map(kind, architecture.num_hidden_layers)
+    name_map = _tensor_name_map(kind, architecture.num_hidden_layers)
 
     def gguf_names(name: str) -> list[str]:
         name = _EXPERT.sub("", name.removeprefix("bert.").removeprefix("roberta.")).replace("language_model.", "")

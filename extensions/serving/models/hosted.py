@@ -8,7 +8,6 @@ from hashlib import sha256
 from pathlib import Path
 
 import trio
-from msgspec import structs
 
 from ....executor.data.gguf_header import read_gguf_header
 from ....executor.limits import MODEL_FILE_MAX_BYTES, MODEL_TEST_TOKENS
@@ -16,7 +15,7 @@ from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.inference import InferTask, TokensGenerated
 from ....protocol.limits.hosting import HOSTED_CONTEXT_USUAL
 from ....protocol.ports.machine import BlobFile
-from ..gguf.conversion import SERVED_QUANTISATIONS, ChatSettings, ConversionReport
+from ..gguf.conversion_job import SERVED_QUANTISATIONS, ChatSettings, ConversionReport
 from ..gguf.location import K_QUANTS
 from .adding import known_quantisation
 from .gguf_files import check_projector
@@ -25,6 +24,9 @@ from .memory import check_fits_budget
 from .registry import ModelRegistry
 from .served import ServedModel
 from .sizing import ModelSize, choose_size, size_of_files
+
+_TRIALS = (("1, 2,", 5), ("1, 2, 3, 4, 5,", MODEL_TEST_TOKENS))  # Each reads about as many tokens as it generates.
+_TRIAL_MIN_MS = 50  # A trial that has taken this long is exact enough, and a buyer is waiting.
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,17 +105,17 @@ async def warm_up(registry: ModelRegistry, entry: ServedModel) -> None:
     loaded_models = registry.loaded_models
     if entry.availability is None or loaded_models.is_paused or not loaded_models.fits(entry.process):
         return
-    dimensions = entry.availability.dimensions
-    task = InferTask(prompts=("1, 2, 3, 4, 5,",), plain=not dimensions, dimensions=dimensions)
-    is_measured = bool(entry.speed.tokens_per_s_micro)
     await registry.unload_idle()  # ends a process that the model's own has replaced
     async with loaded_models.use(entry.process):
         pass  # A session would wait only for a limited time.
-    for tokens in (2, MODEL_TEST_TOKENS):  # The first response also pages in the weights and compiles kernels.
-        async with registry.session(entry.registered.id, structs.replace(task, num_predict=tokens)) as session:
+    dimensions = entry.availability.dimensions
+    for prompt, tokens in _TRIALS:
+        task = InferTask(prompts=(prompt,), plain=not dimensions, dimensions=dimensions, num_predict=tokens)
+        async with registry.session(entry.registered.id, task) as session:
             (response,) = await session.generate(_discard)
-        if is_measured:
-            return
+        # The first response of a GPU includes compiling kernels, and that of an embedding model reading its weights.
+        if not (entry.availability.uses_gpu or dimensions) and response.compute_ms >= _TRIAL_MIN_MS:
+            break
     entry.speed.measure(response)
 
 

@@ -5,18 +5,22 @@ the one that is loaded and evicted. A process reads its adapters at its start, s
 
 Models share a process only if their base file, chat template, context and buyers are equal. So a base model that a
 second buyer requests leaves the process with the first buyer's adapters.
+
+Zeroing the KV caches of eight sequences can take longer than the rest of a start. So a process has only one sequence
+until a buyer wants concurrent responses, and is then replaced.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Set
+from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from hashlib import sha256
 
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.language_model import ModelManifest
 from ....protocol.limits.compute import MODEL_NAME_MAX_CHARS
+from ....protocol.units import NodeId
 from ..backends.llama_cpp.options import LoadOptions, Variant
 from ..backends.llama_cpp.template import reasoning_tags
 from ..backends.placement import DEFAULT_PLACEMENT, ModelPlacement
@@ -56,12 +60,20 @@ class _HostedSource:
             raise ExecutionFailed(message, fix=fix) from None
 
 
+@dataclass(slots=True)
+class ModelDemand:
+    """Who has requested a model, and whether one of them sends concurrent requests. Both only grow."""
+
+    buyers: set[NodeId] = field(default_factory=set)
+    is_concurrent: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class _Member:
-    """A requested model. The set of its `buyers` may grow."""
+    """A requested model."""
 
     files: HostedFiles
-    buyers: Set[bytes]
+    demand: ModelDemand
     context: int
 
     @property
@@ -73,7 +85,7 @@ class _Member:
         """All that must be equal among the models of one process."""
         header = self.files.size.header
         template = self.files.chat.template or ("" if header.has_tool_template else header.chat_template)
-        return self.files.base.path, template, self.context, frozenset(self.buyers)
+        return self.files.base.path, template, self.context, frozenset(self.demand.buyers)
 
 
 class SharedProcesses:
@@ -86,9 +98,9 @@ class SharedProcesses:
         self._processes = dict[tuple[object, ...], ServedModel]()
 
     @contextmanager
-    def hosting(self, repository: str, key: bytes, files: HostedFiles, buyers: Set[bytes]) -> Iterator[ServedModel]:
-        """Serve a model, whose id covers `key`, while the context is open. Call `regroup` whenever `buyers` grows."""
-        member = self._with_best_context(files, buyers)
+    def hosting(self, repository: str, key: bytes, files: HostedFiles, demand: ModelDemand) -> Iterator[ServedModel]:
+        """Serve a model, whose id covers `key`, while the context is open. Call `regroup` whenever `demand` grows."""
+        member = self._with_best_context(files, demand)
         manifest = ModelManifest(
             name=repository.lstrip("_.-/")[:MODEL_NAME_MAX_CHARS],
             kind="gguf",
@@ -129,7 +141,7 @@ class SharedProcesses:
         for group in groups:
             entry, member = next(iter(group.items()))
             members = list(group.values())
-            key = (member.files.base.path, member.context, _load_options(members))
+            key = (member.files.base.path, member.context, _load_options(members), _is_concurrent(members))
             if key not in self._processes:
                 self._processes[key] = previous.pop(key) if key in previous else self._entry(entry.registered, members)
             for entry in group:
@@ -138,10 +150,10 @@ class SharedProcesses:
             process.removed = True
             process.stale = True
 
-    def _with_best_context(self, files: HostedFiles, buyers: Set[bytes]) -> _Member:
+    def _with_best_context(self, files: HostedFiles, demand: ModelDemand) -> _Member:
         """Take the context of a model to share a process with, or else the longest that fits beside current work."""
         contexts = sorted(files.size.contexts_with_room(self._loaded_models) or files.size.contexts, reverse=True)
-        candidates = [_Member(files, buyers, context) for context in contexts]
+        candidates = [_Member(files, demand, context) for context in contexts]
         keys = {member.sharing_key for member in self._members.values()}
         return next((member for member in candidates if member.sharing_key in keys), candidates[0])
 
@@ -164,7 +176,11 @@ def _availability(members: list[_Member]) -> AvailableModel:
     model = files.size.contexts[members[0].context].enlarged(sum(len(member.files.adapter or ()) for member in members))
     thinking = reasoning_tags(files.chat.template or files.size.header.chat_template) is not None
     # Without an engine, the model joins no pool of jurors and is sold only in conversations.
-    return replace(model, engine="", thinking=thinking)
+    return replace(model, engine="", thinking=thinking, spare_size=model.spare_size if _is_concurrent(members) else 0)
+
+
+def _is_concurrent(members: list[_Member]) -> bool:
+    return any(member.demand.is_concurrent or len(member.demand.buyers) > 1 for member in members)
 
 
 def _load_options(members: list[_Member]) -> LoadOptions:

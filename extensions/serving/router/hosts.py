@@ -267,7 +267,8 @@ class Hosts:
     ) -> HostStatus:
         """Return a node's status for a model. Raises if the node refuses it or has failed."""
         preparation = self._preparation_of(model)
-        request = HostRequest(model=source, start=start, access=preparation.access)
+        sequential = model.is_sequential or msgspec.UNSET
+        request = HostRequest(model=source, start=start, access=preparation.access, sequential=sequential)
         journal = self.service.party.journal
         gated_key = GATED_MODEL + source.repository.lower().encode()
         if journal.get(gated_key):  # A node that has seen the proof does not ask for it again.

@@ -51,6 +51,7 @@ class HostedModel:
     only: frozenset[NodeId] = frozenset()  # the nodes to which its training was limited
     may_use_token: bool = True  # False for a gateway's added key, which gets no gated model on the owner's token
     base_paths: Mapping[str, Path] = field(default_factory=dict, compare=False)  # a local base model's files, by CID
+    is_sequential: bool = False  # whether it gets one request at a time, for which a node loads it sooner
     system: str = ""  # the default system message of its training
 
     @property

@@ -6,7 +6,7 @@ import os
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -18,6 +18,7 @@ from .....cli.options.seeding import IN_HOME, seed_options
 from .....cli.options.settings import bundled, faucet_option, profile_options
 from .....cli.submit.options import BuyerOptions, node_option
 from .....cli.submit.prices import parse_budget
+from .....cli.submit.startup import pausing_collector
 from .....common.options import Heading, option
 from .....common.text import plain_lines
 from .....protocol.errors import CyxError, PromptError
@@ -102,10 +103,12 @@ class ChatOptions(BuyerOptions):
 def chat(options: ChatOptions) -> None:
     """Chat with a model or your adapter on the network, one prompt per line. Ctrl-C stops a response and Ctrl-D
     ends the conversation. The worker can read the conversation, and jurors do not verify the responses."""
-    from .....client.requester.job_index import open_job_index
-    from ...buyer.chat.images import read_image
-    from ...buyer.chat.job_adapter import AdapterName
-    from ...buyer.chat.naming import is_path, read_folder
+    with pausing_collector():
+        from .....client import compose  # noqa: F401 -- `join` would import it while the collector runs
+        from .....client.requester.job_index import open_job_index
+        from ...buyer.chat.images import read_image
+        from ...buyer.chat.job_adapter import AdapterName
+        from ...buyer.chat.naming import is_path, read_folder
 
     images = tuple(map(read_image, options.image))
     options.task("?", images=images)  # Validate all that is possible before joining the network.
@@ -153,6 +156,7 @@ class _Chat:
     async def converse(self, service: BuyerService, model: ModelProviders | HostedModel, sellers: Sellers) -> None:
         """Buy a contract before the first prompt, answer all prompts, and print a summary."""
         from ...router.exchange import RequestCancelled
+        from ...router.providers import HostedModel
         from ...router.router import open_router
 
         async def limit_piped_prompts(providers: ModelProviders, conversation: Conversation) -> None:
@@ -160,6 +164,8 @@ class _Chat:
             if not (self.budget or self.lines.is_interactive):
                 router.connector.budget.limit = max(terms.price, providers.cost(terms.units))
 
+        if isinstance(model, HostedModel):
+            model = replace(model, is_sequential=True)
         self.started_at = trio.current_time()
         self.history.system = self.options.system
         try:

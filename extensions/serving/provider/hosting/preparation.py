@@ -31,7 +31,9 @@ from .....protocol.units import NodeId
 from .....scheduler.data.hub import on_received
 from .....scheduler.data.service import DataService
 from .....scheduler.worker.awards.allowance import DailyAllowance
-from ...gguf.conversion import SERVED_QUANTISATIONS, Conversion, ConversionJob, ConversionReport
+from ...gguf.conversion import Conversion
+from ...gguf.conversion_job import SERVED_QUANTISATIONS, ConversionJob, ConversionReport
+from ...gguf.errors import no_template_error
 from ...gguf.folder import CONVERTER_VERSION
 from ...models.hosted import HostedFiles, fit_model
 from ...models.on_demand import on_demand_rules
@@ -207,13 +209,15 @@ class Preparation:
     async def _make_plan(self, folder: Path) -> Path:
         """Check the base model, and return a file with its GGUF header. A shared plan sees none of a buyer's bytes."""
         merged_adapter = self.model.adapter if self._plan.merges_adapter else None
-        job = ConversionJob("plan", self._shards, merged_adapter, needs_template=self.model.adapter is None)
-        name = cache_name(self.repository, merged_adapter, job.needs_template)
+        job = ConversionJob("plan", self._shards, merged_adapter)
+        name = cache_name(self.repository, merged_adapter)
         if name not in self.resources.plans:
             conversion = Conversion(self.resources.sandbox, folder, job, self._upload_paths if merged_adapter else ())
             header = b"".join([piece async for piece in conversion.output(GGUF_HEADER_MAX_BYTES)])
             self.resources.plans[name] = header, conversion.report
         header, plan = self.resources.plans[name]
+        if self.model.adapter is None and plan.chat.lacks_template:
+            raise no_template_error()
         self._plan = replace(self._plan, sizes=plan.sizes) if self._adapter_cid else plan
         header_path = folder / "header.gguf"
         header_path.write_bytes(header)

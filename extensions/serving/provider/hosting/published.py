@@ -17,7 +17,7 @@ import trio
 
 from .....protocol.errors import ExecutionFailed, LocalError
 from .....protocol.ports.machine import BlobFile
-from ...gguf.conversion import ChatSettings
+from ...gguf.conversion_job import ChatSettings
 from ...gguf.published import quantisation_in
 from ...models.gguf_files import model_shards
 from ...models.hosted import HostedFiles, check_weights_fit, fit_published, with_projector

@@ -28,7 +28,7 @@ from .....protocol.errors import CyxError, ExecutionFailed, LocalError, Transien
 from .....protocol.limits import hosting as limits
 from .....protocol.limits.conversation import CONVERSATION_IDLE_S
 from .....protocol.limits.data import UNPAID_BYTES_PER_DAY
-from .....protocol.messages.hosting import HostRequest, HostStatus, HubModel, config_proof
+from .....protocol.messages.hosting import PREPARING_STATES, HostRequest, HostStatus, HubModel, config_proof
 from .....protocol.pool_ids import model_pool
 from .....protocol.slots import main_slot
 from .....protocol.units import JobId, NodeId, base58
@@ -42,7 +42,7 @@ from ...models.hosted import HostedFiles, warm_up
 from ...models.on_demand import on_demand_rules
 from ...models.registry import ModelRegistry
 from ...models.served import ServedModel
-from ...models.sharing import SharedProcesses
+from ...models.sharing import ModelDemand, SharedProcesses
 from .early_conversion import EarlyConverter
 from .preparation import Preparation, Resources, check_allowance
 from .private import PrivateModels
@@ -56,10 +56,10 @@ log = structlog.get_logger()
 
 @dataclass(slots=True, eq=False)
 class HostedModel:
-    """A model that the node prepares or offers. Only a hub model without an adapter can have several `buyers`."""
+    """A model that the node prepares or offers. Only a hub model without an adapter can have several buyers."""
 
     preparation: Preparation
-    buyers: set[NodeId] = field(default_factory=set)
+    demand: ModelDemand = field(default_factory=ModelDemand)
     requested_at_s: float = field(default_factory=trio.current_time)
     entry: ServedModel | None = None
     became_ready: trio.Event = field(default_factory=trio.Event)
@@ -97,7 +97,7 @@ class HostingService:
         try:
             status = await self._answer(signed.sender, signed.message)
             hosted = self.models.get(self._key(signed.sender, signed.message.model))
-            if status.state != "loading" or hosted is None:
+            if status.state not in PREPARING_STATES or hosted is None:
                 return status
             with trio.move_on_after(limits.HOSTING_POLL_S):  # The buyer need not wait for its next poll.
                 await hosted.became_ready.wait()
@@ -107,7 +107,7 @@ class HostingService:
 
     async def _answer(self, buyer: NodeId, request: HostRequest) -> HostStatus:
         key = self._key(buyer, request.model)
-        if key not in self.models or buyer not in self.models[key].buyers:
+        if key not in self.models or buyer not in self.models[key].demand.buyers:
             repository = await self._admit(buyer, request.model)
             if repository.gated and request.access != config_proof(repository.config, buyer):
                 reason = f"{repository.name} is gated, and you have not proved that you have access"
@@ -122,6 +122,9 @@ class HostingService:
         hosted = self.models[key]
         if request.start:
             hosted.requested_at_s = trio.current_time()
+            if not (request.sequential or hosted.demand.is_concurrent):
+                hosted.demand.is_concurrent = True
+                self._processes.regroup()
             entry = hosted.entry
             if hosted.is_ready and entry and not entry.users and self._processes.needs_shorter_context(entry):
                 hosted.scope.cancel()  # The buyer's next request prepares the model again.
@@ -182,7 +185,7 @@ class HostingService:
             preparation = kind(self._resources, key, buyer, model, repository, self._allowance(buyer))
             self.models[key] = HostedModel(preparation)
             self._node.party.nursery.start_soon(supervised, JobId(key), self._run, self.models[key])
-        self.models[key].buyers.add(buyer)
+        self.models[key].demand.buyers.add(buyer)
         self._processes.regroup()
 
     def _awaited_bases(self) -> list[Repository]:
@@ -246,10 +249,10 @@ class HostingService:
     async def _offer(self, hosted: HostedModel, files: HostedFiles) -> None:
         preparation = hosted.preparation
         with ExitStack() as stack:
-            hosting = self._processes.hosting(preparation.repository.name, preparation.key, files, hosted.buyers)
+            hosting = self._processes.hosting(preparation.repository.name, preparation.key, files, hosted.demand)
             entry = hosted.entry = stack.enter_context(hosting)
             pool = model_pool(entry.registered.id)
-            self._node.bidder.private_pools[pool] = hosted.buyers
+            self._node.bidder.private_pools[pool] = hosted.demand.buyers
             stack.callback(self._node.bidder.private_pools.pop, pool)
             self._node.update_pools()
             if not self._resources.pause_reason():

@@ -9,7 +9,8 @@ import numpy as np
 import pytest
 
 from cyxnode.executor.data.tensors import write_tensors
-from cyxnode.extensions.serving.gguf.conversion import SERVED_QUANTISATIONS, Conversion, ConversionJob
+from cyxnode.extensions.serving.gguf.conversion import Conversion
+from cyxnode.extensions.serving.gguf.conversion_job import SERVED_QUANTISATIONS, ConversionJob
 from cyxnode.extensions.serving.gguf.location import gguf_file
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import ExecutionFailed, LocalError

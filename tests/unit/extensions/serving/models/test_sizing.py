@@ -9,11 +9,11 @@ import trio
 from cyxnode.executor.data.gguf_header import GgufHeader
 from cyxnode.extensions.serving.backends.llama import LlamaModel
 from cyxnode.extensions.serving.backends.llama_cpp.options import Placement
-from cyxnode.extensions.serving.gguf.conversion import ChatSettings
+from cyxnode.extensions.serving.gguf.conversion_job import ChatSettings
 from cyxnode.extensions.serving.models import sizing
 from cyxnode.extensions.serving.models.hosted import HostedFiles
 from cyxnode.extensions.serving.models.kinds.llama import LlamaSource
-from cyxnode.extensions.serving.models.sharing import SharedProcesses
+from cyxnode.extensions.serving.models.sharing import ModelDemand, SharedProcesses
 from cyxnode.extensions.serving.models.sources import AvailableModel
 from cyxnode.protocol.ports.machine import BlobFile
 from cyxnode.protocol.slots import JobDemand
@@ -28,7 +28,8 @@ class MeasuredSource(LlamaSource):
         self.file_sizes = {"Q8_0": weights_gb * GB, "Q4_K_M": weights_gb * GB // 2}
 
     async def measure(self, path, header, contexts, options):
-        return [AvailableModel(b"", self.file_sizes["Q8_0"] + 10**5 * count, "", uses_gpu=True) for count in contexts]
+        sizes = [self.file_sizes["Q8_0"] + 10**5 * count for count in contexts]
+        return [AvailableModel(b"", size, "", uses_gpu=True, spare_size=GB) for size in sizes]
 
     async def load_measured(self, registered, availability, options):
         placement = Placement("RTX", "CUDA", 11, 33, 0, 1, 1, 4_096, True, False, False, True)
@@ -68,11 +69,11 @@ async def test_a_job_shortens_the_context_and_layers_on_the_cpu_are_reported(tmp
     async with shared_gpu(tmp_path, sources={"gguf": MeasuredSource(2)}) as card:
         processes = SharedProcesses(card.registry)
         files = await files_on(card)
-        with processes.hosting("m", b"", files, {b"a"}) as entry:
+        with processes.hosting("m", b"", files, ModelDemand({b"a"})) as entry:
             assert entry.offer().context_length == 65_536 and not processes.needs_shorter_context(entry)
             card.demand = JobDemand(memory_mb=5_000)
             assert processes.needs_shorter_context(entry)
-        with processes.hosting("m", b"", files, {b"a"}) as entry:
+        with processes.hosting("m", b"", files, ModelDemand({b"a"})) as entry:
             assert card.registry.loaded_models.fits(entry.process) and not processes.needs_shorter_context(entry)
             async with card.registry.loaded_models.use(entry.process):
                 assert entry.process.cpu_notice.startswith("22 of 33 layers run on the CPU, because the GPU has")
@@ -92,7 +93,22 @@ async def test_adapters_share_only_with_the_same_buyer_template_and_weights(tmp_
     async with shared_gpu(tmp_path, sources={"gguf": MeasuredSource(8)}) as card:
         processes = SharedProcesses(card.registry)
         settings = {"adapter_bytes": GB // 5, "template": "own"}
-        with processes.hosting("m", b"1", await files_on(card, "1", **settings), {b"a"}) as first:
-            with processes.hosting("m", b"2", await files_on(card, "2", **settings | changes), {buyer}) as second:
+        with processes.hosting("m", b"1", await files_on(card, "1", **settings), ModelDemand({b"a"})) as first:
+            with processes.hosting(
+                "m", b"2", await files_on(card, "2", **settings | changes), ModelDemand({buyer})
+            ) as second:
                 assert (first.process is second.process) == is_shared
             assert second.process.stale and not first.process.stale
+
+
+async def test_a_process_gets_further_sequences_only_for_concurrent_requests(tmp_path):
+    async with shared_gpu(tmp_path, sources={"gguf": MeasuredSource(2)}) as card:
+        processes = SharedProcesses(card.registry)
+        for grow in (lambda demand: demand.buyers.add(b"b"), lambda demand: setattr(demand, "is_concurrent", True)):
+            demand = ModelDemand({b"a"})
+            with processes.hosting("m", b"", await files_on(card), demand) as entry:
+                first_process = entry.process
+                assert first_process.availability.spare_size == 0
+                grow(demand)
+                processes.regroup()
+                assert entry.process.availability.spare_size == GB and first_process.stale

@@ -351,3 +351,20 @@ async def test_a_published_gguf_reads_images_or_else_serves_text(hub, tmp_path, 
             PIL.Image.new("RGB", (32, 32), "red").save(file := BytesIO(), "PNG")
             turn = Turn("user", "Tide?", images=(Image("image/png", file.getvalue()),))
             assert (await here.chat(buyer, status.offer, turn)).prompt_tokens > text_response.prompt_tokens
+
+
+async def test_a_chat_loads_one_sequence_and_its_base_needs_no_further_converter(hub, trained, tmp_path):
+    async with market(hub, tmp_path) as here:
+        buyer = await here.buyer()
+        model = await here.adapter(buyer, chat_template=trained[2].chat_template)
+        offer = (await here.prepare(buyer, model, sequential=True)).offer
+        (hosted,) = here.service.models.values()
+        process = hosted.entry.process.loaded
+        assert process.placement.sequences == 1
+        assert (await here.prepare(buyer, BARE, sequential=True)).offer.tokens_per_s_micro
+        assert hosted.entry.process.loaded is process and len(here.service._resources.plans) == 1
+        text = (await here.chat(buyer, offer, "Harbour")).text
+
+        assert (await here.prepare(buyer, model)).offer.model == offer.model
+        assert (await here.chat(buyer, offer, "Harbour")).text == text
+        assert hosted.entry.process.loaded.placement.sequences > 1
