@@ -20,7 +20,8 @@ ten later turns is compared with that of the first two.
 `prompts` and `jury` measure the model's process, without the gateway. Worker and juror differ in batch size. For four
 short completions, one of them runs on a software Vulkan device.
 
-    .venv/bin/python benchmarks/serving.py [--only speed|fast-model|memory|prompts|jury|first-chat] [--quick] [--json]
+    .venv/bin/python benchmarks/serving.py [--only speed|fast-model|memory|prompts|jury|first-chat|eval]
+        [--quick] [--json]
 
 VRAM is measured on a software Vulkan device, and nearly all of the reservation's excess is a deliberate allowance.
 """
@@ -48,7 +49,7 @@ from reporting.store import store_result
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
-from serving_parts import first_chat, memory
+from serving_parts import evaluation, first_chat, memory
 from serving_parts.fast_model import write_fast_model
 
 from support.harness.patience import HANG_S
@@ -64,6 +65,8 @@ UPPER_LIMITS = {
     "batched_of_single": 0.65,
     "alternating_of_prefill": 0.1,
     "first_chat_of_load": 2,
+    "eval_of_transformers": 0.4,
+    "eval_of_server": 1.2,
     "honest_rejected": 0,
     "cheats_passed": 0,
     "announced_of_used_memory": 1.2,
@@ -85,6 +88,7 @@ parameters.n_ctx = 4096
 parameters.n_parallel = int(sys.argv[2])
 parameters.n_gpu_layers = 0
 parameters.cpuparams.n_threads = parameters.cpuparams_batch.n_threads = int(sys.argv[3])
+parameters.lora_adapters = [xllamacpp.CommonAdapterLoraInfo(path, 0.0) for path in sys.argv[4:]]
 parameters.hostnames = ["127.0.0.1"]
 parameters.port = 0
 parameters.verbosity = 1
@@ -135,9 +139,9 @@ def open_gateway(model: Path, threads: int = THREADS) -> Iterator[httpx.Client]:
 
 
 @contextmanager
-def open_server(model: Path, sequences: int = 1, threads: int = THREADS) -> Iterator[httpx.Client]:
+def open_server(model: Path, sequences: int = 1, threads: int = THREADS, *adapters: Path) -> Iterator[httpx.Client]:
     """Start the same llama.cpp alone, with its own sampler and without a sandbox, and yield a client of it."""
-    command = [sys.executable, "-c", SERVER_PROGRAM, str(model), str(sequences), str(threads)]
+    command = [sys.executable, "-c", SERVER_PROGRAM, str(model), str(sequences), str(threads), *map(str, adapters)]
     with (
         subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as process,
         httpx.Client(base_url=ready_line(process)["url"], timeout=HANG_S, headers={"connection": "close"}) as client,
@@ -321,6 +325,7 @@ def main() -> int:
     parts["memory"] = memory.measure
     parts["fast-model"] = measure_fast_model
     parts["first-chat"] = lambda quick: first_chat.measure(quick, time_server_start)
+    parts["eval"] = lambda quick: evaluation.measure(quick, open_server)
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", choices=parts)
     parser.add_argument("--quick", action="store_true", help="take few samples, and store them in a separate file")
