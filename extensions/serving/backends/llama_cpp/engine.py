@@ -106,6 +106,7 @@ class TextEngine:
         self._options = command.options
         self._reasoning_tags = reasoning_tags(template)
         self._schema_compilers = dict[tuple[int, ...], SchemaCompiler]()  # by the stop tokens
+        self._schema_lock = threading.Lock()  # Building one takes a second, which each request of a batch would spend.
         self._salts = dict[int, str]()  # by sequence: the salt of the request whose tokens it holds
         self._generation_prompts = dict[InferTask, str]()  # by the probe, which has the reasoning settings
 
@@ -204,9 +205,10 @@ class TextEngine:
 
     def _schema_compiler(self, active: ActiveRequest) -> SchemaCompiler:
         stop_tokens = active.request.variant.stop_tokens
-        if stop_tokens not in self._schema_compilers:
-            self._schema_compilers[stop_tokens] = SchemaCompiler(self._vocabulary, stop_tokens)
-        return self._schema_compilers[stop_tokens]
+        with self._schema_lock:
+            if stop_tokens not in self._schema_compilers:
+                self._schema_compilers[stop_tokens] = SchemaCompiler(self._vocabulary, stop_tokens)
+            return self._schema_compilers[stop_tokens]
 
     def _schema_mask(self, active: ActiveRequest, draw: Draw) -> SchemaMask:
         task = active.request.task
