@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
@@ -98,8 +98,9 @@ async def talkers(
     serve: Callable[[str], Models] | None = None,
     nodes: int = 5,
     min_jurors: int = 3,
+    has_members: bool = False,
 ) -> AsyncIterator[Talkers]:
-    async with open_world(PLAN) as world:
+    async with open_world(replace(PLAN, private=has_members)) as world:
         world.min_jurors = min_jurors
         buyer = world.new_peer("buyer", micro_cyx=BALANCE)
         network = Talkers(world, buyer, models, serve=serve)

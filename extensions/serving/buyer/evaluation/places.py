@@ -30,6 +30,7 @@ class Place:
     node_name: str
     blocker: Blocker | None = None
     error: CyxError | None = None
+    interruptions: int = 0  # How often it was found without its turn.
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
     @property
@@ -79,6 +80,7 @@ class Places:
             place.error = TransientError(plain(f"{place.node_name} does not queue the evaluation: {error}"))
         except LocalError as error:
             place.error = error
+        place.interruptions += not place.has_turn
         self.changed.set()
         self.changed = trio.Event()
 

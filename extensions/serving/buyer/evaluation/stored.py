@@ -57,14 +57,14 @@ class ResponseStore:
     def __init__(self, identity: Path, job: str) -> None:
         self._folder = identity / RESPONSES_FOLDER
         self._job = job
-        self._batch_count = 0
+        self.batch_count = 0
 
     def add(self, model: str, node: NodeId, responses: dict[bytes, Response]) -> None:
         """Store a batch durably. Raises OSError."""
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        path = self._folder / f"{self._job}.{model}.{self._batch_count}"
+        path = self._folder / f"{self._job}.{model}.{self.batch_count}"
         write_atomically(path, msgspec.msgpack.encode(_Batch(node, responses)), mode=0o600)
-        self._batch_count += 1
+        self.batch_count += 1
 
     def find(self, model: str, admits: Callable[[NodeId], bool]) -> Iterator[tuple[str, dict[bytes, Response]]]:
         """Yield other jobs' batches for a model, the newest first, each after the name of its job."""
