@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -18,11 +18,14 @@ from starlette.types import ASGIApp
 
 from ..client.requester.offline import OfflineSession
 from ..client.requester.session import JobSession
+from ..extensions.serving.buyer.evaluation.buying import Observer, Payer, Responses, buy_responses
 from ..extensions.serving.router.response_stream import CompletedResponse, ResponseStream
 from ..node.status.home import HomeReader
 from ..node.status.network import NetworkWatcher
 from ..protocol.errors import CyxError
+from ..protocol.inference import InferTask
 from ..protocol.units import MicroCyx
+from ..scheduler.buyer.terms import JobTerms
 from .auth.budgets import Budgets
 from .auth.gate import AuthMiddleware
 from .auth.keys import Key, Keys
@@ -119,6 +122,22 @@ class GatewayContext:
         )
         return response
 
+    async def evaluate(
+        self, key: Key, requests: Sequence[tuple[str, Sequence[InferTask]]], what: str, observer: Observer
+    ) -> Responses:
+        """Buy the responses of a key's own models as one job, and charge them to `key`."""
+        models = [await self.market_of(key).find_own(name) for name, _ in requests]
+        payer = Payer(
+            key=key.digest,
+            contract_budget=self.dispatcher.router.connector.terms.budget,
+            remaining=partial(self.budgets.remaining, key),
+            reserve=partial(self.budgets.reserve, key),
+            charge=partial(self.budgets.spend, key),
+        )
+        own_requests = [(model, tasks) for (model, _), (_, tasks) in zip(models, requests, strict=True)]
+        terms = JobTerms(sellers=models[-1][1])
+        return await buy_responses(self.session, own_requests, terms, what=what, payer=payer, observer=observer)
+
 
 def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False, resume: bool = True) -> ASGIApp:
     """Build the application, and with `resume`, continue unfinished batches, runs, exports and job charges.
@@ -134,7 +153,7 @@ def gateway(context: GatewayContext, *, local: bool = True, no_key: bool = False
     orders = Orders(session, context.budgets)
     own_nodes = OwnNodes(session)
     runner = Runner(context.market, orders, slots=ModelSlots(session.folder.parent))
-    runs_screen = RunsScreen(runner, Evaluations(context.answer))
+    runs_screen = RunsScreen(runner, Evaluations(context.evaluate))
     batch_runner = BatchRunner(app, context.keys, session.nursery)
     workspaces = Workspaces(context.keys, no_key)
     chats = Chats(context.keys, session, context.market, context.answer)

@@ -101,9 +101,15 @@ TABLES = {
             "First chat after a fine-tuning, against starting llama.cpp alone", "serving", "first_chat_of_server", TIMES
         ),
         Figure(
-            "`eval` of 100 prompts, against transformers in batches", "serving", "eval_of_transformers", TIMES, at_most=0.4
+            "`eval` of 100 prompts, against transformers in batches",
+            "serving",
+            "eval_of_transformers",
+            TIMES,
+            at_most=0.4,
         ),
-        Figure("`eval` of 100 prompts, against llama.cpp's server alone", "serving", "eval_of_server", TIMES, at_most=1.2),
+        Figure(
+            "`eval` of 100 prompts, against llama.cpp's server alone", "serving", "eval_of_server", TIMES, at_most=1.2
+        ),
         Figure(
             "Honest completions that a juror rejects",
             "serving",

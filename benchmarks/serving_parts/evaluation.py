@@ -21,10 +21,9 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack
-from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -98,7 +97,9 @@ def measure(quick: bool, open_server: OpenServer) -> dict[str, Any]:
     return {
         "eval_of_server": median(eval_s / server_s for eval_s, server_s, _ in runs),
         "eval_of_transformers": median(eval_s / transformers_s for eval_s, _, transformers_s in runs),
-        **dict(zip(("eval_s", "server_eval_s", "transformers_eval_s"), map(median, zip(*runs, strict=True)), strict=True)),
+        **dict(
+            zip(("eval_s", "server_eval_s", "transformers_eval_s"), map(median, zip(*runs, strict=True)), strict=True)
+        ),
         "first_eval_s": first_eval_s,
     }
 

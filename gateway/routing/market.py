@@ -44,7 +44,7 @@ class OwnModels(Protocol):
     def names(self) -> Mapping[str, HostedModel | None]:
         """Return their names, each with its model if that has been read."""
 
-    async def find(self, text: str) -> HostedModel | str | None:
+    async def find(self, text: str, *, may_be_public: bool = True) -> HostedModel | str | None:
         """Return the model of this name, or None. For one that its owner has published, return its id."""
 
 
@@ -116,6 +116,13 @@ class Market:
             if vectors is None
             else check_model_kind(providers, self._offers(), vectors=vectors, judged=judged)
         )
+
+    async def find_own(self, name: str) -> tuple[HostedModel, Sellers]:
+        """Return one of the key's own models, and the nodes that may serve it. Raises LocalError."""
+        model = None if self.own_models is None else await self.own_models.find(name, may_be_public=False)
+        if not isinstance(model, HostedModel):
+            raise Refused(404, f"{name[:96]!r} is no fine-tuning of yours", field="model", fix="see GET /v1/models")
+        return replace(model, may_use_token=self.may_use_token), self._hosted(model, Sellers()).sellers
 
     async def _find_on_hub(self, name: str) -> ModelProviders | None:
         name, sellers = self._split_node(name)

@@ -58,10 +58,10 @@ class KeyModels:
         existing_ids = {file.id for file in self.runs.files.records.all()} if file_ids else set()
         return {name: self.stored.cache.get(file_id) for name, file_id in file_ids.items() if file_id in existing_ids}
 
-    async def find(self, text: str) -> HostedModel | str | None:
+    async def find(self, text: str, *, may_be_public: bool = True) -> HostedModel | str | None:
         """Return the key's model of this name, or None. Raises LocalError if it exists but cannot be served.
 
-        If the owner has also added a public model under that name, the result is that model's id.
+        If the owner has also added a public model under that name and it `may_be_public`, the result is its id.
         """
         if text.endswith(START_SUFFIX) and (start := await self._start_of(text)) is not None:
             return start
@@ -77,7 +77,7 @@ class KeyModels:
             return model_id
         if not runs and job_log is None:
             return private_model(home, text) if is_owner and text.startswith(PREFIX) else None
-        if is_owner and (model_id := published_id(home, text)) is not None:
+        if is_owner and may_be_public and (model_id := published_id(home, text)) is not None:
             return model_id
         if job_log is not None:
             return await self._of_job(job_log, name)
@@ -89,7 +89,7 @@ class KeyModels:
             for merged_name in filter(None, (run.stored.merged_model, model_name(run.stored))):
                 if (merged := private_model(home, merged_name)) is not None:
                     return await self._of_merged(run, name, merged)
-            if run.stored.merged_model and (model_id := published_id(home, run.stored.merged_model)) is not None:
+            if may_be_public and run.stored.merged_model and (model_id := published_id(home, run.stored.merged_model)):
                 return model_id
         return await self._of_run(run, name)
 

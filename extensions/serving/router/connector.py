@@ -58,6 +58,7 @@ class Connector:
     terms: JobTerms = field(default_factory=JobTerms)
     budget: Budget = field(default_factory=Budget)  # for all contracts together
     is_server: bool = False
+    is_in_server: bool = False  # It runs in a server's process, which `job cancel` must not interrupt.
     failures: FailedWorkers = field(init=False)
     _pools: dict[bytes, ModelConnections] = field(default_factory=dict)  # by model
 
@@ -191,7 +192,8 @@ class Connector:
         """Buy a contract, and hold it open until its connection is closed."""
         connection = None
         failure = CyxError("no contract could be opened")
-        contract = converse(self.service, request, is_in_server=self.is_server, withdrawn=purchase.withdrawn)
+        is_in_server = self.is_server or self.is_in_server
+        contract = converse(self.service, request, is_in_server=is_in_server, withdrawn=purchase.withdrawn)
         try:
             async with contract as conversation:
                 connection = WorkerConnection(conversation, pool, self.budget)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -14,23 +14,21 @@ from ....client.record.lineage import start_of
 from ....client.record.scores import VALIDATION_SET, add_score
 from ....client.record.store import CASES_DOCUMENT, RunRecord
 from ....client.requester.offline import Offline
-from ....extensions.serving.buyer.evaluation.buying import CONCURRENCY_MAX, Response
+from ....extensions.serving.buyer.evaluation.buying import RESUMING, Observer, Responses
 from ....extensions.serving.buyer.evaluation.evaluator import EvalSettings, Evaluator, Subject
 from ....extensions.serving.buyer.evaluation.results import Evaluation
 from ....extensions.serving.buyer.evaluation.scoring import is_free_text, metric_for
 from ....extensions.serving.buyer.evaluation.trained import trained_prompts
-from ....extensions.serving.router.response_stream import CompletedResponse, ResponseStream
 from ....prepare.datasets.answer_classes import classes_of
 from ....prepare.datasets.eval_cases import CASES_DEFAULT, CLASSES_DOCUMENT, CaseDraw, EvalCase, TrainedPrompts
 from ....protocol.bounded_dict import BoundedDict
-from ....protocol.errors import CyxError, LocalError, PromptError
+from ....protocol.errors import CyxError, LocalError
 from ....protocol.inference import InferTask
 from ....protocol.units import JobId
-from ....scheduler.wire.supervision import plain_nursery, supervised
+from ....scheduler.wire.supervision import supervised
 from ...auth.keys import Key
 from ...capture.process import CaptureProcess
 from ...refusals import Refused
-from ...routing.request import InferenceRequest
 from ...runs.key_models import START_SUFFIX
 from ...runs.sources import with_local_paths
 from ...runs.stored import KeyRuns
@@ -42,6 +40,7 @@ _RESULT_DOCUMENT = "evaluation"
 _STARTED_DOCUMENT = "evaluation_started"  # true from its start until it has a result, fails or is stopped
 _INTERRUPTED = "The evaluation was interrupted before it had a result, for example by a restart. Start it again."
 _FREE_TEXT_CASES = 10  # Long responses take long, and are there to be read.
+Buy = Callable[[Key, Sequence[tuple[str, Sequence[InferTask]]], str, Observer], Awaitable[Responses]]
 
 
 class EvaluationFields(EvalSettings, frozen=True, kw_only=True):
@@ -55,13 +54,14 @@ class _ActiveEvaluation:
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     ended: trio.Event = field(default_factory=trio.Event)
     progress: float = 0.0
+    waiting: str = ""
 
 
 class Evaluations:
-    """The evaluations of all keys, at most one per training. `answer` routes a request and charges it to a key."""
+    """The evaluations of all keys, at most one per training. `buy` charges the responses to a key."""
 
-    def __init__(self, answer: Callable[[Key, InferenceRequest, ResponseStream], Awaitable[CompletedResponse]]) -> None:
-        self._answer = answer
+    def __init__(self, buy: Buy) -> None:
+        self._buy = buy
         self._active = dict[str, _ActiveEvaluation]()
         self._errors = BoundedDict[str, str](JOBS_LISTED_MAX)
         self._reading = trio.Lock()
@@ -75,6 +75,7 @@ class Evaluations:
             is_free=_has_test_funds(training),
             is_active=active is not None,
             progress=active.progress if active else 0.0,
+            waiting=active.waiting if active else "",
             error=self._errors.get(training.id, _INTERRUPTED if is_interrupted else ""),
             result=None if record is None else record.document(_RESULT_DOCUMENT, Evaluation),
         )
@@ -132,27 +133,19 @@ class Evaluations:
     async def _evaluate(self, training: Training, subject: Subject, evaluator: Evaluator) -> Evaluation:
         active = self._active[training.id]
         baseline = f"{subject.name}:base" if subject.baseline == "base model" else training.id + START_SUFFIX
-        costs = list[int]()
-        responses = list[list[Response]]()
 
-        async def ask(name: str, tasks: Iterator[tuple[int, InferTask]], answered: list[Response]) -> None:
-            for index, task in tasks:
-                stream = ResponseStream(lambda text: None, charge=costs.append)
-                try:
-                    response = await self._answer(training.runs.key, InferenceRequest(name, task), stream)
-                    answered[index] = Response(response.text, response.ended == "length", False)
-                except PromptError as error:
-                    if not error.is_too_long:
-                        raise
-                active.progress += 0.5 / len(answered)
+        def on_progress(fraction: float) -> None:
+            active.progress = fraction
+            active.waiting = ""
 
-        for name, tasks in zip((subject.name, baseline), evaluator.tasks(subject), strict=True):
-            responses.append([Response("", False, True)] * len(tasks))
-            pending = enumerate(tasks)
-            async with plain_nursery() as nursery:
-                for _ in range(CONCURRENCY_MAX):
-                    nursery.start_soon(ask, name, pending, responses[-1])
-        return evaluator.result(subject, responses[0], responses[1], sum(costs))
+        def on_stage(label: str, text: str) -> None:
+            active.waiting = "" if label == RESUMING else f"{label.capitalize()}: {text}"
+
+        requests = list(zip((subject.name, baseline), evaluator.tasks(subject), strict=True))
+        what = f"{subject.name} on {evaluator.source}"
+        bought = await self._buy(training.runs.key, requests, what, Observer(on_stage, on_progress=on_progress))
+        tuned, base = bought.responses
+        return evaluator.result(subject, tuned, base, bought.cost_micro_cyx, bought.notes)
 
     async def _read(self, runs: KeyRuns, trained: TrainedPrompts, fields: EvaluationFields) -> tuple[str, CaseDraw]:
         """Return a source's name and its cases. Another process reads it, since it may unpack to any size."""

@@ -95,6 +95,7 @@ class EvaluationState(Struct, kw_only=True):
     is_free: bool  # whether the network's funds are test money
     is_active: bool
     progress: float
+    waiting: str  # what keeps it from advancing, such as its place in a queue
     error: str
     result: Evaluation | None
 

@@ -1,138 +1,308 @@
-"""Buys the responses of an evaluation in conversations, as a chat does."""
+"""`buy_responses`, which buys the responses of an evaluation as one job, for the command, Python and the studio.
+
+The job waits for its turn (`turns.py`), and sends each model's prompts in batches through the router, which replaces a
+failed worker. A batch is stored before it is paid (`stored.py`), so nothing that interrupts the job costs anything
+twice.
+"""
 
 from __future__ import annotations
 
-from collections import deque
+import math
+import re
+from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 import trio
+from msgspec import structs
 
 from .....client.requester.session import JobSession
 from .....protocol.contract.money import earned
-from .....protocol.errors import CyxError, LocalError, PromptError, TransientError
+from .....protocol.envelope import codec
+from .....protocol.errors import CyxError, LocalError, PromptError
 from .....protocol.inference import InferTask, max_billable_tokens
-from .....protocol.units import MicroCyx, format_cyx
+from .....protocol.limits.compute import PREDICT_MAX
+from .....protocol.limits.conversation import BATCH_MAX_BYTES, BATCH_TASKS_MAX
+from .....protocol.limits.shared import MICRO
+from .....protocol.units import MicroCyx, NodeId
+from .....scheduler.buyer.auction.sellers import Sellers
+from .....scheduler.buyer.log.blocker import Blocker, BlockerCause
 from .....scheduler.buyer.terms import JobTerms
+from .....scheduler.buyer.waiting import with_deadline
 from .....scheduler.wire.supervision import plain_nursery
+from ...conversations.busy import NodesBusy
 from ...conversations.buyer import Conversation
+from ...conversations.usage import MeteredResponse
+from ...router.hosts import OnProgress, limited_sellers
 from ...router.providers import HostedModel, ModelProviders
-from ..chat.connecting import ChatConnector
+from ...router.router import Router, open_router
+from .places import Place, open_places
+from .record import RESUME_HINT, EvaluationJob, OnStage
+from .stored import Response, ResponseStore, model_key, task_key
+from .turns import Turns
 
-CONCURRENCY_MAX = 4
-FAILED_ATTEMPTS_MAX = 3
-_TASKS_PER_CONTRACT_MIN = 8  # Fewer are not worth another contract's fees.
-
-
-@dataclass(frozen=True, slots=True)
-class Response:
-    text: str
-    is_cut_off: bool = False
-    is_too_long: bool = False  # The prompt exceeds the model's context.
+BATCH_OUTPUT_TOKENS = 32_768  # Bounds the work that a killed node takes with it, unless sequences would stay idle.
+RESUMING = "resuming"  # The label of the line about stored responses.
+Request = tuple[HostedModel, Sequence[InferTask]]
 
 
 @dataclass(frozen=True, slots=True)
 class Responses:
-    responses: list[list[Response]]  # by request and task
+    """The responses to each request's tasks. `cost_micro_cyx` leaves out those that an earlier job has paid for."""
+
+    responses: list[list[Response]]
     cost_micro_cyx: int
     notes: list[str]
 
 
+@dataclass(frozen=True, slots=True)
+class Payer:
+    """A gateway's API key, or by default the home's owner. Payers share neither responses nor prefix caches."""
+
+    key: str = ""
+    contract_budget: int = 0  # The gateway's maximum price of one contract.
+    remaining: Callable[[], float] = lambda: math.inf
+    reserve: Callable[[int], AbstractAsyncContextManager[object]] = lambda cost: nullcontext()
+    charge: Callable[[MicroCyx], None] = lambda cost: None
+
+
+@dataclass(frozen=True, slots=True)
+class Observer:
+    """Is told an evaluation's waits, the preparation of its models, and the share of the responses that it has."""
+
+    on_stage: OnStage = lambda label, text: None
+    on_load_progress: OnProgress = lambda progress: None
+    on_progress: Callable[[float], None] = lambda fraction: None
+
+
 async def buy_responses(
     session: JobSession,
-    requests: Sequence[tuple[HostedModel, Sequence[InferTask]]],
+    requests: Sequence[Request],
     terms: JobTerms,
     *,
     what: str = "",
-    on_progress: Callable[[float], None] = lambda share: None,
+    payer: Payer = Payer(),
+    observer: Observer = Observer(),
 ) -> Responses:
-    """Ask each model its tasks. Raises LocalError, or TransientError if the nodes are busy or fail."""
-    started_at = trio.current_time()
-    sellers = await session.service.resolve(terms.sellers)
-    tally = _Tally(sum(len(tasks) for _, tasks in requests), on_progress)
-    responses = []
-    for model, tasks in requests:
-        connector = ChatConnector(session.service, model, sellers, started_at)
-        buyer = QueueBuyer(connector, deque(enumerate(tasks)), tally, terms.budget)
-        await buyer.run()
-        responses.append([buyer.responses[index] for index in range(len(tasks))])
-    return Responses(responses, tally.cost_micro_cyx, [])
+    """Return each model's responses to its tasks, and buy those that are not stored. `what` describes the job.
+
+    Raises LocalError, TransientError if all nodes fail, and EvaluationCancelled.
+    """
+    service = session.service
+    job = EvaluationJob(service.party, observer.on_stage)
+    models = [ModelTasks(model, tasks) for model, tasks in requests]
+    async with job.running(what or "evaluation", terms), open_places(service.party) as places:
+        job.note_queue_id(places.queue_id)
+        terms = with_deadline(replace(terms, sellers=await service.resolve(terms.sellers)), service.party.wire.clock)
+        store = ResponseStore(session.folder, job.name)
+        try:
+            async with open_router(service, JobTerms(budget=terms.budget)) as router:
+                router.connector.terms = JobTerms(budget=MicroCyx(payer.contract_budget) or terms.budget)
+                router.connector.is_in_server = session.is_server
+                turns = Turns(router.hosts, places, job, terms)
+                buyer = ResponseBuyer(job, turns, router, store, payer, observer, models)
+                await buyer.run()
+        except BaseException:  # Also after Ctrl-C, when the router has paid for the last complete responses.
+            if store.batch_count:
+                done, total = _counts(models)
+                observer.on_stage("stored", f"{done:,} of {total:,} responses are kept; {RESUME_HINT}")
+            raise
+    responses = [[model.responses[key] for key in model.keys] for model in models]
+    return Responses(responses, job.cost_micro_cyx, buyer.notes)
+
+
+class ModelTasks:
+    """One model's tasks, which are `missing` until they have a response. Equal tasks are asked once."""
+
+    def __init__(self, model: HostedModel, tasks: Sequence[InferTask]) -> None:
+        self.model = model
+        tasks = list(map(model.as_trained, tasks))
+        self.keys = list(map(task_key, tasks))
+        self.missing = dict(zip(self.keys, tasks, strict=True))
+        self.responses = dict[bytes, Response]()
+
+    def add(self, responses: dict[bytes, Response]) -> int:
+        """Take the responses that are missing, and return their number."""
+        keys = self.missing.keys() & responses.keys()
+        for key in keys:
+            del self.missing[key]
+            self.responses[key] = responses[key]
+        return len(keys)
+
+
+def _counts(models: Sequence[ModelTasks]) -> tuple[int, int]:
+    """Return the number of responses that an evaluation has, and the number that it needs."""
+    done = sum(len(tasks.responses) for tasks in models)
+    return done, done + sum(len(tasks.missing) for tasks in models)
 
 
 @dataclass(slots=True)
-class _Tally:
-    total: int
-    on_progress: Callable[[float], None]
-    done: int = 0
-    cost_micro_cyx: int = 0
+class ResponseBuyer:
+    """Asks one model after another, while the node prepares the next."""
 
+    job: EvaluationJob
+    turns: Turns
+    router: Router
+    store: ResponseStore
+    payer: Payer
+    observer: Observer
+    models: list[ModelTasks]
+    _reused: Counter[str] = field(default_factory=Counter)  # The number of responses, by the job that has stored them.
+    _storage_error: OSError | None = None
 
-@dataclass(slots=True)
-class QueueBuyer:
-    """Answers one model's tasks. With a `budget`, it has one contract at a time, which may use all that is left."""
-
-    connector: ChatConnector
-    pending: deque[tuple[int, InferTask]]
-    tally: _Tally
-    budget: MicroCyx
-    responses: dict[int, Response] = field(default_factory=dict)
-    _failure: CyxError | None = None
+    @property
+    def notes(self) -> list[str]:
+        notes = []
+        if self._reused:
+            jobs = " ".join(self._reused)
+            notes.append(f"{self._reuse_text()}; `cyxnode job delete {jobs}` forgets them")
+        if self._storage_error is not None:
+            notes.append(f"the responses could not be stored: {self._storage_error.strerror}")
+        return notes
 
     async def run(self) -> None:
-        failed_attempts = 0
-        while tasks_left := len(self.pending):
-            providers = await self._attempt()
-            if self.budget and self.pending:
-                next_cost = providers.cost(max_billable_tokens(providers.fitted(self.pending[0][1])))
-                if self.tally.cost_micro_cyx + next_cost > self.budget:
-                    raise self._budget_error()
-            failed_attempts += len(self.pending) == tasks_left
-            if failed_attempts == FAILED_ATTEMPTS_MAX:
-                raise self._failure or self._budget_error()
+        self.store.prune()
+        self._reuse(self.models)
+        for tasks in self.models:
+            if tasks.missing:
+                tasks.model = await self.router.hosts.store(tasks.model)
+        for index, tasks in enumerate(self.models):
+            self.turns.given_up.clear()
+            while tasks.missing:
+                node = await self.turns.wait(tasks.model)
+                async with plain_nursery() as nursery:
+                    nursery.start_soon(self._cancel_when_lost, self.turns.places.by_node[node], nursery.cancel_scope)
+                    await self._use_turn(node, tasks, self.models[index + 1 :], nursery)
+                    nursery.cancel_scope.cancel()
+                self.router.hosts.forget(tasks.model)  # The node may drop it before the next turn.
 
-    async def _attempt(self) -> ModelProviders:
-        longest = max((task for _, task in self.pending), key=max_billable_tokens)
-        budget = MicroCyx(max(1, self.budget - self.tally.cost_micro_cyx) if self.budget else 0)
-        # The first conversation closes before the others are awaited, since they may be waiting for its place.
-        async with plain_nursery() as nursery, self.connector.connect(budget, longest) as (providers, conversation):
-            count = min(providers.max_concurrency, CONCURRENCY_MAX, len(self.pending) // _TASKS_PER_CONTRACT_MIN)
-            for _ in range(0 if budget else count - 1):
-                nursery.start_soon(self._add_conversation, providers, longest)
-            await self._drain(providers, conversation)
-        return providers
+    async def _cancel_when_lost(self, place: Place, scope: trio.CancelScope) -> None:
+        while not place.is_lost:
+            await self.turns.places.changed.wait()
+        scope.cancel()
 
-    async def _add_conversation(self, providers: ModelProviders, longest: InferTask) -> None:
+    async def _use_turn(
+        self, node: NodeId, tasks: ModelTasks, later: Sequence[ModelTasks], nursery: trio.Nursery
+    ) -> None:
+        """Ask one node for as long as the turn lasts. A node that refuses or fails although it is up is given up."""
+        places = self.turns.places
+        place = places.by_node[node]
+        sellers = Sellers(only=frozenset({node}))
+        interruptions = place.interruptions
         try:
-            async with replace(self.connector, model=providers).connect(MicroCyx(0), longest) as (_, conversation):
-                await self._drain(providers, conversation)
-        except CyxError as error:  # The first conversation can do all the work, and raises any lasting error.
-            self._failure = error
+            providers = await self.router.hosts.prepare(tasks.model, sellers, self.observer.on_load_progress)
+            if (following := next((other for other in later if other.missing), None)) is not None:
+                nursery.start_soon(self._prepare_early, following.model, node)
+            self._reuse([tasks], providers.model)  # Another process may have bought some meanwhile.
+            while tasks.missing and place.has_turn:
+                longest = max(map(providers.fitted, tasks.missing.values()), key=max_billable_tokens)
+                await self.router.run(providers, longest, partial(self._ask_batch, tasks))
+        except CyxError as error:
+            if isinstance(error, LocalError) and error.field != "model":
+                raise
+            await places.refresh(node)
+            if place.interruptions != interruptions:
+                return
+            if isinstance(error, NodesBusy) and (self.turns.is_patient or places.party.policy.queues_jobs):
+                await self.turns.pause(Blocker.of(BlockerCause.BUSY, str(error)))
+            else:
+                self.turns.given_up[node] = error
 
-    async def _drain(self, providers: ModelProviders, conversation: Conversation) -> None:
+    async def _prepare_early(self, model: HostedModel, node: NodeId) -> None:
+        if limited_sellers(model, self.turns.terms.sellers).admit(node):
+            with suppress(CyxError):  # The model's own turn reports that.
+                await self.router.hosts.prepare(model, Sellers(only=frozenset({node})))
+
+    async def _ask_batch(self, tasks: ModelTasks, providers: ModelProviders, conversation: Conversation) -> None:
+        """Buy as many of the missing responses as one batch holds. Raises the error of the first that has failed."""
+        contract = conversation.contract
+        if not (batch := self._next_batch(tasks, providers, conversation)):
+            return
+
+        def keep(responses: Sequence[MeteredResponse], units: int) -> None:
+            self._keep(tasks, providers.model, contract.worker, dict(zip(batch, responses, strict=True)))
+            self.payer.charge(self.job.set_cost(contract, earned(contract.terms, units)))
+
+        def on_response(index: int) -> None:
+            self.turns.has_run = True
+            self._show_progress(index + 1)
+
+        self.job.set_blocker(None)
+        max_units = sum(map(conversation.usage.max_units, batch.values()))
+        async with self.payer.reserve(earned(contract.terms, max_units)):
+            responses = await conversation.ask_batch(list(batch.values()), keep, on_response)
+        errors = (response.error for key, response in zip(batch, responses, strict=True) if key in tasks.missing)
+        if (error := next(errors, None)) is not None:
+            await self.turns.places.refresh(contract.worker)
+            if self.turns.places.by_node[contract.worker].has_turn:  # A pause, or the end of the turn, is no failure.
+                raise error
+
+    def _next_batch(
+        self, tasks: ModelTasks, providers: ModelProviders, conversation: Conversation
+    ) -> dict[bytes, InferTask]:
+        """Return the first missing task, and those after it that fit the batch, the contract and the budgets."""
+        usage = conversation.usage
+        funds = min(self.payer.remaining(), self.router.connector.budget.left)
+        batch = dict[bytes, InferTask]()
+        size = tokens = units = 0
+        for key, task in tasks.missing.items():
+            task = structs.replace(providers.fitted(task), salt=self.payer.key)
+            size += len(codec.encode(task))
+            tokens += task.num_predict
+            units += usage.max_units(task)
+            tokens_max = PREDICT_MAX if len(batch) < 2 * providers.max_concurrency else BATCH_OUTPUT_TOKENS
+            is_full = len(batch) == BATCH_TASKS_MAX or size > BATCH_MAX_BYTES or tokens > tokens_max
+            is_too_dear = earned(conversation.contract.terms, units) > funds
+            if batch and (is_full or is_too_dear or units > usage.units_left):
+                break
+            batch[key] = task
+        return batch
+
+    def _keep(self, tasks: ModelTasks, served_id: bytes, node: NodeId, batch: dict[bytes, MeteredResponse]) -> None:
+        paid = {
+            key: Response(response.text, is_cut_off=response.outcome in ("length", "context"))
+            for key, response in batch.items()
+            if response.error is None
+        }
         try:
-            while self.pending and conversation.usage.covers(providers.fitted(self.pending[0][1])):
-                index, task = self.pending.popleft()
-                try:
-                    response = await conversation.ask(providers.fitted(task))
-                    self.responses[index] = Response(response.text, response.outcome in ("length", "context"))
-                except PromptError as error:
-                    if not error.is_too_long:
-                        raise
-                    self.responses[index] = Response("", is_too_long=True)
-                finally:
-                    if index not in self.responses:
-                        self.pending.appendleft((index, task))
-                self.tally.done += 1
-                self.tally.on_progress(self.tally.done / self.tally.total)
-        except TransientError as error:
-            self.connector.record_failure(conversation.contract.worker, error)
-            self._failure = error
-        finally:
-            self.tally.cost_micro_cyx += earned(conversation.contract.terms, conversation.usage.units)
+            if paid:
+                self.store.add(self._model_key(tasks.model, served_id), node, paid)
+        except OSError as error:  # A full disk must not withhold the responses.
+            self._storage_error = error
+        tasks.add(paid)
+        for key, response in batch.items():
+            if isinstance(response.error, PromptError) and response.error.is_too_long:
+                tasks.add({key: Response("", is_too_long=True)})
+        self._show_progress()
 
-    def _budget_error(self) -> LocalError:
-        cost = format_cyx(self.tally.cost_micro_cyx)
-        message = (
-            f"does not cover the next response; {self.tally.done / self.tally.total:.0%} of them have cost {cost} CYX"
-        )
-        return LocalError(message, field="budget", fix="raise it, or lower limit or max_tokens")
+    def _reuse(self, models: Sequence[ModelTasks], served_id: bytes = b"") -> None:
+        """Take the stored responses of nodes that the evaluation could ask, and say so."""
+        members = self.turns.places.party.wire.members
+
+        def admits(node: NodeId) -> bool:
+            return self.turns.terms.sellers.admit(node) and members.admits(node)
+
+        earlier_count = self._reused.total()
+        for tasks in models:
+            for job, responses in self.store.find(self._model_key(tasks.model, served_id), admits):
+                self._reused += Counter({job: tasks.add(responses)})
+        if self._reused.total() > earlier_count:
+            self.observer.on_stage(RESUMING, self._reuse_text())
+        self._show_progress()
+
+    def _model_key(self, model: HostedModel, served_id: bytes) -> str:
+        is_commit = re.fullmatch("[0-9a-f]{40}", model.source.revision)
+        return model_key(model, self.payer.key, b"" if is_commit else served_id)
+
+    def _reuse_text(self) -> str:
+        counts = f"{self._reused.total():,} of {_counts(self.models)[1]:,} responses"
+        return f"{counts} are stored from {', '.join(self._reused)}, and are not bought again"
+
+    def _show_progress(self, unpaid_count: int = 0) -> None:
+        done, total = _counts(self.models)
+        fraction = min(1.0, (done + unpaid_count) / max(1, total))
+        self.turns.places.progress_ppm = int(MICRO * fraction)
+        self.job.set_progress(fraction)
+        self.observer.on_progress(fraction)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -27,6 +27,7 @@ from ..chat.adapter_folder import read_adapter
 from ..chat.job_adapter import AdapterName
 from ..chat.naming import is_path, read_folder, resolve_model
 from .buying import buy_responses
+from .display import showing_evaluation
 from .evaluator import EvalSettings, Evaluator, Subject
 from .results import Evaluation
 from .trained import find_run, step_of, trained_prompts
@@ -65,12 +66,10 @@ def plan_evaluation(job_index: JobIndex, names: Sequence[str], data: Any, settin
     return EvalPlan(list(runs.values()), evaluator, is_one_run=len(names) == 1 and names[0] in runs)
 
 
-async def run_evaluation(
-    session: JobSession, plan: EvalPlan, terms: JobTerms, on_progress: Callable[[float], None] = lambda share: None
-) -> list[Evaluation]:
+async def run_evaluation(session: JobSession, plan: EvalPlan, terms: JobTerms) -> list[Evaluation]:
     """Ask each adapter and what it started from, and add the scores to the runs' records.
 
-    Raises LocalError, or TransientError if the nodes are busy or fail.
+    Raises LocalError, or TransientError if no node is online or all of them fail.
     """
     evaluator = plan.evaluator
     if evaluator.draw.is_trained_on:
@@ -96,7 +95,8 @@ async def run_evaluation(
     what = (
         f"{asked_runs[0][0].subject.name if len(asked_runs) == 1 else f'{len(asked_runs)} runs'} on {evaluator.source}"
     )
-    bought = await buy_responses(session, requests, terms, what=what, on_progress=on_progress)
+    with showing_evaluation() as observer:
+        bought = await buy_responses(session, requests, terms, what=what, observer=observer)
     results = []
     for run, tuned, base in asked_runs:
         responses = bought.responses[tuned], bought.responses[base]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from datetime import timedelta
 from typing import Any
 
 import msgspec
@@ -31,6 +32,7 @@ def evaluate(
     max_tokens: int | None = None,
     node: str | Sequence[str] | None = None,
     budget: str | float | None = None,
+    wait: str | timedelta | None = None,
     client: Client | None = None,
 ) -> Evaluation | Comparison:
     """Ask an adapter and its base model up to `limit` prompts of `data` on the network, and return the `Evaluation`.
@@ -41,10 +43,11 @@ def evaluate(
     the expected answers by default. If those are a few classes, the base model is told their names and chooses one.
     Prompts that an adapter or its ancestors were trained on are left out, unless there are no others. A continued run
     is compared with its starting adapter, and each run's record keeps its score. Jurors do not verify the responses.
-    Raises LocalError for invalid input, and TransientError if the nodes are busy or fail.
+    The evaluation waits for its turn, for at most `wait`, and buys no response that an earlier one has stored.
+    Raises LocalError for invalid input, and TransientError if no node is online or all of them fail.
     """
     client = client or Client()
-    terms = terms_of(with_stored_limits(home_of(client), ("eval",), {"node": node, "budget": budget}))
+    terms = terms_of(with_stored_limits(home_of(client), ("eval",), {"node": node, "budget": budget, "wait": wait}))
     settings = eval_settings(
         columns=columns, system=system, skip_invalid=skip_invalid, metric=metric, limit=limit, max_tokens=max_tokens
     )

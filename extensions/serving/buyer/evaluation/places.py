@@ -94,7 +94,7 @@ class Places:
             return None
         activity = entry_activity(entry, listing.sent_at_ms, self.party.wire.clock.unix_ms())
         cause = BlockerCause.PAUSED if entry.state == "paused" else BlockerCause.QUEUED
-        return Blocker.of(cause, f"on {place.node_name}: {activity.detail}")
+        return Blocker.of(cause, f"{activity.detail}, on {place.node_name}")
 
     async def _keep(self, node: NodeId, place: Place) -> None:
         try:

@@ -47,7 +47,7 @@ def task_key(task: InferTask) -> bytes:
 
 def model_key(model: HostedModel, payer: str, served_id: bytes) -> str:
     """Identify a model for one payer. `served_id` is a node's id for it, if its revision is a branch that may move."""
-    identity = codec.encode(model.source) + repr((model.thinking, payer, served_id)).encode()
+    identity = codec.encode(model.source) + repr((payer, served_id)).encode()
     return sha256(identity).hexdigest()[:32]
 
 

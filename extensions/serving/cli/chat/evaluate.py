@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
-from collections import deque
-from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING
+import sys
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, replace
+from typing import TYPE_CHECKING, Any
 
 import click
 import trio
@@ -13,10 +14,9 @@ import trio
 from .....cli.options.display import current_display
 from .....cli.options.seeding import IN_HOME, seed_options
 from .....cli.options.settings import bundled, faucet_option, profile_options
-from .....cli.submit.options import BuyerOptions, node_option
+from .....cli.submit.options import BuyerOptions, node_option, term_options
 from .....cli.submit.prices import parse_budget
 from .....common.options import Heading, option
-from .....common.screen import PHASE_LINES_S, log_line
 from .....common.text import plain, plain_lines
 from .....protocol.causes import shortened
 from .....protocol.units import format_cyx
@@ -41,6 +41,9 @@ The same prompts are drawn each time, from the validation split if there is one.
 their ancestors were trained on are left out. A continued run is compared with the adapter that it started from, and
 `job status` lists a run's scores. A conversation is scored on its last answer.
 Plain texts, preference pairs and tool calls cannot be scored.
+
+An evaluation is a job that waits for its turn. Its responses are stored until `job delete`, so the same command buys
+only those that are missing.
 """
 
 
@@ -52,6 +55,7 @@ class EvalOptions(BuyerOptions):
     file: str
     node: Sellers
     as_json: bool
+    terms: Mapping[str, Any]
 
 
 @click.command("eval", epilog=DETAILS)
@@ -88,6 +92,7 @@ class EvalOptions(BuyerOptions):
 @seed_options(IN_HOME)
 @option("--budget", default=None, help="Maximum price of all responses, in CYX.", group=Heading.PRICE)
 @node_option
+@term_options("wait")
 @faucet_option
 @bundled("options", EvalOptions)
 def evaluate(options: EvalOptions, **settings: object) -> None:
@@ -98,7 +103,8 @@ def evaluate(options: EvalOptions, **settings: object) -> None:
     from ...buyer.evaluation.evaluate import eval_settings
     from ...buyer.evaluation.results import comparison_of
 
-    terms = JobTerms(budget=parse_budget(options.budget), sellers=options.node)
+    terms = JobTerms(budget=parse_budget(options.budget), sellers=options.node).updated(options.terms)
+    terms = replace(terms, waits_for_provider=not options.as_json or sys.stderr.isatty())
     with open_job_index(options.profile.home, options.profile.name) as job_index:
         plan = plan_evaluation(job_index, options.adapters, options.file, eval_settings(**settings))
     evaluations = trio.run(_evaluate, options, plan, terms)
@@ -127,16 +133,7 @@ async def _evaluate(options: EvalOptions, plan: EvalPlan, terms: JobTerms) -> li
     from ...buyer.evaluation.comparing import run_evaluation
 
     open_buyer, folder = options.join()
-    shares = deque([0.0], maxlen=1)
     async with open_buyer(lambda event: None) as service, plain_nursery() as nursery:
-        nursery.start_soon(_show_progress, shares)
-        evaluations = await run_evaluation(JobSession(service, nursery, folder), plan, terms, shares.append)
+        evaluations = await run_evaluation(JobSession(service, nursery, folder), plan, terms)
         nursery.cancel_scope.cancel()
     return evaluations
-
-
-async def _show_progress(shares: deque[float]) -> None:
-    started_at = trio.current_time()
-    while True:
-        await trio.sleep(PHASE_LINES_S)
-        log_line(trio.current_time() - started_at, "evaluating", f"{shares[-1]:.0%} of the responses")

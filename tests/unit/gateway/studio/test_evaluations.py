@@ -2,29 +2,24 @@
 
 import json
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 import trio
 
-from cyxnode.gateway.app import GatewayContext
 from cyxnode.gateway.capture.child import ModelService
 from cyxnode.gateway.capture.process import CaptureProcess
 from cyxnode.gateway.studio.runs.evaluations import Evaluations
 from cyxnode.prepare.datasets.eval_cases import KEY_BYTES
 from cyxnode.protocol.errors import LocalError
 from support.gateway.runs_world import HELD_OUT, run_with, runs_world, start_run, upload
+from support.gateway.scripted_evaluations import answer_evaluations
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(autouse=True)
 def echoing_model(monkeypatch):
-    async def answer(context, key, request, stream):
-        await trio.sleep(1)
-        return SimpleNamespace(text=request.task.prompts[0], ended="end")
-
-    monkeypatch.setattr(GatewayContext, "answer", answer)
+    answer_evaluations(monkeypatch, lambda model, task: task.prompts[0])
 
 
 async def test_trained_prompts_are_left_out_and_alone_give_no_score(tmp_path, monkeypatch, autojump_clock):
@@ -56,11 +51,11 @@ async def test_the_base_chooses_among_the_classes_of_the_training(tmp_path, monk
     async def capture(_, task):
         return replace(await world.capture(task), trained_keys=b"", classes=("z",))
 
-    async def answer(context, key, request, stream):
-        assert request.task.turns[0].text == "Be brief." and bool(request.task.form) == request.model.endswith(":base")
-        return SimpleNamespace(text='"a"' if request.task.form else request.task.prompts[0], ended="end")
+    def answer(model, task):
+        assert task.turns[0].text == "Be brief." and bool(task.form) == model.endswith(":base")
+        return '"a"' if task.form else task.prompts[0]
 
-    monkeypatch.setattr(GatewayContext, "answer", answer)
+    answer_evaluations(monkeypatch, answer)
     async with runs_world(tmp_path, monkeypatch) as world, world.gateway() as http:
         monkeypatch.setattr(CaptureProcess, "capture", capture)
         run = await run_with(http, await start_run(http, hold_out=True, system="Be brief."))

@@ -10,7 +10,6 @@ import trio
 from cyxnode.client.requester.run_files import find_job
 from cyxnode.client.requester.session import JobSession
 from cyxnode.executor.data.columns import Columns
-from cyxnode.gateway.app import GatewayContext
 from cyxnode.gateway.auth.keys import Keys
 from cyxnode.gateway.capture.process import CaptureProcess
 from cyxnode.gateway.runs.adapters import store_adapter
@@ -23,6 +22,7 @@ from cyxnode.prepare.datasets.preprocessing import ColumnEncoding, Preprocessing
 from cyxnode.scheduler.buyer.log.phases import Outcome
 from cyxnode.scheduler.contract.start_comparison import StartComparison
 from support.gateway.runs_world import run_with, runs_world, start_run
+from support.gateway.scripted_evaluations import answer_evaluations
 from support.gateway.stored_runs import add_run
 from support.serving.scripted_hosts import save_adapter
 
@@ -117,13 +117,11 @@ def test_overfitting_is_named_unless_the_best_step_is_the_result_or_the_rise_is_
 async def test_held_out_prompts_are_asked_on_request_and_the_result_is_kept(tmp_path, monkeypatch, autojump_clock):
     requests = []
 
-    async def answer(context, key, request, stream):
-        requests.append(request)
-        await trio.sleep(1)
-        stream.charge(2)
-        return SimpleNamespace(text="?" if request.model.endswith(":base") else request.task.prompts[0], ended="end")
+    def answer(model, task):
+        requests.append(SimpleNamespace(model=model, task=task))
+        return "?" if model.endswith(":base") else task.prompts[0]
 
-    monkeypatch.setattr(GatewayContext, "answer", answer)
+    answer_evaluations(monkeypatch, answer)
     async with runs_world(tmp_path, monkeypatch) as world:
         async with world.gateway() as http:
             run = await run_with(http, await start_run(http, hold_out=True))

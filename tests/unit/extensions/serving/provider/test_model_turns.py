@@ -33,7 +33,7 @@ async def test_it_waits_for_earlier_jobs_and_later_ones_wait_for_it(tmp_path, au
             assert [(entry.kind, entry.position) for entry in entries] == [
                 ("train", 0), ("train", 1), ("eval", 2), ("train", 3)
             ]  # fmt: skip
-            assert place.blocker.cause is BlockerCause.QUEUED and "on mia: " in place.blocker.detail
+            assert place.blocker.cause is BlockerCause.QUEUED and ", on mia" in place.blocker.detail
             await machine.until(lambda: place.has_turn)
             await trio.sleep(200)
             for buyer in ada, bob:

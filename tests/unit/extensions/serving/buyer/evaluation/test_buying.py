@@ -39,7 +39,7 @@ REQUESTS = [(FIRST, TASKS), (SECOND, TASKS)]
 
 
 @pytest.fixture(autouse=True)
-def small_batches(monkeypatch, autojump_clock):
+def small_batches(monkeypatch):
     monkeypatch.setattr(buying, "BATCH_TASKS_MAX", 8)
 
 
@@ -56,7 +56,9 @@ class Evaluating:
             on_stage=lambda label, text: self.lines.append(f"{label} {text}"),
             on_progress=partial(setattr, self, "progress"),
         )
-        return await buy_responses(self.session, requests, JobTerms(**terms), payer=payer, observer=observer)
+        with trio.move_on_after(700):
+            return await buy_responses(self.session, requests, JobTerms(**terms), payer=payer, observer=observer)
+        pytest.fail(f"it does not end: {self.lines}")
 
     async def until(self, condition):
         with trio.fail_after(600):
@@ -89,7 +91,7 @@ def busy_node(world):
 
 
 @pytest.mark.parametrize("has_members", [True, False])
-async def test_it_is_one_job_and_its_repetition_is_free(tmp_path, has_members):
+async def test_it_is_one_job_and_its_repetition_is_free(tmp_path, autojump_clock, has_members):
     async with group(tmp_path, has_members=has_members) as (world, evaluating):
         first = await evaluating.buy()
         units = evaluating.signed_units
@@ -103,7 +105,7 @@ async def test_it_is_one_job_and_its_repetition_is_free(tmp_path, has_members):
         assert first.cost_micro_cyx > 0
 
 
-async def test_a_response_is_reused_only_for_the_same_model_task_payer_and_node(tmp_path, monkeypatch):
+async def test_a_response_is_reused_only_for_the_same_model_task_payer_and_node(tmp_path, autojump_clock, monkeypatch):
     async with group(tmp_path, nodes=2) as (world, evaluating):
         first_node, second_node = (Sellers(only=frozenset({node})) for node in world.computes)
 
@@ -125,7 +127,7 @@ async def test_a_response_is_reused_only_for_the_same_model_task_payer_and_node(
 
 
 @pytest.mark.parametrize("cause", ["Ctrl-C", "job cancel", "budget"])
-async def test_the_same_command_buys_only_what_is_missing(tmp_path, cause):
+async def test_the_same_command_buys_only_what_is_missing(tmp_path, autojump_clock, cause):
     async def interrupted():
         with pytest.raises(EvaluationCancelled if cause == "job cancel" else LocalError):
             await evaluating.buy(budget=whole.cost_micro_cyx * 3 // 4 if cause == "budget" else 0)
@@ -145,14 +147,16 @@ async def test_the_same_command_buys_only_what_is_missing(tmp_path, cause):
                 await evaluating.session.cancel(row.job_id)
         row = evaluating.rows()[-1]
         assert row.outcome == ("failed" if cause == "budget" else "cancelled")
-        assert row.cost_micro_cyx <= whole.cost_micro_cyx * 3 // 4 and "of 40 responses are kept" in evaluating.lines[-1]
+        assert (
+            row.cost_micro_cyx <= whole.cost_micro_cyx * 3 // 4 and "of 40 responses are kept" in evaluating.lines[-1]
+        )
         rest = await evaluating.buy()
         assert rest.responses == whole.responses and f"are stored from {row.job_id}" in rest.notes[0]
         assert evaluating.signed_units == 2 * whole_units
 
 
 @pytest.mark.parametrize("event", ["pause", "restart", "restart at once", "kill", "pause with another node"])
-async def test_it_goes_on_after_it_has_lost_its_node(tmp_path, event):
+async def test_it_goes_on_after_it_has_lost_its_node(tmp_path, autojump_clock, event):
     async def disturb():
         await evaluating.until(lambda: evaluating.progress >= 0.3)
         node = busy_node(world)
@@ -161,7 +165,7 @@ async def test_it_goes_on_after_it_has_lost_its_node(tmp_path, event):
         else:
             name = world.kill(node.party.me)
         if event in ("pause", "restart"):
-            await trio.sleep(400)
+            await trio.sleep(200)
             assert evaluating.rows()[-1].job_state == (JobState.PAUSED if event == "pause" else JobState.WORKER_OFFLINE)
         if event == "pause":
             node.pause({}, ())
@@ -174,25 +178,24 @@ async def test_it_goes_on_after_it_has_lost_its_node(tmp_path, event):
         whole = await evaluating.buy(payer=Payer("another key"))
         whole_units = evaluating.signed_units
         evaluating.progress = 0
-        with trio.fail_after(900):
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(disturb)
-                assert (await evaluating.buy()).responses == whole.responses
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(disturb)
+            assert (await evaluating.buy()).responses == whole.responses
         assert evaluating.signed_units == 2 * whole_units and evaluating.lines
 
 
-async def test_a_node_that_is_up_but_always_fails_ends_it_free_of_charge(tmp_path, monkeypatch):
+async def test_a_node_that_is_up_but_always_fails_ends_it_free_of_charge(tmp_path, autojump_clock, monkeypatch):
     async def fail(*_):
         raise ExecutionFailed("the model has crashed")
 
     monkeypatch.setattr(SimulatedInferenceSession, "generate", fail)
     async with group(tmp_path) as (_, evaluating):
-        with trio.fail_after(600), pytest.raises(TransientError, match="the model has crashed"):
+        with pytest.raises(TransientError, match="the model has crashed"):
             await evaluating.buy()
         assert [(row.outcome, row.cost_micro_cyx) for row in evaluating.rows()] == [("failed", 0)]
 
 
-async def test_it_waits_behind_a_training_and_a_later_one_waits_for_it(tmp_path, nursery):
+async def test_it_waits_behind_a_training_and_a_later_one_waits_for_it(tmp_path, autojump_clock, nursery):
     async def ready(_):
         return HostStatus(state="ready", offer=next(offer for offer in card.registry.offers() if offer.name == "large"))
 
@@ -208,6 +211,6 @@ async def test_it_waits_behind_a_training_and_a_later_one_waits_for_it(tmp_path,
             await evaluating.buy(wait_s=20)
         nursery.start_soon(submit_later)
         assert (await evaluating.buy()).cost_micro_cyx
-        assert machine.turns == [first_job] and evaluating.lines[0].startswith("queued on ")
+        assert machine.turns == [first_job] and evaluating.lines[0].startswith("queued next, starts ")
         assert [row.outcome for row in evaluating.rows()] == ["unsold", "completed"]
         assert await machine.finish() == 2

@@ -279,14 +279,14 @@ async def test_several_runs_get_the_same_rows_and_share_their_base(tmp_path, mon
 async def test_both_models_answer_despite_a_failure_and_a_budget_holds(autojump_clock, tmp_path, monkeypatch, nursery):
     run_threads_inline(monkeypatch)
     failures = [TransientError("the worker is gone")]
-    ask = Conversation.ask
+    ask = Conversation.ask_batch
 
-    async def fail_once(conversation, task):
+    async def fail_once(conversation, *arguments):
         if failures:
             raise failures.pop()
-        return await ask(conversation, task)
+        return await ask(conversation, *arguments)
 
-    monkeypatch.setattr(Conversation, "ask", fail_once)
+    monkeypatch.setattr(Conversation, "ask_batch", fail_once)
     clock_starts = []
     monkeypatch.setattr(
         "cyxnode.extensions.serving.buyer.chat.loading.log_line",
@@ -304,6 +304,7 @@ async def test_both_models_answer_despite_a_failure_and_a_budget_holds(autojump_
         assert min(clock_starts) == pytest.approx(max(clock_starts))
         assert len(result.rows) == 16 and all(row.base and row.tuned for row in result.rows)
         assert host.starts[0].model.adapter is not None and host.starts[-1].model.adapter is None
+        shutil.rmtree(tmp_path / "buyer/responses")
         budget = result.cost_micro_cyx * 3 // 4
         with pytest.raises(LocalError, match="budget"):
             await run_evaluation(session, plan, JobTerms(budget=budget))
