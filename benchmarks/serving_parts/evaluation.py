@@ -53,7 +53,8 @@ from peft import PeftModel
 from transformers import AutoModelForCausalLM, AutoTokenizer
 torch.set_num_threads({THREADS})
 tokenizer = AutoTokenizer.from_pretrained({REPOSITORY!r}, padding_side="left")
-model = PeftModel.from_pretrained(AutoModelForCausalLM.from_pretrained({REPOSITORY!r}, dtype=torch.float32), sys.argv[1])
+model = AutoModelForCausalLM.from_pretrained({REPOSITORY!r}, dtype=torch.float32)
+model = PeftModel.from_pretrained(model, sys.argv[1])
 def ask(bodies):
     for start in range(0, len(bodies), 25):
         chats = [body["messages"] for body in bodies[start : start + 25]]

@@ -35,6 +35,7 @@ class Turns:
     terms: JobTerms
     has_run: bool = False  # A node has answered a prompt, so `wait` no longer applies.
     given_up: dict[NodeId, CyxError] = field(default_factory=dict)  # The nodes that cannot serve the current model.
+    _node: NodeId | None = None  # That of the latest turn.
 
     @property
     def is_patient(self) -> bool:
@@ -52,6 +53,9 @@ class Turns:
             if (node := next((node for node, place in places.items() if place.has_turn), None)) is not None:
                 for other_node in places.keys() - {node}:
                     self.places.leave(other_node)
+                if self.has_run and node != self._node:
+                    self.job.on_stage("moved", f"the evaluation goes on with {places[node].node_name}")
+                self._node = node
                 return node
             if trio.current_time() >= look_at_s or not (places or absence):
                 absence = await self._take_another_place(model)

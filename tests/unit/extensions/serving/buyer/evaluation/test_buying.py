@@ -11,6 +11,7 @@ import pytest
 import trio
 from msgspec import structs
 
+from cyxnode.client.programs import ProgramFiles
 from cyxnode.client.record.states import JobState
 from cyxnode.client.requester.deleting import deletable_paths, delete_paths
 from cyxnode.client.requester.job_index import ALL
@@ -78,12 +79,17 @@ class Evaluating:
         return sum(record.signed_units or 0 for record in contracts)
 
 
+def evaluating_as(service, nursery, folder):
+    object.__setattr__(service.party, "programs", ProgramFiles(folder))  # A simulated buyer has no locks on its jobs.
+    return Evaluating(JobSession(service, nursery, folder))
+
+
 @asynccontextmanager
 async def group(folder: Path, nodes=1, *, has_members=True):
     serve = lambda name: serving(seconds_per_token=1.0)  # noqa: E731
     async with talkers(nodes=nodes, serve=serve, has_members=has_members) as world:
         scripted_hosts(world)
-        yield world, Evaluating(JobSession(world.service, world.world.nursery, folder))
+        yield world, evaluating_as(world.service, world.world.nursery, folder)
 
 
 def busy_node(world):
@@ -165,7 +171,7 @@ async def test_it_goes_on_after_it_has_lost_its_node(tmp_path, autojump_clock, e
         else:
             name = world.kill(node.party.me)
         if event in ("pause", "restart"):
-            await trio.sleep(200)
+            await trio.sleep(90)
             assert evaluating.rows()[-1].job_state == (JobState.PAUSED if event == "pause" else JobState.WORKER_OFFLINE)
         if event == "pause":
             node.pause({}, ())
@@ -181,7 +187,8 @@ async def test_it_goes_on_after_it_has_lost_its_node(tmp_path, autojump_clock, e
         async with trio.open_nursery() as nursery:
             nursery.start_soon(disturb)
             assert (await evaluating.buy()).responses == whole.responses
-        assert evaluating.signed_units == 2 * whole_units and evaluating.lines
+        assert evaluating.signed_units == 2 * whole_units
+        assert (len(world.nodes) == 2) == any(line.startswith("moved") for line in evaluating.lines)
 
 
 async def test_a_node_that_is_up_but_always_fails_ends_it_free_of_charge(tmp_path, autojump_clock, monkeypatch):
@@ -205,7 +212,7 @@ async def test_it_waits_behind_a_training_and_a_later_one_waits_for_it(tmp_path,
 
     async with gaming_pc(tmp_path) as (machine, card, ada, bob):
         machine.node.party.wire.serve(HOSTING, HostRequest, ready)
-        evaluating = Evaluating(JobSession(bob.service, nursery, tmp_path / "bob"))
+        evaluating = evaluating_as(bob.service, nursery, tmp_path / "bob")
         first_job = await machine.submit(ada, training(100, memory_gb=10))
         with pytest.raises(LocalError, match="did not start within 20 s"):
             await evaluating.buy(wait_s=20)
