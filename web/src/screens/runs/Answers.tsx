@@ -105,7 +105,7 @@ export function Answers({ run }: { run: Run }) {
           <ErrorNotice error={start.error} />
         )}
         <ErrorNotice error={stop.error} />
-        {state.waiting && <Notice tone="info">{state.waiting}</Notice>}
+        {state.waiting && <Notice>{state.waiting}</Notice>}
         {state.error && <Notice tone="warn">{state.error}</Notice>}
         {state.result && <Result result={state.result} />}
         <Disclosure summary="Evaluate on another file">

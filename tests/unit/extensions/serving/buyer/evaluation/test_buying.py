@@ -144,9 +144,9 @@ async def test_the_same_command_buys_only_what_is_missing(tmp_path, autojump_clo
         evaluating.progress = 0
         async with trio.open_nursery() as nursery:
             nursery.start_soon(interrupted)
-            await evaluating.until(lambda: evaluating.progress >= 0.55)
+            await evaluating.until(lambda: evaluating.progress >= 0.3)
             row = evaluating.rows()[-1]
-            assert (row.job_state, row.activity.progress) == (JobState.RUNNING, 0.55) and row.cost_micro_cyx
+            assert (row.job_state, row.activity.progress) == (JobState.RUNNING, 0.3) and row.cost_micro_cyx
             if cause == "Ctrl-C":
                 nursery.cancel_scope.cancel()
             elif cause == "job cancel":

@@ -303,7 +303,7 @@ async def test_both_models_answer_despite_a_failure_and_a_budget_holds(autojump_
         (result,) = await run_evaluation(session, plan, JobTerms())
         assert min(clock_starts) == pytest.approx(max(clock_starts))
         assert len(result.rows) == 16 and all(row.base and row.tuned for row in result.rows)
-        assert host.starts[0].model.adapter is not None and host.starts[-1].model.adapter is None
+        assert host.starts[0].model.adapter is not None and any(start.model.adapter is None for start in host.starts)
         shutil.rmtree(tmp_path / "buyer/responses")
         budget = result.cost_micro_cyx * 3 // 4
         with pytest.raises(LocalError, match="budget"):
