@@ -43,7 +43,7 @@ async def test_the_cheapest_answers_again_when_its_contract_is_renewed(autojump_
         served = await here.market.find("sim")
         assert (await say(here, "a")).worker == cheapest
         await trio.sleep(10)
-        here._pool_of(served).drop_worker(cheapest)  # as when its units are used up
+        here.router.connector.pool_of(served).drop_worker(cheapest)  # as when its units are used up
         await trio.sleep(10)
         assert (await say(here, "b")).worker != cheapest, "the one that stood by"
         await trio.sleep(10)
