@@ -58,7 +58,7 @@ async def test_a_waiting_request_gets_a_node_that_has_become_free(autojump_clock
         with trio.move_on_after(90):  # Its purchase fails, so the model counts as sold out.
             await say(router, "short")
         pool = router.router.connector.pool_of(await router.market.find("sim"))
-        while pool.buying:
+        while pool.purchases:
             await pool.changed.wait()
         assert pool.capacity == 1
         for node in others:
