@@ -206,7 +206,8 @@ class PendingResponse:
         if has_text:
             self._began.set()
         if has_text or event.tokens or event.vector or event.logprobs:
-            self._output_at = trio.current_time()
+            if not event.vector:  # The next text has yet to be read, so that status goes on.
+                self._output_at = trio.current_time()
             if event.tokens:
                 self._output_tokens += len(event.tokens)
                 self._has_token_ids = True

@@ -136,9 +136,9 @@ class Connector:
                 deadline = math.inf if len(pool) else max(arrived_at, pool.ended_at) + wait_s
                 if trio.current_time() >= deadline:
                     raise TransientError(f"no worker has been available for {wait_s:.0f} s")
-                # Unless the nodes are named, some that the buyer has not heard of may have room.
-                has_room = not providers.sellers.only or len(pool) + len(pool.purchases) < providers.max_concurrency
-                if has_room and not pool.ready:
+                has_room = len(pool) + len(pool.purchases) < providers.max_concurrency
+                # Unless the nodes are named, one auction looks for those that the buyer has not heard of.
+                if not pool.ready and (has_room or not (providers.sellers.only or pool.purchases)):
                     self.buy(pool, pool.line[0])
                 with trio.move_on_at(min(deadline, pool.capacity_restored_at)):
                     await pool.changed.wait()

@@ -16,6 +16,7 @@ from support.gateway.gateway_world import opened, opened_with_stopped_clock
 from support.market.conversation_world import EMBEDDER
 from support.serving.scripted_hosts import run_threads_inline
 from support.serving.scripted_models import PNG, ScriptedModels
+from support.serving.simulated_models import SimulatedModels
 
 pytestmark = pytest.mark.slow
 CHAT = "/v1/chat/completions"
@@ -75,8 +76,9 @@ async def test_a_limit_of_a_chat(autojump_clock, tmp_path, monkeypatch, limit, f
 async def test_the_most_texts_are_embedded(autojump_clock, tmp_path, path, text_bytes):
     model = msgspec.structs.replace(EMBEDDER, context_length=16_384)
     texts = [str(number % 1_000).ljust(text_bytes, ".") for number in range(limits.TEXTS_MAX)]
-    async with opened(tmp_path, model, nodes=1) as gateway, gateway.client() as http:
-        http.timeout = None  # The simulated node needs hours.
+    models = SimulatedModels([(model, 4_000)], seconds_per_token=0.000_5)  # The buyer's funds must cover 32 MiB.
+    async with opened(tmp_path, nodes=1, serve=lambda _: models) as gateway, gateway.client() as http:
+        http.timeout = None  # The simulated node needs many minutes.
         response = await http.post(path, json={"model": "vectors", "input": texts})
         assert response.status_code == 200, response.text
         vectors = response.json().get("embeddings") or [item["embedding"] for item in response.json()["data"]]
@@ -84,6 +86,15 @@ async def test_the_most_texts_are_embedded(autojump_clock, tmp_path, path, text_
         assert sum(len(name + value) for name, value in response.headers.raw) < 16 * 1024  # the limit of Node.js
         response = await http.post(path, json={"model": "vectors", "input": [*texts, "a"]})
         assert response.status_code == 400 and str(limits.TEXTS_MAX) in response.text
+
+
+async def test_a_slow_node_may_take_minutes_for_each_text_of_a_batch(autojump_clock, tmp_path):
+    model = msgspec.structs.replace(EMBEDDER, context_length=16_384)
+    models = SimulatedModels([(model, 400_000)], seconds_per_token=0.3)
+    async with opened(tmp_path, nodes=1, serve=lambda _: models) as gateway, gateway.client() as http:
+        http.timeout = None
+        response = await http.post("/v1/embeddings", json={"model": "vectors", "input": ["a" * 16_000, "b" * 16_000]})
+        assert response.status_code == 200, response.text
 
 
 async def test_a_job_may_fill_its_size_with_text_that_json_escapes(autojump_clock, tmp_path, monkeypatch):
