@@ -129,7 +129,8 @@ class ModelProcess:
             xllamacpp, command, sequences, gpu_layers, uses_gpu=gpu_layers > 0, embeds=embeds
         )
         parameters.chat_template = template
-        server = start_server(xllamacpp, parameters, "" if command.options.template or embeds else own_templates[0])
+        with vocabulary.loading_tokenizer():
+            server = start_server(xllamacpp, parameters, "" if command.options.template or embeds else own_templates[0])
         if not parameters.use_jinja:
             template = ""  # The built-in formats have neither tools nor reasoning.
         gpu_layers, vram_bytes = offloaded(finish_log(library_path))
