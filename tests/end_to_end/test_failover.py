@@ -20,12 +20,14 @@ pytestmark = pytest.mark.long
 
 @contextmanager
 def two_nodes(folder, source):
-    """Run a local network whose two nodes serve `source`. Yield its home, its log and its process."""
+    """Run a local network whose two nodes serve `source`. Yield its home, options, log and process."""
     log = folder / "network.log"
     command = ("gateway", "--local", "--from", source, "--json", "--until-stdin-closes", "--listen", "127.0.0.1:0")
     with started(folder, *command, log=log) as process:
         ready_line(process)
-        yield Path(re.search(r"the home (\S+) is temporary", log.read_text())[1]), log, process
+        home = Path(re.search(r"the home (\S+) is temporary", log.read_text())[1])
+        rpc, bootstrap = (re.search(rf" s  {name} +(\S+)", log.read_text())[1] for name in ("chain", "bootstrap"))
+        yield home, ("--rpc", rpc, "--bootstrap", bootstrap), log, process
         process.stdin.close()
         process.wait(timeout=HANG_S)
     until(lambda: not left_over(folder), "all ended")
@@ -35,9 +37,9 @@ def test_another_worker_continues_a_chats_response(tmp_path):
     (model := tmp_path / "smollm2.gguf").symlink_to(small_gguf())
     log = tmp_path / "chat.log"
     gates = Gates(tmp_path)
-    with gates.installed(), two_nodes(tmp_path, str(model)) as (home, *_):
+    with gates.installed(), two_nodes(tmp_path, str(model)) as (home, options, *_):
         command = ("chat", "--model", "smollm2", "--num-predict", "64", "--temperature", "0")
-        with started(home, *command, log=log) as chat:
+        with started(home, *command, *options, log=log) as chat:
             with gates.closed(Gate.TOKEN):
                 chat.stdin.write(b"Tell me a long story about a harbour.\n")
                 worker = until(lambda: gates.held_pids(Gate.TOKEN) or chat.poll(), "the worker is held")
@@ -61,9 +63,9 @@ def test_another_worker_takes_a_job_for_a_model_server(tmp_path):
         return {"content": "Tarnwick"}
 
     log = tmp_path / "submit.log"
-    with model_server(script) as url, two_nodes(tmp_path, url) as (home, network_log, network):
+    with model_server(script) as url, two_nodes(tmp_path, url) as (home, options, network_log, network):
         command = ("submit", "infer", "--model", MODEL, "--prompt", "Where?", "--json")
-        with started(home, *command, log=log) as submit:
+        with started(home, *command, *options, log=log) as submit:
             until(lambda: is_asked.is_set() or submit.poll(), "the server is asked")
             assert is_asked.is_set(), log.read_text()
             worker = re.search(r"worker (\S+) started", log.read_text())[1]
