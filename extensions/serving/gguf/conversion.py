@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, suppress
 from fcntl import F_SETPIPE_SZ, fcntl
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -26,7 +26,7 @@ from ....executor.limits import (
     WORKER_READ_BYTES,
 )
 from ....executor.sandbox.process import StartedProcess
-from ....executor.sandbox.sandbox import Sandbox, SandboxChoice, choose_sandbox, worker_command
+from ....executor.sandbox.sandbox import SandboxChoice, choose_sandbox, worker_command
 from ....protocol.causes import shortened
 from ....protocol.errors import ExecutionFailed, LocalError
 from .conversion_job import ConversionJob, ConversionReport
@@ -34,50 +34,54 @@ from .errors import NeedsGgufFile
 
 
 class Conversion:
-    """One run of the converter on the configuration in `folder`. `report` is valid once `output` is exhausted."""
+    """One run of the converter, from `start_converter`. `report` is valid once `output` is exhausted."""
 
-    def __init__(self, sandbox: SandboxChoice, folder: Path, job: ConversionJob, inputs: Sequence[Path] = ()) -> None:
-        self._sandbox = sandbox
-        self._folder = str(folder)
-        self._job = job
-        self._inputs = inputs
+    def __init__(self, control: socket.socket, stream: trio.lowlevel.FdStream, errors: IO[bytes]) -> None:
+        self._control = control
+        self._stream = stream
+        self._errors = errors
         self.report = ConversionReport()
 
-    async def output(self, max_bytes: int) -> AsyncGenerator[bytes, None]:
-        """Yield the result in pieces. Raises LocalError for bad input, and ExecutionFailed if the process fails."""
-        sandbox = await trio.to_thread.run_sync(choose_sandbox, self._sandbox)
-        with TemporaryFile() as errors:
-            reader, writer = os.pipe()
-            with suppress(OSError):  # A larger pipe is faster, but the user's quota may not allow it.
-                fcntl(reader, F_SETPIPE_SZ, WORKER_READ_BYTES)
-            async with trio.lowlevel.FdStream(reader) as stream:
-                process = self._start(sandbox, writer, errors)
-                try:
-                    while piece := await _receive(stream):
-                        max_bytes -= len(piece)
-                        if max_bytes < 0:
-                            raise ExecutionFailed("the converter wrote more than expected")
-                        yield piece
-                finally:
-                    process.kill()
-                    with trio.CancelScope(shield=True, deadline=trio.current_time() + WORKER_EXIT_TIMEOUT_S):
-                        await process.ended()
-            self.report = _read_report(errors)
-
-    def _start(self, sandbox: Sandbox, output: int, errors: IO[bytes]) -> StartedProcess:
+    async def output(self, job: ConversionJob, inputs: Sequence[Path], max_bytes: int) -> AsyncGenerator[bytes, None]:
+        """Run a job, and yield its result in pieces. Raises LocalError for bad input, or ExecutionFailed."""
         with ExitStack() as stack:
-            stack.callback(os.close, output)
             job_file = stack.enter_context(TemporaryFile())
-            job_file.write(msgspec.msgpack.encode(self._job))
+            job_file.write(msgspec.msgpack.encode(job))
             job_file.flush()
-            files = [job_file, *(stack.enter_context(path.open("rb")) for path in self._inputs)]
-            node_socket, process_socket = map(stack.enter_context, socket.socketpair())
-            socket.send_fds(node_socket, [b"f"], [file.fileno() for file in files])
-            module = "cyxnode.extensions.serving.gguf.conversion_process"
-            command, environment = worker_command(
-                sandbox, [self._folder, sandbox], ENVIRONMENT, gpu=False, module=module, files=(self._folder,)
-            )
-            return StartedProcess(command, environment, (process_socket.fileno(), output, errors.fileno()))
+            files = [job_file, *(stack.enter_context(path.open("rb")) for path in inputs)]
+            socket.send_fds(self._control, [b"f"], [file.fileno() for file in files])
+        while piece := await _receive(self._stream):
+            max_bytes -= len(piece)
+            if max_bytes < 0:
+                raise ExecutionFailed("the converter wrote more than expected")
+            yield piece
+        self.report = _read_report(self._errors)
+
+
+@asynccontextmanager
+async def start_converter(choice: SandboxChoice, folder: Path) -> AsyncIterator[Conversion]:
+    """Start a converter for the configuration in `folder`. It loads its libraries while it waits for its job."""
+    sandbox = await trio.to_thread.run_sync(choose_sandbox, choice)
+    module = "cyxnode.extensions.serving.gguf.conversion_process"
+    command, environment = worker_command(
+        sandbox, [str(folder), sandbox], ENVIRONMENT, gpu=False, module=module, files=(str(folder),)
+    )
+    control, process_socket = socket.socketpair()
+    with control, process_socket, TemporaryFile() as errors:
+        reader, writer = os.pipe()
+        with suppress(OSError):  # A larger pipe is faster, but the user's quota may not allow it.
+            fcntl(reader, F_SETPIPE_SZ, WORKER_READ_BYTES)
+        async with trio.lowlevel.FdStream(reader) as stream:
+            try:
+                process = StartedProcess(command, environment, (process_socket.fileno(), writer, errors.fileno()))
+            finally:
+                os.close(writer)
+            try:
+                yield Conversion(control, stream, errors)
+            finally:
+                process.kill()
+                with trio.CancelScope(shield=True, deadline=trio.current_time() + WORKER_EXIT_TIMEOUT_S):
+                    await process.ended()
 
 
 async def _receive(stream: trio.lowlevel.FdStream) -> bytes:

@@ -66,6 +66,8 @@ def main(folder: str, sandbox: str) -> None:
     """Receive the job, give up all other access, and only then read the untrusted files."""
     with socket.socket(fileno=os.dup(0)) as connection:
         descriptors = socket.recv_fds(connection, 1, 2 + HUB_FILES_MAX)[1]
+    if not descriptors:  # The node has exited before it had a job.
+        return
     files = []
     for descriptor in descriptors:
         files.append(memoryview(mmap.mmap(descriptor, 0, access=mmap.ACCESS_READ)))

@@ -31,7 +31,7 @@ from .....protocol.units import NodeId
 from .....scheduler.data.hub import on_received
 from .....scheduler.data.service import DataService
 from .....scheduler.worker.awards.allowance import DailyAllowance
-from ...gguf.conversion import Conversion
+from ...gguf.conversion import start_converter
 from ...gguf.conversion_job import SERVED_QUANTISATIONS, ConversionJob, ConversionReport
 from ...gguf.errors import no_template_error
 from ...gguf.folder import CONVERTER_VERSION
@@ -131,11 +131,8 @@ class Preparation:
             folder = Path(name)
             await self._write_metadata(folder)
             try:
-                if adapter is not None:
-                    self._upload_paths = [await self._receive(adapter)]
-                self._enter("checking")
+                adapter_file = await self._adapter_file(folder, adapter) if adapter else None
                 async with self.resources.check_lock:
-                    adapter_file = await self._convert_adapter(folder, adapter) if adapter else None
                     header_path = await self._make_plan(folder)
                 base, size = await self._fitted_base(folder, header_path, len(adapter_file or ()))
             finally:
@@ -212,8 +209,9 @@ class Preparation:
         job = ConversionJob("plan", self._shards, merged_adapter)
         name = cache_name(self.repository, merged_adapter)
         if name not in self.resources.plans:
-            conversion = Conversion(self.resources.sandbox, folder, job, self._upload_paths if merged_adapter else ())
-            header = b"".join([piece async for piece in conversion.output(GGUF_HEADER_MAX_BYTES)])
+            async with start_converter(self.resources.sandbox, folder) as conversion:
+                pieces = conversion.output(job, self._upload_paths if merged_adapter else (), GGUF_HEADER_MAX_BYTES)
+                header = b"".join([piece async for piece in pieces])
             self.resources.plans[name] = header, conversion.report
         header, plan = self.resources.plans[name]
         if self.model.adapter is None and plan.chat.lacks_template:
@@ -223,13 +221,18 @@ class Preparation:
         header_path.write_bytes(header)
         return header_path
 
-    async def _convert_adapter(self, folder: Path, adapter: LoraAdapter) -> BlobFile:
+    async def _adapter_file(self, folder: Path, adapter: LoraAdapter) -> BlobFile:
+        """Receive and convert the adapter. The converter starts during the upload."""
         job = ConversionJob("adapter", self._shards, adapter, label=self.key.hex())
-        conversion = Conversion(self.resources.sandbox, folder, job, self._upload_paths)
         max_bytes = 2 * adapter.size + _ADAPTER_HEADER_MAX_BYTES  # 16-bit numbers become float32
-        self._adapter_cid = await self._store(cache_name("adapter", self.key), conversion, max_bytes)
-        self._plan = conversion.report
-        self.pin()
+        async with start_converter(self.resources.sandbox, folder) as conversion:
+            self._upload_paths = [await self._receive(adapter)]
+            self._enter("checking")
+            async with self.resources.check_lock:
+                output = conversion.output(job, self._upload_paths, max_bytes)
+                self._adapter_cid = await self._store(cache_name("adapter", self.key), output)
+                self._plan = conversion.report
+                self.pin()
         return file_of(await self.resources.data.store.lend(self._adapter_cid))
 
     async def _fitted_base(self, folder: Path, header_path: Path, adapter_bytes: int) -> tuple[BlobFile, ModelSize]:
@@ -331,17 +334,18 @@ class Preparation:
             omits_bos=self._plan.chat.omits_bos,
         )
         paths = [blob.path for blob in blobs] + (self._upload_paths if is_private else [])
-        conversion = Conversion(self.resources.sandbox, folder, job, paths)
-        await self._store(self._base_name, conversion, size.file_bytes)
+        async with start_converter(self.resources.sandbox, folder) as conversion:
+            self._base_cid = await self._store(self._base_name, conversion.output(job, paths, size.file_bytes))
+            self.pin()
         return file_of(await self._cached_base())
 
-    async def _store(self, name: str, conversion: Conversion, max_bytes: int) -> str:
+    async def _store(self, name: str, output: AsyncGenerator[bytes, None]) -> str:
         """Store a conversion's output. The blob has expired, so the caller must pin it before it awaits anything."""
-        async with aclosing(self._metered(conversion, max_bytes)) as pieces:
+        async with aclosing(self._metered(output)) as pieces:
             return await self.resources.data.store.put_named(name, pieces, until_ms=0)
 
-    async def _metered(self, conversion: Conversion, max_bytes: int) -> AsyncGenerator[bytes, None]:
-        async with aclosing(conversion.output(max_bytes)) as pieces:
+    async def _metered(self, output: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+        async with aclosing(output) as pieces:
             async for piece in pieces:
                 self._before_write(self._total_bytes - self._done_bytes)
                 self._done_bytes = min(self._total_bytes, self._done_bytes + len(piece))

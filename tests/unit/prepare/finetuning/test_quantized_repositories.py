@@ -12,7 +12,7 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.validation import evaluate
 from cyxnode.extensions.serving.buyer.chat.adapter_folder import read_adapter
-from cyxnode.extensions.serving.gguf.conversion import Conversion, ConversionJob
+from cyxnode.extensions.serving.gguf.conversion_job import ConversionJob
 from cyxnode.extensions.serving.gguf.location import gguf_file
 from cyxnode.prepare.jobs.job import load_named, prepare
 from cyxnode.prepare.spec import FinetuneSpec
@@ -21,6 +21,7 @@ from support.hubs.hub_server import serving, use_hub
 from support.models.gguf_families import saved_family
 from support.models.published_models import load_published, save_published, torch
 from support.models.quantized_models import load_dequantized, load_file, quantize_folder, quantize_tensor, save_file
+from support.serving.sandboxed_converter import converter_output
 from support.training.training_orders import CPU, result_of
 from support.training.verified_steps import is_right, train_and_judge
 
@@ -128,8 +129,7 @@ async def test_the_sandboxed_converter_dequantizes(tmp_path):
     shard = tmp_path / "model/model.safetensors"
     data = shard.read_bytes()
     job = ConversionJob("model", ((data[: 8 + int.from_bytes(data[:8], "little")], len(data)),))
-    conversion = Conversion("auto", shard.parent, job, [shard])
-    assert b"".join([piece async for piece in conversion.output(len(expected))]) == expected
+    assert await converter_output(shard.parent, job, [shard], len(expected)) == expected
 
 
 def test_quantize_leaves_the_skipped_layers_of_a_folder_alone(tmp_path, capsys):

@@ -9,7 +9,6 @@ import numpy as np
 import pytest
 
 from cyxnode.executor.data.tensors import write_tensors
-from cyxnode.extensions.serving.gguf.conversion import Conversion
 from cyxnode.extensions.serving.gguf.conversion_job import SERVED_QUANTISATIONS, ConversionJob
 from cyxnode.extensions.serving.gguf.location import gguf_file
 from cyxnode.protocol.envelope.cid import cid_of
@@ -19,6 +18,7 @@ from support.models.gguf_families import FAMILIES, saved_family
 from support.models.published_models import PUBLISHED, save_published
 from support.models.random_adapters import TOKENS, save_adapter
 from support.models.small_model import loaded_gguf
+from support.serving.sandboxed_converter import converter_output
 
 torch = pytest.importorskip("torch")
 convert = pytest.importorskip("cyxnode.extensions.serving.gguf.conversion_process").convert
@@ -214,24 +214,25 @@ def test_the_planned_sizes_and_the_bytes_are_those_of_models_add(base, tmp_path,
 async def test_the_sandboxed_converter_rounds_to_nf4(base):
     shard = base / "model.safetensors"
     expected, _ = converted(base, "model", shard.read_bytes(), nf4="bf16")
-    conversion = Conversion("auto", base, job_of(base, "model", nf4="bf16"), [shard])
-    assert b"".join([piece async for piece in conversion.output(len(expected))]) == expected
+    assert await converter_output(base, job_of(base, "model", nf4="bf16"), [shard], len(expected)) == expected
 
 
 async def test_the_sandboxed_converter_reads_only_its_folder_and_writes_a_limited_amount(base, tmp_path):
     (tmp_path / "config.json").symlink_to(base / "config.json")
     with pytest.raises(LocalError, match=r"^from: config\.json: (No such file|Permission denied)"):
-        await anext(Conversion("auto", tmp_path, job_of(base, "plan")).output(10))
+        await converter_output(tmp_path, job_of(base, "plan"), (), 10)
     with pytest.raises(ExecutionFailed, match="more than expected"):
-        await anext(Conversion("auto", base, job_of(base, "plan")).output(10))
+        await converter_output(base, job_of(base, "plan"), (), 10)
 
 
 async def test_the_sandboxed_converter_writes_k_quants(tmp_path):
     saved_family("mistral", tmp_path, intermediate_size=256)
     shard = tmp_path / "model.safetensors"
     expected, _ = converted(tmp_path, "model", shard.read_bytes(), quantisation="Q4_K_M")
-    conversion = Conversion("auto", tmp_path, job_of(tmp_path, "model", quantisation="Q4_K_M"), [shard])
-    assert b"".join([piece async for piece in conversion.output(len(expected))]) == expected
+    assert (
+        await converter_output(tmp_path, job_of(tmp_path, "model", quantisation="Q4_K_M"), [shard], len(expected))
+        == expected
+    )
 
 
 def test_a_decoder_with_pooling_is_no_chat_model(tmp_path):

@@ -6,7 +6,8 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cyxnode.extensions.serving.provider.hosting import early_conversion, preparation
+from cyxnode.extensions.serving.gguf.conversion import Conversion
+from cyxnode.extensions.serving.provider.hosting import early_conversion
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.limits import hosting as limits
 from cyxnode.protocol.order import TrainOrder, encode_order
@@ -48,13 +49,13 @@ async def test_only_spare_resources_are_used_and_the_chat_converts_only_its_adap
     monkeypatch.setattr(limits, "LOOKUP_TIMEOUT_S", HANG_S)
     monkeypatch.setattr(limits, "EARLY_CONVERSION_MIN_BYTES", 1)
     steps = []
-    conversion = preparation.Conversion
+    output = Conversion.output
 
-    def recorded_conversion(sandbox, folder, job, inputs=()):
+    def recorded_output(conversion, job, *arguments):
         steps.append(job.step)
-        return conversion(sandbox, folder, job, inputs)
+        return output(conversion, job, *arguments)
 
-    monkeypatch.setattr(preparation, "Conversion", recorded_conversion)
+    monkeypatch.setattr(Conversion, "output", recorded_output)
     with serving(tmp_path) as hub:
         async with market(hub, tmp_path / "store") as here:
             buyer = await here.buyer()
