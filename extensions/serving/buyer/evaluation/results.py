@@ -115,6 +115,6 @@ def _short_verdict(run: Evaluation) -> str:
     if run.is_good is None:
         return "none"
     if run.tuned.low <= run.guessing.accuracy:
-        return "not clearly better than guessing"
+        return f"{'no' if run.tuned.correct <= run.guessing.correct else 'not clearly'} better than guessing"
     difference = clear_difference(*zip(*((row.is_tuned_correct, row.is_base_correct) for row in run.rows), strict=True))
     return f"{('not clearly better', 'better', 'worse')[difference]} than its {run.baseline}"
