@@ -13,7 +13,7 @@ from ....protocol.errors import ExecutionFailed, LocalError
 from .kinds.llama import LlamaSource
 from .loaded import LoadedModels
 from .served import ServedModel
-from .sizing import size_of_files
+from .sizing import contexts_with_room, size_of_files
 from .sources import AvailableModel
 
 
@@ -29,6 +29,6 @@ async def with_chat_context(
             entry.model_size = await size_of_files(llama, models, registered.gguf_paths, projector=projector)
     elif entry.loaded or entry.users:
         return entry.availability
-    if entry.model_size is None or not (contexts := entry.model_size.contexts_with_room(models)):
+    if entry.model_size is None or not (contexts := contexts_with_room(entry.model_size, models)):
         return shortest
     return replace(entry.model_size.contexts[max(contexts)], stamp=shortest.stamp, chat_context=max(contexts))

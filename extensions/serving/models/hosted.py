@@ -23,7 +23,8 @@ from .kinds.llama import LlamaSource
 from .memory import check_fits_budget
 from .registry import ModelRegistry
 from .served import ServedModel
-from .sizing import ModelSize, choose_size, size_of_files
+from .sizing import choose_size, size_of_files
+from .sources import ModelSize
 
 _TRIALS = (("1, 2,", 5), ("1, 2, 3, 4, 5,", MODEL_TEST_TOKENS))  # Each reads about as many tokens as it generates.
 _TRIAL_MIN_MS = 50  # A trial that has taken this long is exact enough, and a buyer is waiting.

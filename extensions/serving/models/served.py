@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING
 
 import structlog
 import trio
@@ -19,10 +18,7 @@ from ..backends.llama import LlamaModel
 from ..backends.llama_cpp.options import BASE_VARIANT, Variant
 from .record import RegisteredModel
 from .session import Speed
-from .sources import AvailableModel, ModelHandle, ModelSource
-
-if TYPE_CHECKING:
-    from .sizing import ModelSize
+from .sources import AvailableModel, ModelHandle, ModelSize, ModelSource
 
 log = structlog.get_logger()
 

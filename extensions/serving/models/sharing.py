@@ -32,6 +32,7 @@ from .record import RegisteredModel
 from .registry import ModelRegistry
 from .served import ServedModel
 from .session import Speed
+from .sizing import contexts_with_room
 from .sources import AvailableModel, ModelHandle
 
 
@@ -126,7 +127,7 @@ class SharedProcesses:
         member = self._members.get(entry)
         if member is None or self._loaded_models.fits(entry.process):
             return False
-        return max(member.files.size.contexts_with_room(self._loaded_models), default=member.context) < member.context
+        return max(contexts_with_room(member.files.size, self._loaded_models), default=member.context) < member.context
 
     def regroup(self) -> None:
         """Assign each model to a process. One that is no longer needed is unloaded after its last response."""
@@ -152,7 +153,7 @@ class SharedProcesses:
 
     def _with_best_context(self, files: HostedFiles, demand: ModelDemand) -> _Member:
         """Take the context of a model to share a process with, or else the longest that fits beside current work."""
-        contexts = sorted(files.size.contexts_with_room(self._loaded_models) or files.size.contexts, reverse=True)
+        contexts = sorted(contexts_with_room(files.size, self._loaded_models) or files.size.contexts, reverse=True)
         candidates = [_Member(files, demand, context) for context in contexts]
         keys = {member.sharing_key for member in self._members.values()}
         return next((member for member in candidates if member.sharing_key in keys), candidates[0])

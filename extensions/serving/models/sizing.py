@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
 import trio
@@ -15,29 +14,18 @@ from ....protocol.limits.hosting import HOSTED_CONTEXT_MIN, HOSTED_CONTEXT_USUAL
 from ..backends.llama_cpp.options import LoadOptions
 from .kinds.llama import LlamaSource
 from .loaded import LoadedModels
-from .sources import AvailableModel, stat_files
+from .sources import AvailableModel, ModelSize, stat_files
 
 _FIX = "choose a smaller model, or a node with more memory"
 _ADAPTER_SHARE = 0.06  # of the weights, always left for adapters, so that they and their base get the same size
 _LONG_CONTEXT_RAM_SHARE = 0.25  # of the models' RAM. A KV cache takes all its pages at once, however short the chat.
 
 
-@dataclass(frozen=True, slots=True)
-class ModelSize:
-    """A quantisation of a model, with the disk space and memory that it takes."""
-
-    quantisation: str
-    file_bytes: int
-    contexts: Mapping[int, AvailableModel]  # the model without adapters, for each context that suits the idle node
-    adapter_bytes: int  # the memory that these contexts leave for adapters
-    limit_bytes: int  # the memory of its device, or of GPU and RAM together if it needs both
-    header: GgufHeader
-
-    def contexts_with_room(self, models: LoadedModels) -> list[int]:
-        """Return the contexts that can run beside the node's current work: entirely on the GPU, if any does."""
-        sizes = {context: model.enlarged(self.adapter_bytes) for context, model in self.contexts.items()}
-        contexts = [context for context, model in sizes.items() if models.has_room_for(model)]
-        return [context for context in contexts if models.has_vram_for(sizes[context])] or contexts
+def contexts_with_room(size: ModelSize, models: LoadedModels) -> list[int]:
+    """Return the contexts that can run beside the node's current work: entirely on the GPU, if any does."""
+    sizes = {context: model.enlarged(size.adapter_bytes) for context, model in size.contexts.items()}
+    contexts = [context for context, model in sizes.items() if models.has_room_for(model)]
+    return [context for context in contexts if models.has_vram_for(sizes[context])] or contexts
 
 
 def context_steps(header: GgufHeader) -> tuple[int, ...]:

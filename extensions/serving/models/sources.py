@@ -7,6 +7,7 @@ sessions until it is freed. Optional packages are imported when the first model 
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -15,6 +16,7 @@ from typing import Protocol, runtime_checkable
 
 from msgspec import UNSET, UnsetType
 
+from ....executor.data.gguf_header import GgufHeader
 from ....protocol.errors import ExecutionFailed, LocalError
 from ....protocol.inference import InferTask
 from ....protocol.language_model import Inference
@@ -45,6 +47,18 @@ class AvailableModel:
     def enlarged(self, extra_bytes: int) -> AvailableModel:
         """Return the model with more bytes of weights, or with fewer if the number is negative."""
         return replace(self, size=self.size + extra_bytes)
+
+
+@dataclass(frozen=True, slots=True)
+class ModelSize:
+    """A quantisation of a model, with the disk space and memory that it takes."""
+
+    quantisation: str
+    file_bytes: int
+    contexts: Mapping[int, AvailableModel]  # the model without adapters, for each context that suits the idle node
+    adapter_bytes: int  # the memory that these contexts leave for adapters
+    limit_bytes: int  # the memory of its device, or of GPU and RAM together if it needs both
+    header: GgufHeader
 
 
 class ModelHandle(Protocol):

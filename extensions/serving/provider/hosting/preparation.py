@@ -38,7 +38,7 @@ from ...gguf.folder import CONVERTER_VERSION
 from ...models.hosted import HostedFiles, fit_model
 from ...models.on_demand import on_demand_rules
 from ...models.registry import ModelRegistry
-from ...models.sizing import ModelSize
+from ...models.sources import ModelSize
 from .repository import Metadata, Repositories, Repository, cache_name, mark_used
 
 _ADAPTER_HEADER_MAX_BYTES = 4 * 1024**2

@@ -51,7 +51,8 @@ def train_and_compare(folder, reference, model="me/model", **settings):
     job, _, config = lora_job(model, CHATS, FinetuneSpec(**settings), training)
     prepared = prepare(job)
     files = {file.cid: (folder / file.path).read_bytes() for file in prepared.order.hub_files}
-    assert bool(files) == (model == "me/model") != any("will not work" in note for note in job.data.notes)
+    assert bool(files) == (model == "me/model") != ("base_files.json" in config["adapter_documents"])
+    assert not any("will not work" in note for note in job.data.notes)
     checked = check_order(prepared.order, {**prepared.blobs, **files})
     document = checked.program.document
     expert_names = {tensor.name for tensor in document.tensors if len(tensor.shape) == 3}
