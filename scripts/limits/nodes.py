@@ -37,6 +37,7 @@ TABLES: dict[str, dict[str, str]] = {
         "Time to load a model and read a short prompt; a timeout is free": duration(conversation.FIRST_TOKEN_S),
         "Idle time until a conversation gives way to another buyer": duration(conversation.IDLE_RESERVATION_S),
         "Time left to a response when a queued job's turn comes": duration(conversation.RESPONSE_GRACE_S),
+        "An evaluation's turn, while another job waits": duration(conversation.TURN_MAX_S),
     },
     "Served models": {
         "Added models that a node offers, the first by name": f"{compute.MODELS_OFFERED_MAX}",

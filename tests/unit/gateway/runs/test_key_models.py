@@ -11,12 +11,15 @@ from msgspec.structs import replace
 from cyxnode.client.record.entries import RunSettings
 from cyxnode.client.record.lineage import link_start
 from cyxnode.client.record.store import RunRecord
+from cyxnode.extensions.serving.buyer.evaluation.buying import Observer
 from cyxnode.extensions.serving.models.record import write_record
 from cyxnode.gateway.app import gateway
 from cyxnode.gateway.runs.adapters import store_adapter
 from cyxnode.gateway.runs.results import new_checkpoint
 from cyxnode.gateway.runs.stored import KeyRuns
 from cyxnode.protocol.envelope.cid import cid_of
+from cyxnode.protocol.errors import LocalError
+from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.messages.hosting import HostStatus
 from cyxnode.protocol.messages.trade import Decline, Reason
 from cyxnode.protocol.units import base58
@@ -67,7 +70,18 @@ async def finetuned(folder, nodes=1, run_name="first"):
         headers = {"x-api-key": service.key}
         async with httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1", headers=headers) as http:
             hosts = scripted_hosts(service.world)
-            yield http, SimpleNamespace(hosts=hosts, keys=keys, cids=cids, file=result, world=service.world)
+            yield (
+                http,
+                SimpleNamespace(
+                    hosts=hosts,
+                    keys=keys,
+                    cids=cids,
+                    file=result,
+                    world=service.world,
+                    context=service.context,
+                    key=runs.key,
+                ),
+            )
 
 
 async def chat(http, model):
@@ -262,3 +276,15 @@ async def test_the_start_of_a_continued_run_answers_only_its_own_key(autojump_cl
         assert setup.hosts[0].starts[-1].model.adapter.weights == setup.cids[1]
         http.headers["x-api-key"] = setup.keys.add("other")
         assert [(await chat(http, f"{name}:start")).status_code for name in (RUN, JOB, record.id)] == [404] * 3
+
+
+async def test_an_evaluation_is_charged_once_to_the_key_that_owns_the_run(tmp_path, autojump_clock):
+    async with finetuned(tmp_path) as (_, setup):
+        context = setup.context
+        tasks = [InferTask(prompts=(letter,), num_predict=2) for letter in "abc"]
+        requests = [(RUN, tasks), (f"{RUN}:base", tasks)]
+        first, again = [await context.evaluate(setup.key, requests, "first", Observer()) for _ in range(2)]
+        assert context.budgets.spent(setup.key)[0] == first.cost_micro_cyx > 0 == again.cost_micro_cyx
+        assert again.responses == first.responses
+        with pytest.raises(LocalError, match="no fine-tuning of yours"):
+            await context.evaluate(setup.key, [("ftjob-00000000000000000000ffff", tasks)], "other", Observer())
