@@ -182,7 +182,7 @@ def status_lines(summary: JobSummary, files: dict[str, str], display: Display = 
         metrics = (f"{name} {metric_text(value, 'g')}" for name, value in summary.training_metrics.items())
         lines.append(f"metrics       {', '.join(metrics)}")
     lines += comparison_lines(summary.start_comparison)
-    if summary.progress:
+    if summary.progress and traits(summary.kind).has_contracts:  # An evaluation has no epoch and no loss.
         lines.append(f"progress      {_progress(summary.progress)}")
     lines += [f"{name:13} {signature}" for name, signature in summary.transactions.items() if display.shows_prices]
     return [plain(line) for line in [*lines, *(f"note          {note}" for note in summary.notes)]]

@@ -102,6 +102,8 @@ def job_activity(job_log: JobLog, now_ms: int, *, running: bool, report: JobActi
         activity = with_detail(replace(activity, reason=job_log.stopping.reason), now_ms)
     if traits(job_log.kind).counts_seconds and activity.state == JobState.RUNNING:
         activity = replace(activity, next_command="cyxnode job logs {job} --follow")
+    if not traits(job_log.kind).has_contracts and activity.state == JobState.RUNNING:
+        activity = replace(activity, next_command="cyxnode job status {job}")
     return with_next_command(activity, job_log.name)
 
 

@@ -137,7 +137,7 @@ def summarise(
         budget_micro_cyx=job_log.limits.budget,
         cost_micro_cyx=money.cost_micro_cyx,
         price_micro_cyx=contract.price if contract is not None else None,
-        worker=base58(contract.worker) if contract is not None else "",
+        worker=_worker(job_log),
         verified_by=tuple(base58(juror) for juror in sorted(job_log.opinions)),
         result=_result_uri(job_log),
         transactions=dict(job_log.transactions),
@@ -265,6 +265,13 @@ def _reason(job_log: JobLog, activity: JobActivity, *, is_detached: bool) -> str
     labels = Counter(decline_text(decline.reason_name).label for decline in job_log.declines.values())
     declines_text = ", ".join(counted(count, label) for label, count in labels.most_common())
     return declines_text if job_log.phase is JobPhase.ANNOUNCED else ""
+
+
+def _worker(job_log: JobLog) -> str:
+    """Return the id of a job's worker. That of an evaluation is one that has been paid for responses."""
+    if not traits(job_log.kind).has_contracts:
+        return next((contract.worker for contract in job_log.account.money.contracts), "")
+    return "" if job_log.bound is None else base58(job_log.bound.worker)
 
 
 def _result_uri(job_log: JobLog) -> str:

@@ -6,16 +6,19 @@ import json
 import signal
 from contextlib import ExitStack
 
+import numpy as np
 import pytest
 
 from support.models.small_model import REPOSITORY, small_gguf
-from support.processes.commands import cyxnode, descendants, processes, ready_line, started, until
+from support.processes.commands import descendants, in_process, processes, ready_line, started, until
 from support.processes.script_pair import join
+from support.serving.scripted_hosts import LAYER, save_adapter
 
 pytestmark = pytest.mark.long
 UNTIL_EXIT = "--until-stdin-closes"
 NODE = ("up", "--yes", "--skip-checks", "--no-mdns", "--listen", "127.0.0.1:0", "--device", "cpu", "--threads", "1")
 PROMPTS = 32
+WIDTH = 576  # The hidden size of the model.
 WAITING_SCRIPT = "import time\ntime.sleep(3600)\n"
 
 
@@ -23,19 +26,17 @@ def test_an_evaluation_waits_resumes_and_pays_once(tmp_path):
     small_gguf()  # This skips the test without llama.cpp or the hub.
     provider, buyer, invite, adapter = (tmp_path / name for name in ("provider", "buyer", "invite", "adapter"))
     buyer.mkdir()
-    for name, numbers in ("train", range(100, 116)), ("test", range(PROMPTS)):
-        rows = "".join(
-            f"Ticket {number} is about my {word},{word}\n"
-            for number in numbers
-            for word in ["card" if number % 2 else "loan"]
-        )
-        (tmp_path / f"{name}.csv").write_text(f"prompt,completion\n{rows}")
+    rows = "".join(f"Ticket {number},{'card' if number % 2 else 'loan'}\n" for number in range(PROMPTS))
+    (tmp_path / "test.csv").write_text(f"prompt,completion\n{rows}")
+    shapes = {"A": (2, WIDTH), "B": (WIDTH, 2)}
+    tensors = {f"{LAYER}.lora_{side}.weight": np.full(shape, 0.01, "f4") for side, shape in shapes.items()}
+    save_adapter(adapter, tensors, base_model_name_or_path=REPOSITORY)
     (tmp_path / "script").mkdir()
     (tmp_path / "script/main.py").write_text(WAITING_SCRIPT)
     command = ("eval", str(adapter), str(tmp_path / "test.csv"), "--max-tokens", "4", "--json")
 
     def run(*arguments, home=buyer):
-        result = cyxnode(home, *arguments)
+        result = in_process(home, *arguments)
         assert result.returncode == 0, result.stderr
         return result.stdout
 
@@ -57,8 +58,6 @@ def test_an_evaluation_waits_resumes_and_pays_once(tmp_path):
         addresses = ("--listen", "127.0.0.1", "--host", "127.0.0.1", "--rpc-port", "0", "--peer-port", "0")
         ready_line(start("network", "network", "create", "--name", "lab", *addresses, "--out", str(invite), UNTIL_EXIT))
         ready_line(node := start("node", *NODE, "--scripts-from", join(buyer, str(invite)), UNTIL_EXIT))
-        training = ("--max-steps", "1", "--output", str(adapter))
-        run("finetune", REPOSITORY, str(tmp_path / "train.csv"), *training)
 
         submit_script("earlier")
         with started(buyer, *command, log=tmp_path / "first.log") as first:
