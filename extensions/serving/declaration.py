@@ -15,7 +15,7 @@ EXTENSION = Extension(
         ),
         "eval": TopCommand(
             "cyxnode.extensions.serving.cli.chat.evaluate:evaluate",
-            "Score an adapter and its base model on a file.",
+            "Score adapters and their base model on a file.",
             before="market",
         ),
         "models": TopCommand(

@@ -29,7 +29,7 @@ from .results import EvaluatedRow, Evaluation
 from .scoring import Metric
 
 if TYPE_CHECKING:
-    from .buying import Response
+    from .stored import Response
 
 CASES_MAX = 10_000
 TRAINED_ON = "The adapter was trained on these prompts, so its score does not show how well it does on new data."
