@@ -30,6 +30,7 @@ class Place:
     node_name: str
     blocker: Blocker | None = None
     error: CyxError | None = None
+    is_confirmed: bool = False  # The node has listed it, so it is waited for like a member's open contract.
     interruptions: int = 0  # How often it was found without its turn.
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
@@ -74,6 +75,7 @@ class Places:
             return
         try:
             place.blocker = self._blocker(place, await self._ask(node, ANSWER_TIMEOUT_S))
+            place.is_confirmed = True
         except TransientError:
             place.blocker = Blocker.of(BlockerCause.WORKER_SILENT, f"{place.node_name} does not answer")
         except RemoteError as error:

@@ -19,7 +19,7 @@ from .....protocol.limits.job import DRAFT_POLL_S, DRAFTS_SWEPT
 from .....protocol.limits.shared import MICRO
 from .....protocol.problems import Problem
 from .....protocol.units import JobId, MicroCyx
-from .....scheduler.buyer.log.blocker import Blocker, stage_of_cause
+from .....scheduler.buyer.log.blocker import Blocker, BlockerCause, stage_of_cause
 from .....scheduler.buyer.log.costs import ContractRecord, Settlement, write_contract
 from .....scheduler.buyer.log.job_log import begin_job_log, read_job_log, read_submissions
 from .....scheduler.buyer.log.phases import Outcome
@@ -68,6 +68,11 @@ class EvaluationJob:
             if blocker is not None:
                 self._recorder.set_blocker(blocker)
                 self.on_stage(stage_of_cause(blocker.cause), blocker.detail)
+
+    def end_wait_for_turn(self) -> None:
+        """Show the job as running, unless its node was busy during its turn and may still be."""
+        if (blocker := self._recorder.job_log.blocker) is not None and blocker.cause is not BlockerCause.BUSY:
+            self.set_blocker(None)
 
     def set_progress(self, fraction: float) -> None:
         if int(100 * fraction) != self._percent:

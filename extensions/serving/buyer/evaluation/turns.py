@@ -56,6 +56,7 @@ class Turns:
                 if self.has_run and node != self._node:
                     self.job.on_stage("moved", f"the evaluation goes on with {places[node].node_name}")
                 self._node = node
+                self.job.end_wait_for_turn()
                 return node
             if trio.current_time() >= look_at_s or not (places or absence):
                 absence = await self._take_another_place(model)
@@ -95,7 +96,7 @@ class Turns:
         if not places and self.given_up:
             raise next(reversed(self.given_up.values()))
         if places and places[0].blocker is not None:
-            if places[0].is_lost and not self.is_patient:
+            if not (self.is_patient or any(place.is_confirmed for place in places)):
                 raise TransientError(places[0].blocker.detail, fix=RESUME_HINT)
             return self._show(places[0].blocker)
         assert absence is not None

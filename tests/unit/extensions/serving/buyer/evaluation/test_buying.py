@@ -191,6 +191,17 @@ async def test_it_goes_on_after_it_has_lost_its_node(tmp_path, autojump_clock, e
         assert (len(world.nodes) == 2) == any(line.startswith("moved") for line in evaluating.lines)
 
 
+async def test_a_node_that_dies_before_the_first_response_is_waited_for(tmp_path, autojump_clock):
+    async with group(tmp_path) as (world, evaluating), trio.open_nursery() as nursery:
+        nursery.start_soon(evaluating.buy)
+        await evaluating.until(lambda: world.nodes["node0"].model_turns.by_job)
+        await trio.sleep(0.5)
+        world.kill(next(iter(world.computes)))
+        await trio.sleep(60)
+        assert (evaluating.rows()[-1].job_state, evaluating.progress) == (JobState.WORKER_OFFLINE, 0)
+        nursery.cancel_scope.cancel()
+
+
 async def test_a_node_that_is_up_but_always_fails_ends_it_free_of_charge(tmp_path, autojump_clock, monkeypatch):
     async def fail(*_):
         raise ExecutionFailed("the model has crashed")
