@@ -83,7 +83,8 @@ def base_of(model: HostedModel) -> HostedModel:
     """Return the model on which an adapter was trained.
 
     A node rounds a base to NF4 only for an adapter. That base is therefore requested with an adapter of zeros, and so
-    shares its loaded weights with the trained one.
+    shares its loaded weights with the trained one. The zeros have a fixed rank and scale, so that runs which differ in
+    those have the same base, and an evaluation asks it once.
     """
     adapter = model.source.adapter
     if adapter is None or adapter.nf4 is None:
@@ -98,7 +99,9 @@ def base_of(model: HostedModel) -> HostedModel:
         for name, tensor in locate_tensors(model.weights, len(model.weights)).items()
     }
     weights = write_tensors(zeros)
-    adapter = msgspec.structs.replace(adapter, weights=cid_of(weights), size=len(weights))
+    adapter = msgspec.structs.replace(
+        adapter, weights=cid_of(weights), size=len(weights), alpha_micro=MICRO, layer_alphas_micro=(), rslora=False
+    )
     return replace(model, source=msgspec.structs.replace(model.source, adapter=adapter), weights=weights)
 
 

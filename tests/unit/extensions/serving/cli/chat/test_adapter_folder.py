@@ -103,3 +103,12 @@ def test_each_layer_has_the_scale_that_peft_gives_it(tmp_path, rslora):
     for name, layer in layers.items():
         alpha = dict(adapter.layer_alphas_micro).get(name, adapter.alpha_micro) / 1e6
         assert alpha / layer.r["default"] ** (0.5 if adapter.rslora else 1) == pytest.approx(layer.scaling["default"])
+
+
+def test_nf4_runs_of_any_rank_and_scale_have_one_base(tmp_path):
+    def base_with(rank, **config):
+        folder = save_adapter(tmp_path / str(rank), lora_tensors(rank=rank), r=rank, **config)
+        (folder / "base_quantization.json").write_text('{"quantize": "nf4", "precision": "float32"}')
+        return read_folder(f"{folder}:base").source
+
+    assert base_with(2) == base_with(4, lora_alpha=8, use_rslora=True) == base_with(8, alpha_pattern={"q_proj": 3})
