@@ -293,8 +293,8 @@ class ResponseBuyer:
         self._show_progress()
 
     def _model_key(self, model: HostedModel, served_id: bytes) -> str:
-        is_commit = re.fullmatch("[0-9a-f]{40}", model.source.revision)
-        return model_key(model, self.payer.key, b"" if is_commit else served_id)
+        is_pinned = model.source.uploaded or re.fullmatch("[0-9a-f]{40}", model.source.revision)
+        return model_key(model, self.payer.key, b"" if is_pinned else served_id)
 
     def _reuse_text(self) -> str:
         counts = f"{self._reused.total():,} of {_counts(self.models)[1]:,} responses"

@@ -20,9 +20,10 @@ from cyxnode.extensions.serving.buyer.evaluation import buying, stored
 from cyxnode.extensions.serving.buyer.evaluation.buying import Observer, Payer, buy_responses
 from cyxnode.extensions.serving.buyer.evaluation.record import EvaluationCancelled
 from cyxnode.extensions.serving.router.providers import HostedModel
+from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, TransientError
 from cyxnode.protocol.inference import InferTask
-from cyxnode.protocol.messages.hosting import HostRequest, HostStatus, HubModel
+from cyxnode.protocol.messages.hosting import HostRequest, HostStatus, HubModel, UploadedFile, UploadedModel
 from cyxnode.scheduler.buyer.auction.sellers import Sellers
 from cyxnode.scheduler.buyer.log.job_log import read_job_logs
 from cyxnode.scheduler.buyer.terms import JobTerms
@@ -130,6 +131,16 @@ async def test_a_response_is_reused_only_for_the_same_model_task_payer_and_node(
         assert await is_bought() and not await is_bought()
         monkeypatch.setattr(stored, "STORED_MAX_BYTES", 10)
         assert await is_bought()
+
+
+async def test_the_responses_of_a_local_base_are_reused_without_a_node(tmp_path, autojump_clock):
+    uploaded = UploadedModel(texts={}, shards=(UploadedFile(cid=cid_of(b"weights"), size=7),))
+    requests = [(HostedModel("mine:base", HubModel(repository="local-base-model", uploaded=uploaded)), TASKS[:1])]
+    async with group(tmp_path) as (world, evaluating):
+        first = await evaluating.buy(requests)
+        world.kill(next(iter(world.computes)))
+        again = await evaluating.buy(requests, wait_s=20)
+        assert (again.responses, again.cost_micro_cyx) == (first.responses, 0)
 
 
 @pytest.mark.parametrize("cause", ["Ctrl-C", "job cancel", "budget"])
