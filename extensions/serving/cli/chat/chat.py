@@ -133,6 +133,7 @@ class _Chat:
     started_at: float = 0.0  # The times in the log count from here.
     _stream: ResponseStream | None = None  # the response in progress, or the wait for the first contract
     _context: int = 0  # of the current worker, in tokens
+    _contract_price: int = 0  # of the current contract, or the median price of its units if that is higher
     _cpu_notice: str = ""  # the one that was shown last
 
     async def run(self, model: str | HostedModel) -> None:
@@ -159,10 +160,8 @@ class _Chat:
         from ...router.providers import HostedModel
         from ...router.router import open_router
 
-        async def limit_piped_prompts(providers: ModelProviders, conversation: Conversation) -> None:
-            terms = conversation.contract.terms
-            if not (self.budget or self.lines.is_interactive):
-                router.connector.budget.limit = max(terms.price, providers.cost(terms.units))
+        async def ask_nothing(providers: ModelProviders, conversation: Conversation) -> None:
+            pass
 
         if isinstance(model, HostedModel):
             model = replace(model, is_sequential=True)
@@ -172,9 +171,11 @@ class _Chat:
             async with open_router(service, JobTerms(budget=self.budget)) as router:
                 providers = await router.providers_of(model, sellers)
                 with self._streaming(ResponsePrinter()) as stream:
-                    await router.run(providers, self.options.task("?", images=self.images), limit_piped_prompts, stream)
+                    await router.run(providers, self.options.task("?", images=self.images), ask_nothing, stream)
                 while await self._next_turn(router, providers):
-                    pass
+                    # The first prompt may need a larger contract, so only its contract can be a pipe's limit.
+                    if not (router.connector.budget.limit or self.lines.is_interactive):
+                        router.connector.budget.limit = self._contract_price
         except RequestCancelled:
             raise KeyboardInterrupt from None
         finally:
@@ -239,6 +240,8 @@ class _Chat:
         if not self.conversations or self.conversations[-1] is not conversation:
             self.conversations.append(conversation)
             self._context = providers.context
+            terms = conversation.contract.terms
+            self._contract_price = max(terms.price, providers.cost(terms.units))
             quantisation = providers.quantisation_on(conversation.contract.worker)
             click.echo(f"quantisation {quantisation}, context of {providers.context:,} tokens", err=True)
 

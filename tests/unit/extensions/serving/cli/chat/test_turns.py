@@ -123,3 +123,13 @@ async def test_a_used_up_contract_is_renewed_at_a_terminal_but_not_for_a_pipe(au
 async def test_a_chat_under_a_budget_keeps_its_one_contract(autojump_clock):
     chat = await chat_without_limit(ScriptedModels([{"text": "Yes."}]), ["a", "b", "c"], budget=200_000)
     assert [conversation.usage.number for conversation in chat.conversations] == [3]
+
+
+@pytest.mark.slow
+async def test_a_pipes_first_prompt_may_be_too_long_for_the_first_contract(autojump_clock):
+    models = ScriptedModels([{"text": "Yes."}])
+    async with talkers(nodes=1, min_jurors=0, serve=lambda _: models) as world:
+        served = await find_model(world.service, "sim")
+        chat = _Chat(OPTIONS, 0, Lines(["word " * 60_000], is_interactive=False))
+        await chat.converse(world.service, served, served.sellers)
+    assert len(models.tasks) == 1
