@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 from ....protocol.errors import CyxError, ExecutionFailed, RemoteError, TransientError
+from ....protocol.limits.conversation import ANSWER_SILENT_S
 from ....protocol.limits.trade import IGNORED_S
 from ....protocol.units import NodeId
 from ....scheduler.buyer.auction.sellers import Sellers
@@ -65,9 +66,13 @@ class FailedWorkers:
     _failed: IgnoreList = field(default_factory=IgnoreList)
     _excluded: IgnoreList = field(default_factory=IgnoreList)
 
-    def record(self, worker: NodeId, error: CyxError) -> None:
-        """Remember a failure briefly, or for long if the worker has stalled or overcharged."""
-        for_s = IGNORED_S if isinstance(error, RemoteError) else FAILED_WORKER_COOLDOWN_S
+    def record(self, worker: NodeId, error: CyxError, wasted_s: float = 0.0) -> None:
+        """Remember a failure briefly, or for long if the worker has stalled or overcharged.
+
+        `wasted_s` is how long an attempt without any output took. A silent worker ends in an ordinary timeout.
+        """
+        is_at_fault = isinstance(error, RemoteError) or wasted_s >= ANSWER_SILENT_S
+        for_s = IGNORED_S if is_at_fault else FAILED_WORKER_COOLDOWN_S
         self._failed.ignore(worker, self._now_ms, max(for_s, self._failed.remaining_s(worker, self._now_ms)))
 
     def exclude(self, worker: NodeId) -> None:

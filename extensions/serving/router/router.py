@@ -15,6 +15,7 @@ from hashlib import sha256
 from typing import Literal, TypeVar
 
 import structlog
+import trio
 
 from ....client.limits import HOSTS_TRIED_MAX
 from ....protocol.errors import CyxError, LocalError
@@ -124,6 +125,7 @@ class Router:
         conversation = connection.conversation
         is_new = connection.was_reserved and not conversation.usage.number
         tokens_before = stream.tokens
+        started_at = trio.current_time()
         connection.charge = stream.charge
         try:
             task = await connection.reserve(task, may_shorten=may_shorten)
@@ -137,7 +139,9 @@ class Router:
             if providers.hosted is not None:
                 self.hosts.forget(providers.hosted)
             stream.on_failure(error)
-            raise self._failure(connection, error, is_blamed=is_new or stream.tokens > tokens_before) from None
+            has_output = stream.tokens > tokens_before
+            wasted_s = 0.0 if has_output else trio.current_time() - started_at
+            raise self._failure(connection, error, wasted_s, is_blamed=is_new or has_output) from None
         except BaseException:
             connection.close()
             raise
@@ -172,7 +176,9 @@ class Router:
                 providers = replace(providers, sellers=replace(providers.sellers, but=busy_nodes))
         raise min(errors, key=lambda error: error.wait_s or math.inf)
 
-    def _failure(self, connection: WorkerConnection, error: CyxError, *, is_blamed: bool) -> WorkerFailed:
+    def _failure(
+        self, connection: WorkerConnection, error: CyxError, wasted_s: float, *, is_blamed: bool
+    ) -> WorkerFailed:
         """Record a failure. An idle contract may have ended through no fault of its worker."""
         report = log.warning if self.connector.is_server else log.info
         report("worker replaced", job=base58(connection.conversation.contract.job), cause=str(error))
@@ -180,7 +186,7 @@ class Router:
         if counts:
             connection.pool.close_idle(connection.worker)
             connection.pool.affinity.forget(connection.worker)
-            self.connector.failures.record(connection.worker, error)
+            self.connector.failures.record(connection.worker, error, wasted_s)
         return WorkerFailed(connection.worker, error, counts)
 
     async def _ask(

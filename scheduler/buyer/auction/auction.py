@@ -211,6 +211,7 @@ class Auction:
         return effects
 
     def _sell(self, now_ms: int) -> None:
+        self.bidders.deferred = self.patience.deferred_nodes(self.bidders, self.declines, now_ms)
         self._effects += map(ReadPurse, self.bidders.to_read(now_ms))
         if self.state is AuctionState.GATHERING:
             self._close_bidding_if_due(now_ms)

@@ -110,6 +110,7 @@ class BidBook:
     reading: set[NodeId] = field(default_factory=set)  # Bidders whose escrow account is being read.
     shunned: frozenset[NodeId] = frozenset()  # The nodes that have failed the buyer in earlier jobs.
     has_shunned_bid: bool = False
+    deferred: frozenset[NodeId] = frozenset()  # The nodes that get no award yet, because a preferred one may bid soon.
 
     def add(self, bid: Signed[Bid], *, is_late: bool = False) -> bool:
         """Add a node's first valid bid, and return whether it was added. A full book evicts a bid that cannot win."""
@@ -138,7 +139,7 @@ class BidBook:
         return bool(entry.rejection) or not self.sellers.admit(entry.bid.sender)
 
     def _may_win(self, entry: BidEntry) -> bool:
-        return not entry.due_ms and self.sellers.admit(entry.bid.sender)
+        return not entry.due_ms and self.sellers.admit(entry.bid.sender) and entry.bid.sender not in self.deferred
 
     @property
     def leader(self) -> BidEntry | None:

@@ -1,7 +1,8 @@
 """Decides how long an auction without a viable bid goes on.
 
 It usually lasts a minute, but only seconds if nodes decline for reasons that waiting cannot change. A request that does
-not wait ends as soon as all nodes that could take it are paused, or busy for that minute or longer.
+not wait ends as soon as all nodes that could take it are paused, or busy for that minute or longer. It waits up to half
+a minute for a briefly busy node before it takes one that ranks last.
 """
 
 from __future__ import annotations
@@ -10,10 +11,12 @@ from dataclasses import dataclass
 
 from ....protocol.limits.job import BUSY_AUCTION_S
 from ....protocol.limits.trade import UNSOLD_AFTER_S
-from ....protocol.messages.trade import NoBid, Reason
+from ....protocol.messages.trade import BUSY_REASONS, NoBid, Reason
 from ....protocol.units import NodeId
 from .bids import BidBook
 from .declines import QUEUEING_REASONS, TEMPORARY_REASONS, Declines, bid_timeout_s
+
+PREFERRED_NODE_WAIT_S = UNSOLD_AFTER_S / 2
 
 
 @dataclass
@@ -26,6 +29,13 @@ class JobPatience:
     def give_up_at_ms(self, bidders: BidBook, declines: Declines) -> int:
         """Return the time at which to stop announcing."""
         return bidders.opened_ms + int(1_000 * self._timeout_s(bidders, declines))
+
+    def deferred_nodes(self, bidders: BidBook, declines: Declines, now_ms: int) -> frozenset[NodeId]:
+        """Return the nodes that rank last, as long as a better candidate is busy and may bid soon."""
+        last = bidders.sellers.last
+        responses = (declines.latest[node] for node in (self.candidates - last) & declines.latest.keys())
+        may_bid_soon = any(each.reason in BUSY_REASONS and each.wait_s < PREFERRED_NODE_WAIT_S for each in responses)
+        return last if may_bid_soon and now_ms < bidders.opened_ms + 1_000 * PREFERRED_NODE_WAIT_S else frozenset()
 
     def _timeout_s(self, bidders: BidBook, declines: Declines) -> float:
         if self._is_hopeless(declines):

@@ -22,6 +22,8 @@ from cyxnode.gateway.routing.request import InferenceRequest
 from cyxnode.protocol.errors import ExecutionFailed, LocalError, RemoteError
 from cyxnode.protocol.inference import InferTask, Turn
 from cyxnode.protocol.limits.conversation import IDLE_RESERVATION_S
+from cyxnode.protocol.messages.conversation import Prompt
+from cyxnode.protocol.messages.trade import Decline, Reason
 from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.buyer import funds
 from cyxnode.scheduler.buyer.auction.auction import Auction
@@ -250,6 +252,40 @@ async def test_a_worker_that_stalls_mid_response_is_avoided_for_longer(
         assert (await say(here, "a")).worker not in stalled_workers
         await trio.sleep(FAILED_WORKER_COOLDOWN_S)
         assert avoided_nodes(here) == set(stalled_workers)
+
+
+async def test_a_worker_that_never_answers_is_avoided_for_longer(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The conversation times out before the router's own limit for the first token."""
+    silent_workers = list[NodeId]()
+    send = Conversation._send
+
+    async def lose_first_prompt(conversation: Conversation, stream: Any, message: Any) -> None:
+        if silent_workers or not isinstance(message, Prompt):
+            return await send(conversation, stream, message)
+        silent_workers.append(conversation.contract.worker)
+
+    monkeypatch.setattr(Conversation, "_send", lose_first_prompt)
+    async with open_router() as (here, _):
+        assert (await say(here, "a")).worker not in silent_workers
+        await trio.sleep(FAILED_WORKER_COOLDOWN_S)
+        assert avoided_nodes(here) == set(silent_workers)
+
+
+@pytest.mark.parametrize(("busy_s", "waits"), [(10, True), (1_000, False)])
+async def test_an_avoided_worker_wins_only_after_a_wait_for_busy_ones(
+    busy_s: float, waits: bool, autojump_clock: MockClock
+) -> None:
+    async with open_router() as (here, world):
+        avoided, *others = world.nodes.values()
+        avoid(here, avoided.party.me)
+        free_at = trio.current_time() + busy_s
+        decline = Decline(Reason.BUSY, "the model is busy with other chats")
+        for node in others:
+            node.leaser.sharing_obstacle = lambda pool: decline if trio.current_time() < free_at else None
+        with trio.fail_after(40):
+            assert ((await say(here, "a")).worker != avoided.party.me) == waits
 
 
 async def test_old_contracts_that_have_ended_do_not_count_as_failures(autojump_clock: MockClock) -> None:
