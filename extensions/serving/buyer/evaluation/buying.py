@@ -190,7 +190,6 @@ class ResponseBuyer:
         places = self.turns.places
         place = places.by_node[node]
         sellers = Sellers(only=frozenset({node}))
-        interruptions = place.interruptions
         try:
             providers = await self.router.hosts.prepare(tasks.model, sellers, self.observer.on_load_progress)
             if (following := next((other for other in later if other.missing), None)) is not None:
@@ -203,7 +202,8 @@ class ResponseBuyer:
             if isinstance(error, LocalError) and error.field != "model":
                 raise
             await places.refresh(node)
-            if place.interruptions != interruptions:
+            if place.was_interrupted:  # An auction from before the interruption may fail only now.
+                place.was_interrupted = not place.has_turn
                 return
             if isinstance(error, NodesBusy) and (self.turns.is_patient or places.party.policy.queues_jobs):
                 await self.turns.pause(Blocker.of(BlockerCause.BUSY, str(error)))

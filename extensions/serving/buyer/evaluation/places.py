@@ -31,7 +31,7 @@ class Place:
     blocker: Blocker | None = None
     error: CyxError | None = None
     is_confirmed: bool = False  # The node has listed it, so it is waited for like a member's open contract.
-    interruptions: int = 0  # How often it was found without its turn.
+    was_interrupted: bool = False  # It has been without its turn since the last failure.
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
     @property
@@ -82,7 +82,7 @@ class Places:
             place.error = TransientError(plain(f"{place.node_name} does not queue the evaluation: {error}"))
         except LocalError as error:
             place.error = error
-        place.interruptions += not place.has_turn
+        place.was_interrupted |= not place.has_turn
         self.changed.set()
         self.changed = trio.Event()
 
