@@ -31,7 +31,7 @@ from ...protocol.order import (
     TrainOrder,
     continued,
 )
-from ...protocol.units import JobKind, MicroCyx, NodeId
+from ...protocol.units import JobKind, ListedKind, MicroCyx, NodeId
 from ..contract.instalments import pool_of_order
 from ..contract.stage_facts import StageFacts
 from .capacity import Requirement, requirements
@@ -383,7 +383,7 @@ class JobResult:
     """
 
     name: str
-    kind: JobKind
+    kind: ListedKind
     phase: JobPhase
     reason: str
     result: bytes | memoryview | None = None  # Memory-mapped from a file above 512 MiB.

@@ -46,5 +46,6 @@ class Budget:
         self._settled = trio.Event()
 
     def exhausted(self) -> LocalError:
-        message = f"does not cover the next response, after {format_cyx(self.spent)} CYX were spent"
+        message = "does not cover the next response"
+        message += f", after {format_cyx(self.spent)} CYX were spent" if self.spent and self.limit else ""
         return LocalError(message, field="budget", fix="give a higher budget, or a lower limit on the output tokens")

@@ -105,7 +105,7 @@ class ConnectionPool:
     purchases: list[Purchase] = field(default_factory=list)
     failure: CyxError | None = None
     no_other_workers: bool = False  # only the workers already in the pool will sell a contract
-    ended_at: float = -math.inf  # when a connection last closed
+    ended_at: float = -math.inf  # when a connection last closed, or moved to another pool
     changed: trio.Event = field(default_factory=trio.Event)
     affinity: CacheAffinity = field(default_factory=CacheAffinity)
     _open: list[WorkerConnection] = field(default_factory=list)
@@ -207,6 +207,7 @@ class ConnectionPool:
     def transfer(self, connection: WorkerConnection, other: ConnectionPool) -> None:
         """Move a connection to the pool `other`."""
         self._open.remove(connection)
+        self.ended_at = trio.current_time()
         other._open.append(connection)
         connection.pool = other
 
