@@ -119,7 +119,7 @@ class Auction:
         node = bid.sender
         self.bidding.on_bid(self.bidders.announce, bid)
         if node in self.bidders.shunned and self.bidders.sellers.admit(node):
-            self.bidders.has_shunned_bid = True
+            self.bidders.shunned_bids[node] = bid
             self.declines.record_reason(node, "ignored after a timeout on an earlier award")
             return
         if self.winners.may_bid_again(node, self.announced):
@@ -199,6 +199,8 @@ class Auction:
         """Advance the auction to `now_ms`, and return the effects that are due. There are none after it has ended."""
         if self.state in ENDED_STATES:
             return []
+        for node in sorted(self.bidders.shunned_bids.keys() - self.bidders.shunned):
+            self.on_bid(self.bidders.shunned_bids.pop(node), now_ms)
         for entry in self.winners.time_out(now_ms):
             cause = "it fetched the order but did not start" if entry.has_order else "it did not fetch the order"
             self._report_failure(entry, cause)

@@ -109,7 +109,7 @@ class BidBook:
     precedence: list[BidEntry] = field(default_factory=list)  # The ranking, with late bids moved back.
     reading: set[NodeId] = field(default_factory=set)  # Bidders whose escrow account is being read.
     shunned: frozenset[NodeId] = frozenset()  # The nodes that have failed the buyer in earlier jobs.
-    has_shunned_bid: bool = False
+    shunned_bids: dict[NodeId, Signed[Bid]] = field(default_factory=dict)  # Kept until their nodes may bid again.
     deferred: frozenset[NodeId] = frozenset()  # The nodes that get no award yet, because a preferred one may bid soon.
 
     def add(self, bid: Signed[Bid], *, is_late: bool = False) -> bool:
@@ -158,7 +158,7 @@ class BidBook:
     @property
     def may_become_viable(self) -> bool:
         """Whether a bid may win later, because its node is only ignored for now, is slow, or has its stake in use."""
-        return self.has_shunned_bid or any(
+        return bool(self.shunned_bids) or any(
             (entry.timed_out or not entry.due_ms) and self.sellers.admit(node) for node, entry in self.bids.items()
         )
 
