@@ -66,6 +66,7 @@ _ROLES_BY_FIELD = {
     "name": ("tool",),
     "images": ("user", "tool"),
 }
+_LENGTH_ERROR = re.compile(r"Expected `(array|str)` of length <= (\d+)")
 _ERROR_LOCATION = re.compile(r"(?s)(.*?)(?: - at `\$\.?(.*)`)?")
 
 
@@ -248,5 +249,7 @@ def _check_bounds(value: msgspec.Struct, prefix: str, fix: str = "") -> None:
     except (msgspec.ValidationError, UnicodeEncodeError) as error:
         match = _ERROR_LOCATION.fullmatch(str(error))
         message, where = (match[1], match[2] or "") if match else (str(error), "")
+        if length := _LENGTH_ERROR.fullmatch(message):
+            message = f"has more than its limit of {length[2]} {'items' if length[1] == 'array' else 'characters'}"
         fix = fix or _FIXES.get(re.split(r"[.\[]", where)[0], "see docs/reference/serving.md")
         raise LocalError(shortened(message, 120), field=f"{prefix}.{where}".rstrip("."), fix=fix) from None

@@ -12,14 +12,14 @@ from ...protocol.errors import CyxError, LocalError, PromptError
 
 CODE = "context_length_exceeded"
 _PROMPT_FIELD = re.compile(r"(prompt|messages|system|input)(\[\d+\])?")
-_MSGSPEC_TOO_LONG = re.compile(r"Expected `(str|array)` of length <=")
+_TOO_LONG = "has more than its limit"
 
 
 def is_context_overflow(error: CyxError) -> bool:
     """Return whether `error` says that the prompt is too long."""
     if not isinstance(error, LocalError) or not _PROMPT_FIELD.fullmatch(error.field):
         return False
-    return error.is_too_long if isinstance(error, PromptError) else bool(_MSGSPEC_TOO_LONG.match(error.message))
+    return error.is_too_long if isinstance(error, PromptError) else error.message.startswith(_TOO_LONG)
 
 
 def client_message(error: CyxError) -> str:

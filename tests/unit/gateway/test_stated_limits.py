@@ -69,7 +69,8 @@ async def test_a_limit_of_a_chat(autojump_clock, tmp_path, monkeypatch, limit, f
         response = await http.post(CHAT, json=request | fields_of(limit))
         assert response.status_code == 200, response.text
         response = await http.post(CHAT, json=request | fields_of(limit + 1))
-        assert response.status_code == 400 and str(limit) in response.json()["error"]["message"]
+        message = response.json()["error"]["message"]
+        assert response.status_code == 400 and str(limit) in message and "of length" not in message
 
 
 @pytest.mark.parametrize(("path", "text_bytes"), [("/api/embed", 1_100), ("/v1/embeddings", 16_300)])

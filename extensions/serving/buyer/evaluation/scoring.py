@@ -70,7 +70,7 @@ def guessing_warning(score: Score, guessing_accuracy: float) -> str:
         return ""
     degree = "no better" if score.accuracy <= guessing_accuracy else "not clearly better"
     return (
-        f"The model is {degree} than guessing: it gets {score.accuracy:.0%} right, "
+        f"The adapter is {degree} than guessing: it gets {score.accuracy:.0%} right, "
         f"and always giving the most common answer gets {guessing_accuracy:.0%}."
     )
 
