@@ -38,11 +38,12 @@ def test_a_fine_tuning_ends_with_the_losses_of_its_first_and_last_claim() -> Non
     for unusable in (b"", b"abc", struct.pack("<f", float("nan"))):
         assert metrics.with_claimed_losses(22, 1, unusable) == metrics
     result = replace(ended(Outcome.COMPLETED, "", {}), files={"adapter": "out"}, training_loss=metrics.training_loss())
-    assert last_lines(result)[-4:] == [
+    assert last_lines(result)[-5:] == [
         "loss before   3.5 (training loss of the first step, as reported by the worker)",
         "loss after    0.5 (mean training loss of the last 2 steps)",
         "to serve it   cyxnode models add NAME --from out",
         "for Ollama    cyxnode export out --format gguf --output NAME.gguf",
+        "to chat       cyxnode chat --model out",
     ]
 
 
