@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -54,6 +54,11 @@ class DataFile:
         if not self.options.describes_content:
             return None
         return ".txt" if self.options.format == "text" else ".csv"
+
+    def version(self) -> Hashable:
+        """Return a key that changes with the file's content, for remembering what a reading has found."""
+        status = self.path.stat()
+        return self.path.absolute(), status.st_size, status.st_mtime_ns, status.st_ctime_ns
 
 
 def parse_file(source: str | Path) -> DataFile:

@@ -5,11 +5,10 @@ from __future__ import annotations
 import codecs
 import io
 import re
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from functools import lru_cache
-from itertools import chain
-from pathlib import Path
+from itertools import chain, islice
 from typing import Any, TextIO
 
 from ...protocol.errors import LocalError, LocatedError
@@ -21,10 +20,9 @@ _CODE_PAGES = (
     *("cp1250", "cp1251", "cp1252", "cp1253", "cp1254", "cp1255", "cp1256", "cp1257"),
     *("cp874", "cp932", "gb18030", "cp949", "big5hkscs"),
 )
-_WESTERN = "cp1252"  # It counts twice, since most files are in it, and a few names fit other code pages about as well.
 _CHUNK_BYTES = 1 << 20
-_SEPARATORS = re.compile(rb"[\r\n\t,;]")
-_LETTERS = re.compile(rb"[\xc0-\xff]|[\x80-\xff]{3}")
+# A sign such as £ is a letter in other code pages, so signs alone are no evidence. NUL shows UTF-16.
+_LETTERS = re.compile(rb"[\0\xc0-\xff]|[\x80-\xff]{3}")
 _NON_ASCII_WORD = re.compile(r"\w{0,12}[^\x00-\x7f]\w{0,12}")
 
 
@@ -52,12 +50,11 @@ def encoding_notes(source: DataFile) -> list[str]:
     """Return a list that gets a note as soon as `open_text` meets a code page that the file's user has not named."""
     if source.options.encoding or not source.path.is_file():
         return []
-    status = source.path.stat()
-    return _notes_of(source.path.absolute(), (status.st_size, status.st_mtime_ns, status.st_ctime_ns))
+    return _notes_of(source.version())
 
 
 @lru_cache(maxsize=64)
-def _notes_of(path: Path, version: tuple[int, ...]) -> list[str]:
+def _notes_of(version: Hashable) -> list[str]:
     return []
 
 
@@ -82,46 +79,40 @@ class _Utf8Stream(io.RawIOBase):
         chunks = iter(lambda: file.read(_CHUNK_BYTES) + file.readline(_CHUNK_BYTES), b"")
         while (chunk := next(chunks, b"")) and chunk.isascii() and b"\0" not in chunk:
             yield chunk
-        if chunk and (sample := _sample(chunk)):
-            self.encoding, words = _detect(sample)
-            if self.encoding not in _UNICODE:
-                reading = f"is read as {self.encoding}, which gives {', '.join(map(repr, words))}"
-                fix = "if that is wrong, name its encoding after its name, as in ?encoding=cp1252"
-                notes[:] = [f"the file is not in UTF-8, and {reading}; {fix}"]
+        self.encoding = _detect(chunk) if chunk else "utf-8"
+        if self.encoding not in _UNICODE:
+            if _begins_as_utf8(chunk):  # One damaged byte would turn each `ö` of the file into `Ã¶`.
+                self.encoding = "utf-8"
+                raise UnicodeError
+            notes[:] = [_code_page_note(chunk, self.encoding)]
         rest = chain([chunk], chunks)
         yield from rest if self.encoding == "utf-8" else map(str.encode, codecs.iterdecode(rest, self.encoding))
 
 
-@lru_cache(maxsize=4)
-def _detect(sample: bytes) -> tuple[str, tuple[str, ...]]:
-    """Return a sample's encoding, and some words to check it by."""
-    from chardet import detect_all
+def _detect(chunk: bytes) -> str:
+    from chardet import detect
 
-    # A lone sign such as £ is a letter in other code pages, so it would only mislead.
-    words = sample if b"\0" in sample else b" ".join(filter(_LETTERS.search, sample.split(b"\n")))
-    guesses = detect_all(
-        words,
-        ignore_threshold=True,
+    guess = detect(
+        chunk if _LETTERS.search(chunk) else b"",
+        max_bytes=len(chunk),
         include_encodings=[*_UNICODE, *_CODE_PAGES],
-        empty_input_encoding=_WESTERN,
+        empty_input_encoding="cp1252",
         compat_names=False,
     )
-    best = max(guesses, key=lambda guess: guess["confidence"] * (2 if guess["encoding"] == _WESTERN else 1))
-    encoding = best["encoding"] or "utf-8"
-    return encoding, tuple(dict.fromkeys(_NON_ASCII_WORD.findall(sample.decode(encoding, "replace"))))[:4]
+    return guess["encoding"] or "utf-8"  # It names none for binary data.
 
 
-def _sample(chunk: bytes) -> bytes | None:
-    """Return the distinct cells or lines beyond ASCII of the first chunk that has any, or None for UTF-8.
+def _begins_as_utf8(chunk: bytes) -> bool:
+    first_line = next((line for line in chunk.splitlines() if not line.isascii()), b"")
+    return first_line.decode(errors="ignore").encode() == first_line
 
-    A file that begins as UTF-8 stays so, or one damaged byte would turn each `ö` of the others into `Ã¶`.
-    """
-    if b"\0" in chunk:  # UTF-16 cannot be split at single bytes.
-        return chunk
-    first_line = next(line for line in chunk.splitlines() if not line.isascii())
-    if first_line.decode(errors="ignore").encode() == first_line:
-        return None
-    return b"\n".join(cell for cell in dict.fromkeys(_SEPARATORS.split(chunk)) if not cell.isascii())
+
+def _code_page_note(chunk: bytes, encoding: str) -> str:
+    words = (match[0] for match in _NON_ASCII_WORD.finditer(chunk.decode(encoding, "replace")))
+    shown_words = list(dict.fromkeys(islice(words, 1000)))[:4]
+    reading = f"is read as {encoding}, which gives {', '.join(map(repr, shown_words))}"
+    fix = "if that is wrong, name its encoding after its name, as in ?encoding=cp1252"
+    return f"the file is not in UTF-8, and {reading}; {fix}"
 
 
 def _undecodable(source: DataFile, encoding: str) -> LocalError:

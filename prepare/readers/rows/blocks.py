@@ -18,6 +18,7 @@ from ..layout.cells import Row
 from ..layout.table import ESCAPED_FORMULA
 
 _FEW_TEXTS = 32
+_FIRST_BLOCK_ROWS = 512
 _BLOCK_CELLS = 1 << 17
 _BLOCK_CHARS = 1 << 22
 
@@ -62,15 +63,17 @@ class Block:
 
 
 def blocks_of(rows: Iterable[Row], width: int) -> Iterator[Block]:
-    """Gather rows in blocks of a bounded size. The rows above an error come before it."""
+    """Gather rows in blocks that grow to a bound, so the first ones come soon. Rows above an error come before it."""
     gathered = list[Row]()
     char_count = 0
+    rows_max = _FIRST_BLOCK_ROWS
     try:
         for row in rows:
             gathered.append(row)
             char_count += len("".join(row[1])) + len(row[1])
-            if len(gathered) * width >= _BLOCK_CELLS or char_count >= _BLOCK_CHARS:
+            if len(gathered) == rows_max or len(gathered) * width >= _BLOCK_CELLS or char_count >= _BLOCK_CHARS:
                 yield _block_of(gathered, width)
+                rows_max = max(rows_max, 2 * len(gathered))
                 gathered, char_count = [], 0
     except LocalError:
         if gathered:

@@ -1,6 +1,6 @@
 """Parses the cells of one sheet of a workbook into texts.
 
-openpyxl reads the workbook's strings and styles. Its reader of sheets tells neither which rows are hidden nor which
+openpyxl reads the workbook's styles. Its reader of sheets tells neither which rows are hidden nor which
 values stand for formulas, and keeps something of each row in memory, so the sheet's XML is parsed here.
 """
 
@@ -19,10 +19,9 @@ from openpyxl.styles.numbers import is_date_format, is_timedelta_format
 from openpyxl.utils import column_index_from_string
 from openpyxl.utils.datetime import from_excel, from_ISO8601
 
-_SHEET_DATA, _VALUE, _FORMULA, _INLINE, _RUN, _TEXT = (
-    f"{{http://schemas.openxmlformats.org/spreadsheetml/2006/main}}{name}"
-    for name in ("sheetData", "v", "f", "is", "r", "t")
-)
+from .shared_strings import NAMESPACE, SharedStrings, plain_text
+
+_SHEET_DATA, _VALUE, _FORMULA, _INLINE = (NAMESPACE + name for name in ("sheetData", "v", "f", "is"))
 _CHUNK_BYTES = 1 << 15
 _EXACT_CHARS = 15  # Excel shows this many digits of a number.
 _PLAIN_FORMAT = re.compile(r"(0+)(?:\.(0+))?(%?)")
@@ -43,7 +42,7 @@ class SheetRow(NamedTuple):
 class WorkbookParts:
     """What the sheets of a workbook share."""
 
-    strings: Sequence[str]
+    strings: SharedStrings
     number_formats: Sequence[str]  # by the index of a cell's style
     epoch: datetime
     awaits_calculation: bool  # Libraries ask for that, and save 0 or nothing as the result of each formula.
@@ -96,8 +95,7 @@ class SheetCells:
         """Return a cell's value as text. An error such as #DIV/0! counts as an empty cell."""
         kind = cell.get("t", "n")
         if kind == "inlineStr":
-            texts = (*cell.iterfind(f"{_INLINE}/{_TEXT}"), *cell.iterfind(f"{_INLINE}/{_RUN}/{_TEXT}"))
-            return _unescaped("".join(text.text or "" for text in texts))
+            return _unescaped("".join(map(plain_text, cell.iterfind(_INLINE))))
         if not (value := cell.findtext(_VALUE)) or kind == "e":
             return ""
         match kind:
@@ -107,7 +105,7 @@ class SheetCells:
                     self.stored_decimals[place] = row_number, text
                 return text
             case "s":
-                return _unescaped(self._parts.strings[int(value)])
+                return _unescaped(self._parts.strings.text_at(int(value)))
             case "b":
                 return "FALSE" if value in ("0", "false") else "TRUE"
             case "d":

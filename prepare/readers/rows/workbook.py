@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import re
-import tempfile
 import warnings
-from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, closing, contextmanager
+from collections.abc import Generator, Hashable, Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from copy import deepcopy
 from dataclasses import dataclass
+from functools import lru_cache
 from itertools import islice
-from typing import IO, TYPE_CHECKING
+from typing import TYPE_CHECKING
 from zipfile import ZipFile
 
 from ....common.hints import extra_command
-from ....executor.data import scratch
 from ....executor.limits import COLUMNS_MAX
 from ....protocol.errors import LocalError, LocatedError
 from ...datasets.notes import summarize_names
@@ -22,12 +22,12 @@ from ..data_file import SHEET_QUERY, DataFile, reporting_read_errors
 from ..layout.cells import Row, cell_at
 from ..layout.sheets import SHEET_SAMPLE_ROWS, choose_sheet
 from .merged_cells import MERGES_MAX, Merges, vertical_merges
+from .shared_strings import open_strings
 
 if TYPE_CHECKING:
     from .sheet_cells import SheetCells, SheetRow, WorkbookParts
 
 _ROWS_MAX = 1_048_576  # Excel's own limit
-_CHUNK_BYTES = 1 << 20
 _OLD_FORMAT = b"\xd0\xcf\x11\xe0"
 _AWAITS_CALCULATION = re.compile(rb"fullCalcOnLoad=[\"'](1|true)")
 
@@ -63,24 +63,22 @@ def list_sheets(source: DataFile) -> Sheets:
 @contextmanager
 def open_sheet(source: DataFile, *, is_text: bool) -> Iterator[Sheet]:
     """Open the sheet with the table. With `is_text`, numbers are rounded as it shows them. Raises LocalError."""
-    with _open_workbook(source) as workbook, tempfile.TemporaryFile(dir=scratch.folder()) as sheet_xml:
+    with _open_workbook(source) as workbook, ExitStack() as stack:
         title = workbook.choose(is_text=is_text)
         notes = []
         others = [repr(other) for other in workbook.entries if other != title]
         if others and source.options.sheet is None:
             choice = f"to read another, add {SHEET_QUERY}NAME to the file's name"
             notes.append(f"the sheet {title!r} is read; left out: {summarize_names(others, 12)}; {choice}")
-        workbook.unpack(title, sheet_xml)  # It is read twice, since merged cells are listed after the rows.
-        with _reporting_damage(source):
-            merges = vertical_merges(sheet_xml)
+        merges = workbook.merges(title)
         if merges is None:
             notes.append(f"over {MERGES_MAX:,} cells are merged, so each value is read in its first row only")
-        sheet_merges = merges or {}
+        sheet_merges = deepcopy(merges) or {}
         cells = workbook.cells(as_shown=is_text)
+        all_rows = stack.enter_context(closing(workbook.rows(title, cells)))
 
         def rows() -> Iterator[Row]:
-            sheet_xml.seek(0)
-            stored_rows = _checked_rows(workbook.rows(sheet_xml, cells), title, source)
+            stored_rows = _checked_rows(all_rows, title, source)
             if source.options.hidden == "exclude":
                 yield from _visible_rows(stored_rows, sheet_merges)
             else:
@@ -159,19 +157,18 @@ class _Workbook:
 
         return SheetCells(self.parts, as_shown=as_shown)
 
-    def unpack(self, title: str, file: IO[bytes]) -> None:
-        with _reporting_damage(self.source), self.archive.open(self.entries[title]) as sheet_xml:
-            while chunk := sheet_xml.read(_CHUNK_BYTES):
-                try:
-                    file.write(chunk)
-                    file.flush()
-                except OSError as error:
-                    raise scratch.no_space_error(error, self.archive.getinfo(self.entries[title]).file_size) from None
-        file.seek(0)
+    def merges(self, title: str) -> Merges | None:
+        """Return a sheet's merged cells. They are listed after its rows, so they are looked for only once."""
+        known = _known_merges(self.source.version(), title)
+        if not known:
+            with _reporting_damage(self.source), self.archive.open(self.entries[title]) as sheet_xml:
+                known.append(vertical_merges(sheet_xml))
+        return known[0]
 
-    def rows(self, sheet_xml: IO[bytes], cells: SheetCells) -> Iterator[SheetRow]:
-        with _reporting_damage(self.source):
+    def rows(self, title: str, cells: SheetCells) -> Generator[SheetRow]:
+        with _reporting_damage(self.source), self.archive.open(self.entries[title]) as sheet_xml:
             yield from cells.rows(sheet_xml)
+            self.parts.strings.check_rest()
 
     def is_offered(self, title: str) -> bool:
         return title in self.visible_titles and bool(self._sample(title, 1))
@@ -197,6 +194,11 @@ class _Workbook:
             return [(row.number, row.cells[:COLUMNS_MAX], "") for row in rows]
 
 
+@lru_cache(maxsize=2)
+def _known_merges(version: Hashable, title: str) -> list[Merges | None]:
+    return []
+
+
 @contextmanager
 def _open_workbook(source: DataFile) -> Iterator[_Workbook]:
     """Read all but the sheets. `load_workbook` would parse each sheet that does not declare its size."""
@@ -204,13 +206,14 @@ def _open_workbook(source: DataFile) -> Iterator[_Workbook]:
         from openpyxl.reader.excel import ExcelReader
         from openpyxl.styles.numbers import BUILTIN_FORMATS, BUILTIN_FORMATS_MAX_SIZE
         from openpyxl.styles.stylesheet import apply_stylesheet
+        from openpyxl.xml.constants import SHARED_STRINGS
     except ImportError:
         raise LocalError("Excel files need openpyxl", field=source.name, fix=extra_command("data")) from None
     from .sheet_cells import WorkbookParts
 
     with _reporting_damage(source):
         file = source.path.open("rb")
-    with file:
+    with file, ExitStack() as stack:
         if file.peek(4).startswith(_OLD_FORMAT):
             fix = "save it as .xlsx without a password, or as CSV"
             raise LocalError("has a password, or the format of Excel 2003", field=source.name, fix=fix)
@@ -221,13 +224,15 @@ def _open_workbook(source: DataFile) -> Iterator[_Workbook]:
         with _reporting_damage(source), warnings.catch_warnings(action="ignore"):  # They concern styles.
             reader = ExcelReader(file, read_only=True, keep_links=False)
             reader.read_manifest()
-            reader.read_strings()
+            stack.callback(reader.archive.close)
+            strings_part = reader.package.find(SHARED_STRINGS)
+            strings_xml = strings_part and stack.enter_context(reader.archive.open(strings_part.PartName[1:]))
             reader.read_workbook()
             book = reader.wb
             apply_stylesheet(reader.archive, book)
             formats = BUILTIN_FORMATS | dict(enumerate(book._number_formats, BUILTIN_FORMATS_MAX_SIZE))
             parts = WorkbookParts(
-                reader.shared_strings,
+                stack.enter_context(open_strings(strings_xml)),
                 [formats.get(style.numFmtId, "General") for style in book._cell_styles],
                 book.epoch,
                 _AWAITS_CALCULATION.search(reader.archive.read(reader.parser.workbook_part_name)) is not None,
@@ -239,8 +244,7 @@ def _open_workbook(source: DataFile) -> Iterator[_Workbook]:
             ]
         entries = {sheet.name: entry for sheet, entry in sheets}
         visible_titles = [sheet.name for sheet, _ in sheets if sheet.state == "visible"]
-        with closing(reader.archive):
-            yield _Workbook(source, reader.archive, entries, visible_titles, parts)
+        yield _Workbook(source, reader.archive, entries, visible_titles, parts)
 
 
 def _reporting_damage(source: DataFile) -> AbstractContextManager[None]:

@@ -14,8 +14,8 @@ TOWNS = [
     ("cp1250", "Győrújbarát Gödöllő Hűvösvölgy"),
     ("cp1254", "Gümüşhane Çankırı Düzce"),
     ("cp1257", "Šiauliai Kėdainiai Marijampolė Plungė Biržų"),
-    ("cp1252", "Genève Tromsø Málaga Forlì"),
-    ("cp1252", "m³ 20°C £5 Nº1 µg/m³ Coruña"),
+    ("cp1252", "Genève Besançon Orléans Nîmes"),
+    ("cp1252", "m³ 20°C £5 Nº1 µg/m³"),
     ("cp1252", "Zürich Köln Gießen"),
     ("cp1254", "Muğla Aydın Eskişehir"),
     ("cp1252", "Ísafjörður Þórshöfn"),
@@ -34,7 +34,7 @@ def text_of(source):
         return file.read()
 
 
-@pytest.mark.parametrize("towns", ["Genève Tromsø", "José £2"])
+@pytest.mark.parametrize("towns", ["Genève Tromsø", "José £2", "café £1", "Coruña Málaga Cádiz"])
 def test_the_note_shows_the_guessed_words_and_the_option_that_overrules_them(tmp_path, towns):
     text = "".join(f"{town};1\n" for town in towns.split())
     (path := tmp_path / "a.csv").write_bytes(text.encode("cp1252"))
@@ -84,9 +84,24 @@ def test_a_wrong_option_is_refused_with_the_line(tmp_path):
         "item,Price (£)\napple,1.50\n",
         "size,area m²\n10½,20°\n9,±3\n",
         "item;price\napple;1,50\N{NO-BREAK SPACE}€\n",
-        "item,price\ncafé,£1.50\npear,£2.25\n",
     ],
 )
 def test_signs_alone_are_those_of_western_windows(tmp_path, text):
     (path := tmp_path / "a.csv").write_bytes(text.encode("cp1252"))
     assert text_of(path) == text
+
+
+@pytest.mark.parametrize("town", ["Zürich", "東京", "£5"])
+@pytest.mark.parametrize("count", [2, 5_000, 200_000])
+def test_a_damaged_byte_in_utf8_is_refused_with_its_line(tmp_path, town, count):
+    (path := tmp_path / "a.csv").write_bytes(f"{town},1\n".encode() * count + b"Gen\xe8ve,3\n")
+    with pytest.raises(LocalError, match=f"line {count + 1} is not in UTF-8"):
+        text_of(path)
+
+
+@pytest.mark.parametrize(
+    "line", ['<meta charset="windows-1251"> Zürich', "# coding: cp1250 é", "\x1b[1mé\x1b[0m", "é\0", "~{é~}", "€", "😀"]
+)
+def test_utf8_is_read_as_it_is_whatever_it_says(tmp_path, line):
+    (path := tmp_path / "a.txt").write_bytes(f"{line}\n".encode())
+    assert (text_of(path), encoding_notes(parse_file(path))) == (f"{line}\n", [])
