@@ -14,7 +14,7 @@ _EXCUSES_MAX = 3  # Beyond that, a growing cache is the script's doing, since it
 class DiskUse:
     """One measurement of a script."""
 
-    folder_bytes: int  # with its log, and its deleted files that are still open
+    folder_bytes: int  # with its log, and its deleted files that are still open or mapped
     cache_bytes: int  # which other scripts of its home may be filling
     written_bytes: int | None  # by its processes so far, if the kernel counts that
     room_bytes: int  # what scripts may still write, or the shortfall if it is negative

@@ -6,6 +6,7 @@ import os
 import re
 import stat
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -13,6 +14,7 @@ from . import limits
 
 _EXACT_READINGS_MAX = 3  # A reading is too high if a process forks or exits during it.
 _CPU_TIME_FIELDS = slice(11, 15)  # utime, stime, cutime and cstime, counted from the field after a process's name
+_DELETED_MAPPING = re.compile(r"(\w+)-(\w+) \S+ (\w+) (\w+):(\w+) (\d+) ")
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,7 +23,7 @@ class ScriptUsage:
 
     tasks: int  # processes and threads
     memory_bytes: int  # without mapped files, which the kernel can reclaim
-    deleted_bytes: int  # of files on disk that are deleted but still open, which `du` cannot see
+    deleted_bytes: int  # of files on disk that are deleted but still open or mapped, which `du` cannot see
 
 
 class UsageMeter:
@@ -53,6 +55,7 @@ class UsageMeter:
         """Measure all processes. The quick sum counts pages that they share repeatedly, so a high one is checked."""
         statuses = dict(map(self._read_status, self.processes()))
         deleted_files = {file: size for pid in statuses for file, size in self._deleted_files(pid).items()}
+        deleted_files = self._deleted_mappings(statuses) | deleted_files
         shared_memory = os.fstatvfs(self._shared_memory_descriptor)
         skipped_devices = (self._disk_device, os.fstat(self._shared_memory_descriptor).st_dev)
         file_bytes = (shared_memory.f_blocks - shared_memory.f_bfree) * shared_memory.f_frsize
@@ -106,3 +109,20 @@ class UsageMeter:
                     if stat.S_ISREG(file.st_mode) and not file.st_nlink:
                         sizes[file.st_dev, file.st_ino] = 512 * file.st_blocks
         return sizes
+
+    def _deleted_mappings(self, pids: Iterable[str]) -> dict[tuple[int, int], int]:
+        """Estimate the sizes of the mapped files on disk that have no name, which only root could look up.
+
+        A file counts up to the end of its last mapping. It may be sparse, so it counts no more than was written.
+        """
+        sizes = dict[tuple[int, int], int]()
+        for pid in pids:
+            with suppress(OSError), open(f"{self._proc}/{pid}/maps", encoding="latin-1", newline="\n") as file:
+                for line in file:
+                    if line.endswith(" (deleted)\n") and (match := _DELETED_MAPPING.match(line)):
+                        start, end, offset, major, minor = (int(number, 16) for number in match.groups()[:5])
+                        if os.makedev(major, minor) == self._disk_device:
+                            key = self._disk_device, int(match[6])
+                            sizes[key] = max(sizes.get(key, 0), offset + end - start)
+        written_bytes = self.written_bytes() if sizes else None
+        return sizes if written_bytes is None else {key: min(size, written_bytes) for key, size in sizes.items()}

@@ -21,6 +21,7 @@ from .pytorch import TORCH_FAMILY, suitable_builds, torch_build
 from .requirements import local_project
 from .resolver import install_torch
 from .uv import UvFailed, run_uv
+from .uv_options import taken_by
 
 _PACKAGES = WELL_KNOWN_PACKAGES | {"torch": "torch", "numpy": "numpy"}  # Other jobs get these two from the node.
 # Layers keep each version of the node that fits a range, and read `[tool.uv.sources]` themselves.
@@ -59,15 +60,18 @@ def install_plain(
     missing_modules: Callable[[list[str]], set[str]],
     node_folders: list[str],
     sync_options: Sequence[str] = (),
+    run_options: Sequence[str] = (),
 ) -> None:
     """Fill an environment. Raises UvFailed.
 
     `script` has inline metadata, and `missing_modules` returns the imports that the given folders of packages lack.
+    Each command of uv gets those of `uv run`'s options that it has too.
     """
 
     def uv(*arguments: str | Path, folder: Path = Path(), is_quiet: bool = False) -> None:
         variables = dict.fromkeys(("UV_PROJECT_ENVIRONMENT", "VIRTUAL_ENV"), str(python.parents[1]))
-        run_uv(python, *arguments, folder=folder, is_quiet=is_quiet, **variables)
+        options = taken_by(["sync"] if arguments[0] == "sync" else ["pip", "install"], run_options)
+        run_uv(python, *arguments, *options, folder=folder, is_quiet=is_quiet, **variables)
 
     arguments = [f"--requirements={file}"] if file else []
     if script is not None:

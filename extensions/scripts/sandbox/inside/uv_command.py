@@ -2,8 +2,8 @@
 
 `uv sync` and `uv run` get their project installed as a script does (`plan.py`), with the extras and groups that their
 options choose. `uv pip` sees the lower layers through stand-ins (`uv.py`), and its `--system` is the job's environment.
-Everything else is left to the real uv, as is a command with an option that is not known here. A project that layers
-cannot hold gets an environment without them (`plain.py`).
+Everything else is left to the real uv. A project that layers cannot hold gets an environment without them
+(`plain.py`), and so does a command with an option that they do not follow, such as `--resolution`.
 
 For a Poetry project, `poetry run` and `poetry install` work without Poetry.
 """
@@ -18,7 +18,7 @@ import shutil
 import signal
 import subprocess
 import sys
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -38,12 +38,13 @@ from .environment import (
 from .project import PROJECT_ERRORS, Project, Selection, default_selection, find_project
 from .pytorch import check_gpu
 from .uv import UvFailed, find_uv, stand_ins
+from .uv_options import options_of
 from .uv_request import UvRequest, install_request
 
 _ENVIRONMENT = Path(JOB_ENVIRONMENT)
 _VALUE_OPTIONS = (
     *("--extra", "--group", "--no-group", "--package", "--project", "--directory", "--with", "-w", "--python", "-p"),
-    *("--env-file", "--color", "--link-mode"),
+    *("--env-file", "--color", "--link-mode", "--with-editable", "--with-requirements"),
 )
 _SYNC_FLAGS = ("--frozen", "--locked", "--no-editable")  # Plain `uv sync` gets them.
 _RUN_OPTIONS = ("--env-file", "--no-env-file", "-m", "--module")  # They are passed on.
@@ -51,8 +52,9 @@ _FLAGS = (
     *("--all-extras", "--all-groups", "--all-packages", "--no-dev", "--dev", "--no-default-groups", "--no-sync"),
     *("--frozen", "--locked", "--active", "--exact", "--inexact", "--no-editable", "--compile-bytecode"),
     *("-q", "--quiet", "-v", "--verbose", "--no-progress", "--no-env-file", "-m", "--module", "-s", "--script"),
-    "--no-project",
+    *("--no-project", "--no-python-downloads"),
 )
+_LEFT_TO_UV = ("--help", "--gui-script")
 
 
 @dataclass(slots=True)
@@ -61,6 +63,7 @@ class _Command:
 
     name: str = ""
     options: dict[str, list[str]] = field(default_factory=dict)  # A flag has no values.
+    plain_options: list[str] = field(default_factory=list)  # such as `--resolution=lowest`
     program: list[str] = field(default_factory=list)
 
     def values(self, *names: str) -> list[str]:
@@ -109,7 +112,7 @@ def main() -> None:
 
 
 def _parse(words: list[str]) -> _Command | None:
-    """Return a command line, or None if it is another command or has an unknown option."""
+    """Return a command line, or None if it is another command or has an option that `uv run` lacks."""
     command = _Command()
     remaining = iter(words)
     for word in remaining:
@@ -122,6 +125,9 @@ def _parse(words: list[str]) -> _Command | None:
             command.name = word
         elif command.name == "run" and (word == "--" or not word.startswith("-")):
             command.program = [*([] if word == "--" else [word]), *remaining]
+        elif word.startswith("-") and (option := options_of("run").get(name)) and option.name not in _LEFT_TO_UV:
+            value = f"={value if has_value else next(remaining, '')}" if option.takes_value else ""
+            command.plain_options.append(option.name + value)
         else:
             return None
     return command if command.name == "sync" or command.program else None
@@ -133,15 +139,17 @@ def _prepare(command: _Command) -> Path | None:
     packages = [
         part for text in command.values("--with", "-w") for part in re.split(r",(?=\s*[A-Za-z])(?![^\[]*\])", text)
     ]
+    packages += [f"{Path(folder).absolute()}/" for folder in command.values("--with-editable")]
+    files = [Path(name).absolute() for name in command.values("--with-requirements")]
+    request = UvRequest(packages=packages, with_files=files, python=command.python, plain_options=command.plain_options)
     script = Path(*command.program[:1])
     if script.suffix == ".py" and script.is_file() and (metadata := inline_metadata(script)) is not None:
-        request = UvRequest(script=script.absolute(), metadata=metadata, packages=packages, python=command.python)
-        return _separate_environment(request, [])
+        return _separate_environment(replace(request, script=script.absolute(), metadata=metadata), [])
     if command.options.keys() & {"-s", "--script"}:
         return None
     project = None if "--no-project" in command.options else find_project(Path(*command.values("--project")[-1:]))
-    if project is None and packages:
-        return _prepare_with(command, packages)
+    if project is None and (packages or files):
+        return _prepare_with(request)
     if project is None or "UV_PROJECT_ENVIRONMENT" in os.environ:
         return None
     for name in command.values("--package"):
@@ -153,7 +161,7 @@ def _prepare(command: _Command) -> Path | None:
         state = _read_state()
         is_synced = "--no-sync" in command.options and "selection" in state
         if not is_synced and not (command.name == "run" and skips_project()):
-            _sync(command, project, packages, state)
+            _sync(command, request, project, state)
         if state.get("plain_python") and state["project"] == str(project.folder):
             return Path(state["plain_python"])
         if not state["layers"]:
@@ -161,14 +169,14 @@ def _prepare(command: _Command) -> Path | None:
         return _project_environment(project, state["layers"], is_required=command.name == "sync") / "bin" / "python"
 
 
-def _sync(command: _Command, project: Project, packages: list[str], state: dict[str, Any]) -> None:
+def _sync(command: _Command, request: UvRequest, project: Project, state: dict[str, Any]) -> None:
     """Give the job's environment the layers of a project, or else fill the project's `.venv` without them."""
-    request = UvRequest(
+    request = replace(
+        request,
         project=project,
         file=state["file"] and Path(state["file"]),
-        packages=[*state["packages"], *packages],
+        packages=[*state["packages"], *request.packages],
         selection=_selection(command, project, state),
-        python=command.python,
         flags=[name for name in _SYNC_FLAGS if name in command.options],
     )
     declaration = request.declaration(state)
@@ -218,13 +226,13 @@ def _project_environment(project: Project, layers: list[str], *, is_required: bo
     return environment
 
 
-def _prepare_with(command: _Command, packages: list[str]) -> Path | None:
+def _prepare_with(request: UvRequest) -> Path | None:
     """Return the interpreter for `--with` outside a project. As in uv, the job's environment stays visible."""
     state = _read_state()
     if not state["layers"] or os.environ.get("VIRTUAL_ENV") != JOB_ENVIRONMENT:
         return None
     file = state["file"] and Path(state["file"])
-    request = UvRequest(file=file, packages=[*state["packages"], *packages], python=command.python)
+    request = replace(request, file=file, packages=[*state["packages"], *request.packages])
     return _separate_environment(request, [str(site_packages(_ENVIRONMENT))])
 
 
@@ -241,6 +249,9 @@ def _separate_environment(request: UvRequest, visible: list[str]) -> Path:
                 if visible:
                     layers = list(dict.fromkeys([*filter(is_installed_by_job, layers), *visible, *layers]))
                 write_launchers(create_environment(environment, layers), layers)
+            elif python.resolve() == Path(sys.executable).resolve():
+                lines = (f"import site; site.addsitedir({folder!r})\n" for folder in visible)
+                (site_packages(environment) / "zz-job.pth").write_text("".join(lines))
             _check_gpu(python, state)
             (environment / "complete").touch()
     return python

@@ -20,6 +20,7 @@ from .recorded_sources import project_sources, script_sources
 from .recording import record_layers, record_plain
 from .replay import replay_layers, replay_plain
 from .requirements import read_requirements
+from .uv_options import as_variables
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,10 +35,13 @@ class UvRequest:
     selection: Selection = field(default_factory=Selection)
     python: str  # as `--python` has it
     flags: Sequence[str] = ()  # for plain `uv sync`
+    # Only plain uv follows these two.
+    with_files: Sequence[Path] = ()
+    plain_options: Sequence[str] = ()
 
     def declaration(self, state: dict[str, Any]) -> Declaration:
-        options = [asdict(self.selection), self.python]
-        files = [self.file] if self.file else []
+        options = [asdict(self.selection), self.python, *self.plain_options]
+        files = [*filter(None, [self.file]), *self.with_files]
         with chdir(state["folder"]):  # The paths of the job's requirements start there.
             return read_declaration(state["variables"], self.metadata, files, self.packages, self.project, options)
 
@@ -48,7 +52,7 @@ def install_request(
     """Return a request's layers, or none after filling an environment without layers in `plain_folder`."""
     node_folders = state["node_folders"]
     project = request.project
-    with chdir(state["folder"]):
+    with chdir(state["folder"]), as_variables(request.plain_options):
         recorded = find_snapshot(declaration.digest)
         interpreter = _plain_interpreter(request, recorded, has_layers=bool(state["layers"]))
         if interpreter is None:
@@ -71,9 +75,11 @@ def install_request(
         elif recorded:
             replay_plain(recorded, project_sources(declaration, project), python, node_folders)
         else:
-            options = [*request.selection.options(), *request.flags]
+            packages = [*request.packages, *(f"--requirements={file}" for file in request.with_files)]
+            selection = [*request.selection.options(), *request.flags]
+            options = request.plain_options
             install_plain(
-                python, project, request.script, None, request.packages, lambda _: set(), node_folders, options
+                python, project, request.script, None, packages, lambda _: set(), node_folders, selection, options
             )
         record_plain(declaration, recorded, python)
     return []
@@ -85,4 +91,5 @@ def _plain_interpreter(request: UvRequest, recorded: Snapshot | None, *, has_lay
         return recorded_python(recorded.python, is_plain=WITHOUT_LAYERS in recorded.lines or not has_layers)
     if interpreter := find_python(python_requests(request.project, request.metadata, request.python)):
         return interpreter
-    return Path(sys.executable) if not has_layers or inexpressible_setting(request.project, request.metadata) else None
+    is_plain = request.plain_options or request.with_files or inexpressible_setting(request.project, request.metadata)
+    return Path(sys.executable) if is_plain or not has_layers else None

@@ -77,7 +77,11 @@ async def test_a_package_is_built_against_each_jobs_own_pytorch(node, tmp_path, 
 
 
 @pytest.mark.parametrize("works", [False, True])
-@pytest.mark.parametrize("command", [("python", "main.py"), ("uv", "run", "main.py")], ids=["python", "uv"])
+@pytest.mark.parametrize(
+    "command",
+    [("python", "main.py"), ("uv", "run", "main.py"), ("uv", "run", "-U", "main.py")],
+    ids=["python", "uv", "uv -U"],
+)
 @pytest.mark.parametrize("more", ["", "[tool.uv]\nno-sources = true"], ids=["layers", "plain"])
 async def test_a_job_with_a_gpu_starts_only_if_its_own_pytorch_can_use_it(node, tmp_path, works, command, more) -> None:
     with zipfile.ZipFile(write_wheel(tmp_path / "index" / "torch", "torch", "4.0"), "a") as wheel:

@@ -147,6 +147,33 @@ async def test_uv_run_without_a_project_is_recorded(node, tmp_path, option) -> N
     assert (await run(node, {}, record, command=command))[0].endswith("\n2.0 1.0 1.0\n")
 
 
+@pytest.mark.parametrize(
+    ("options", "files", "version"),
+    [
+        ("--resolution lowest", {"pyproject.toml": pyproject("tool")}, "1.0"),
+        ("-U --no-cache --no-python-downloads", {"pyproject.toml": pyproject("tool")}, "2.0"),
+        ("--index={index}/own", {"pyproject.toml": pyproject("tool")}, "0.5"),
+        ("--with-requirements more.txt", {"pyproject.toml": pyproject(), "more.txt": "tool"}, "2.0"),
+        ("--with-requirements more.txt", {"more.txt": "tool"}, "2.0"),
+        ("--isolated --resolution=lowest --with tool", {}, "1.0"),
+    ],
+)
+async def test_uv_run_is_recorded_with_any_of_its_options(node, tmp_path, options, files, version) -> None:
+    write_wheel(tmp_path / "index" / "own" / "tool", "tool", "0.5")
+    command = ("uv", "run", *options.format(index=node.index).split(), *SCRIPT)
+    log, record = await run(node, files, command=command)
+    assert log.endswith(f"\n{version}\n") and f"tool=={version}" in record
+    for folder in ("tool", "own/tool"):
+        for newer in ("0.1", "3.0"):
+            write_wheel(tmp_path / "index" / folder, "tool", newer)
+    assert (await run(node, files, record, command=command))[0].endswith(f"\n{version}\n")
+
+
+async def test_with_requirements_outside_a_project_still_sees_the_jobs_packages(node) -> None:
+    command = ("sh", "-c", "uv pip install einops && uv run --with-requirements more.txt main.py tool einops tables")
+    assert (await run(node, {"more.txt": "tool"}, command=command))[0].endswith("\n2.0 1.0 1.0\n")
+
+
 async def test_a_variable_in_the_requirements_is_part_of_them(node) -> None:
     files = {"requirements.txt": "tool==${V}"}
     _, record = await run(node, files, variables=(("V", "1.0"),))

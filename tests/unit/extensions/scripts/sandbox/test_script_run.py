@@ -230,6 +230,22 @@ async def test_the_owners_disk_limit_ends_the_job_and_not_the_next(tmp_path, ope
     assert await node.output("import time; time.sleep(0.2)") == ""
 
 
+MAP_AND_DELETE = """
+import ctypes, os, time
+file = os.open('/tmp/large', os.O_RDWR | os.O_CREAT); os.unlink('/tmp/large'); os.ftruncate(file, 60_000_000)
+mmap = ctypes.CDLL(None).mmap; mmap.restype = ctypes.c_void_p
+address = mmap(None, ctypes.c_size_t(60_000_000), 3, 1, file, ctypes.c_long(0)); os.close(file)
+"""
+
+
+async def test_a_deleted_file_that_is_only_mapped_counts_as_far_as_it_is_written(tmp_path) -> None:
+    node = ScriptNode(tmp_path, disk_bytes=20 * MB)
+    job = await node.job(f"{MAP_AND_DELETE}ctypes.memset(address, 1, 60_000_000){WAIT}")
+    assert (await job.run()).cause == "disk"
+    node.sandbox.discard(lambda _: True)
+    assert await node.output(f"{MAP_AND_DELETE}ctypes.memset(address, 1, 1000); time.sleep(0.5)") == ""
+
+
 async def test_an_idle_cache_makes_room_for_a_job(tmp_path) -> None:
     node = ScriptNode(tmp_path, disk_bytes=20 * MB)
     await node.output("import os; open('/cache/model', 'wb').write(os.urandom(11_000_000))")
