@@ -25,7 +25,7 @@ from ...protocol.envelope.envelope import Signed
 from ...protocol.envelope.gossip import STATUS_KINDS, job_topic
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import LocalError, RpcRefused, causes
-from ...protocol.job_kinds import kind_of_pool, pool_traits
+from ...protocol.job_kinds import kind_of_pool, pool_traits, traits
 from ...protocol.limits.compute import STEPS_MAX
 from ...protocol.limits.shared import MICRO
 from ...protocol.messages.deal import Moment, Progress, PublicProgress
@@ -95,7 +95,13 @@ def watch(
         if terms:
             raise LocalError("does not work with a sweep", field="report_to", fix=f"watch a run, such as {job_id}-1")
         return sweep_result(job_id, Profile(home, name, None, rpc, program), bootstrap, as_json=as_json, waits=True)
-    job = _resolve(job_id, home, name)
+    if (contract_id := _resolve(job_id, home, name)) is None:
+        from .watch_record import watch_record
+
+        if terms:
+            raise LocalError("does not work with an evaluation", field="report_to", fix="leave it out")
+        return watch_record(job_id, home, name, as_json=as_json)
+    job = contract_id
     key = KeyPair.generate()
     peers = seeds(home, current_sources(home, rpc, bootstrap))
     if not peers:
@@ -206,14 +212,16 @@ def _is_sweep(text: str, home: Path, name: str) -> bool:
         return bool(job_index.sweep(text))
 
 
-def _resolve(text: str, home: Path, name: str) -> JobId:
-    """Return the contract that `text` stands for. A whole id may be any buyer's, and needs no journal."""
+def _resolve(text: str, home: Path, name: str) -> JobId | None:
+    """Return the contract that `text` stands for, or None for an evaluation. A whole id may be any buyer's."""
     from ...client.requester.job_index import open_job_index
 
     with suppress(LocalError):
         return JobId(parse_id(text, field="job_id"))
     with open_job_index(home, name) as job_index:
         job_log = job_index.find(text)
+    if not traits(job_log.kind).has_contracts:
+        return None
     if job_log.job is None:
         raise LocalError("has no contract to watch", field="job_id", fix=f"see cyxnode job explain {job_log.name}")
     return job_log.job

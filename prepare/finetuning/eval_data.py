@@ -27,7 +27,7 @@ from ..readers.chat_records import learnt_records
 from ..readers.opening import opened
 from ..readers.record import ChatRecord, OnBadLine
 from ..readers.record_decoding import decoded_record
-from ..readers.row_rules import HEAD_ROWS, PLAIN_TEXTS_FIX, RowRules, find_column, null_cell_error
+from ..readers.row_rules import HEAD_ROWS, RowRules, find_column, null_cell_error
 from ..readers.sources import source_hash, source_label
 from ..spec import FinetuneSpec
 from ..spec.column_roles import roles_of
@@ -116,7 +116,7 @@ def read_cases(source: Any, spec: FinetuneSpec, limit: int, *trainings: TrainedP
 
     with opened(source) as content:
         rules, records = _records_with_rules(content, spec, trainings, reject)
-        for record in _checked(records, rules, name):
+        for record in rules.checked(records, name, asks=True, needs_answers=True):
             try:
                 case = case_of(record, rules)
             except ConversationError as error:
@@ -155,12 +155,3 @@ def _records_with_rules(
             raise LocalError(message, field="columns", fix="give those for all runs, or evaluate the runs one by one")
         roles = found
     return RowRules(roles, bool(spec.skip_invalid)), chain(head, records)
-
-
-def _checked(records: Iterator[ChatRecord], rules: RowRules, name: str) -> Iterator[ChatRecord]:
-    try:
-        yield from rules.checked(records, name, asks=True)
-    except LocalError as error:
-        if not error.fix.endswith(PLAIN_TEXTS_FIX):  # Plain texts cannot be scored.
-            raise
-        raise LocalError(error.message, field=name, fix=error.fix.removesuffix(PLAIN_TEXTS_FIX)) from None

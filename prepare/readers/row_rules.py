@@ -25,7 +25,6 @@ from .role_guesses import class_column, guess_roles, layout_roles, nested_column
 from .table_kinds import VALUES_ADVICE, table_kind
 
 HEAD_ROWS = 50
-PLAIN_TEXTS_FIX = ", or --columns text=text for the texts"
 _COMBINATIONS = ({"prompt", "answer"}, {"prompt", "answer", "rejected"}, {"answer", "rejected"}, {"messages"})
 
 
@@ -36,10 +35,13 @@ class RowRules:
     roles: Mapping[str, str] = field(default_factory=dict)
     skips_invalid: bool = False
 
-    def checked(self, records: Iterator[ChatRecord], source: str, *, asks: bool = False) -> Iterator[ChatRecord]:
+    def checked(
+        self, records: Iterator[ChatRecord], source: str, *, asks: bool = False, needs_answers: bool = False
+    ) -> Iterator[ChatRecord]:
         """Yield the records. If the first rows lack the needed columns, raise one LocalError instead of one per row.
 
-        Plain texts that may be meant as something else get a note, or with `asks` that error.
+        Plain texts that may be meant as something else get a note, or with `asks` that error. With
+        `needs_answers`, the error does not offer to learn them as plain texts.
         """
         head = self._head(records)
         rows = [plain_value(record.value) for record in head if isinstance(record.value, Mapping) and record.value]
@@ -47,7 +49,7 @@ class RowRules:
         notes: tuple[str, ...] = ()
         if self.roles and head:
             self._check_columns(rows, source)
-        elif rows and len(rows) == len(head) and (doubt := _doubt_about(rows, source)):
+        elif rows and len(rows) == len(head) and (doubt := _doubt_about(rows, source, needs_answers=needs_answers)):
             if asks or "text" not in layout_roles(rows[0]).values():
                 raise doubt
             notes = (f"only the column text is learnt, as plain text, but the data {doubt.message}: {doubt.fix}",)
@@ -110,13 +112,14 @@ class RowRules:
 NO_RULES = RowRules()
 
 
-def _doubt_about(rows: list[Mapping[str, Any]], source: str) -> LocalError | None:
+def _doubt_about(rows: list[Mapping[str, Any]], source: str, *, needs_answers: bool) -> LocalError | None:
     """Return an error unless the first rows are clearly in a known layout."""
     if layout := foreign_layout(rows):
         return LocalError(f"is {layout.name}, which is not read as conversations", field=source, fix=layout.fix)
     if column := class_column(rows[0]):
         option = _option_for({"text": "prompt", column: "answer"})
-        fix = f"give {option} to learn that as the answer{PLAIN_TEXTS_FIX}"
+        fix = f"give {option} to learn that as the answer"
+        fix += "" if needs_answers else ", or --columns text=text for the texts"
         return LocalError(f"has the column {column!r} beside text", field=source, fix=fix)
     if any(map(layout_roles, rows)):
         return None

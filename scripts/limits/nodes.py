@@ -31,7 +31,7 @@ TABLES: dict[str, dict[str, str]] = {
         "Tools in a request": f"{compute.TOOLS_MAX}",
         "A JSON schema for structured output": size(compute.SCHEMA_MAX_BYTES),
         "Stop sequences": f"{compute.STOP_SEQUENCES_MAX}, of {compute.STOP_SEQUENCE_MAX_CHARS} characters each",
-        "`top_k`": f"{compute.TOP_K_MAX}",
+        "`top_k`, unless the temperature is 0": f"{compute.TOP_K_MAX}",
         "Images in a request": f"{compute.IMAGES_MAX}, with {size(compute.IMAGES_MAX_BYTES)} in all",
         "Pixels of a request's images, for a GGUF model": f"{executor.IMAGE_PIXELS_MAX:,}",
         "Time to load a model and read a short prompt; a timeout is free": duration(conversation.FIRST_TOKEN_S),

@@ -82,7 +82,12 @@ def test_an_evaluation_waits_resumes_and_pays_once(tmp_path):
                 process.kill()
             reaches("worker offline")
             ready_line(start("restarted", *NODE, UNTIL_EXIT))
+            *earlier, last = map(
+                json.loads, run("job", "watch", jobs("--kind", "eval")[0]["job_id"], "--json").splitlines()
+            )
+            assert earlier and (last["job_state"], last["outcome"]) == ("ended", "completed")
             result = json.loads(second.communicate()[0])
+        assert run("job", "watch", name).startswith("cancelled: it was interrupted")
         assert len(result["rows"]) == PROMPTS and f"are stored from {name}," in str(result["notes"])
         again = json.loads(run(*command))
         assert (again["rows"], again["cost_micro_cyx"]) == (result["rows"], 0)

@@ -139,7 +139,7 @@ class Evaluator:
             cost_micro_cyx=cost_micro_cyx,
             rows=rows,
             baseline=subject.baseline,
-            asked=self._how_asked(subject),
+            base_prompting=self._how_asked(subject),
             classes=list(choices),
             name=subject.name,
         )

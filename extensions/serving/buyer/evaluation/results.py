@@ -30,7 +30,7 @@ class EvaluatedRow:
 class Evaluation:
     """The scores of an adapter, of what it started from, and of guessing. Without a verdict, `is_good` is None.
 
-    `base` is the score of the `baseline`, which for a continued run is its starting adapter. `asked` says
+    `base` is the score of the `baseline`, which for a continued run is its starting adapter. `base_prompting` says
     how that was asked, and `classes` has the names among which it chose. `name` is the run's.
     """
 
@@ -44,14 +44,14 @@ class Evaluation:
     cost_micro_cyx: int
     rows: list[EvaluatedRow] = field(repr=False)
     baseline: Baseline = "base model"
-    asked: str = ""
+    base_prompting: str = ""
     classes: list[str] = field(default_factory=list, repr=False)
     name: str = ""
 
     def __str__(self) -> str:
         before = "base" if self.baseline == "base model" else "start"
         lines = [f"metric    {_TITLES[self.metric]}", f"tuned     {self.tuned}", f"{before:10}{self.base}"]
-        lines += [f"guessing  {self.guessing.accuracy:.1%} (always the most common answer)", self.asked]
+        lines += [f"guessing  {self.guessing.accuracy:.1%} (always the most common answer)", self.base_prompting]
         lines.insert(0 if self.is_good is None else len(lines), self.verdict)
         return "\n".join([*lines, *(f"note: {note}" for note in self.notes)])
 
@@ -68,7 +68,9 @@ class Comparison:
         first = self.runs[0]
         rows = [("run", _TITLES[first.metric], "95% interval", "right", "verdict")]
         rows += [(plain(run.name), *_cells(run.tuned), _short_verdict(run)) for run in self.runs]
-        baselines = self._shared(lambda run: [(run.baseline, run.base, run.asked, *(row.base for row in run.rows))])
+        baselines = self._shared(
+            lambda run: [(run.baseline, run.base, run.base_prompting, *(row.base for row in run.rows))]
+        )
         for (baseline, score, *_), names in baselines.items():
             rows.append((f"{baseline} of {names}" if names else baseline, *_cells(score), ""))
         rows.append(("guessing", *_cells(first.guessing), ""))
@@ -76,7 +78,7 @@ class Comparison:
             [
                 *aligned(rows),
                 "",
-                *self._lines(lambda run: [run.asked]),
+                *self._lines(lambda run: [run.base_prompting]),
                 *self._lines(lambda run: [] if run.is_good is not None else [run.verdict]),
                 *filter(None, [self.verdict]),
                 *(f"note: {line}" for line in self._lines(lambda run: run.notes)),

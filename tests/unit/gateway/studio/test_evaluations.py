@@ -63,7 +63,7 @@ async def test_the_base_chooses_among_the_classes_of_the_training(tmp_path, monk
         await trio.sleep(10)
         result = (await http.get(path)).json()["result"]
     assert (result["tuned"]["correct"], result["base"]["correct"], result["classes"]) == (10, 1, [*"abcdefghijz"])
-    assert "the run's system message" in result["asked"]
+    assert "the run's system message" in result["base_prompting"]
 
 
 async def test_an_evaluation_that_a_restart_ends_is_reported(tmp_path, monkeypatch, autojump_clock):

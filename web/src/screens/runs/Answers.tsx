@@ -44,7 +44,7 @@ function Result({ result }: { result: Schemas["Evaluation"] }) {
   return (
     <>
       {result.is_good !== false && <p>{result.verdict}</p>}
-      {result.asked && <p className="muted small">{result.asked}</p>}
+      {result.base_prompting && <p className="muted small">{result.base_prompting}</p>}
       {result.rows.slice(0, limit).map((row) => (
         <dl key={row.place + row.prompt} className="runs-answer">
           {cell(`Prompt, ${row.place}`, row.prompt)}
