@@ -83,8 +83,8 @@ class _Utf8Stream(io.RawIOBase):
         if self.encoding not in _UNICODE:
             if _begins_as_utf8(chunk):  # One damaged byte would turn each `ö` of the file into `Ã¶`.
                 self.encoding = "utf-8"
-                raise UnicodeError
-            notes[:] = [_code_page_note(chunk, self.encoding)]
+            else:
+                notes[:] = [_code_page_note(chunk, self.encoding)]
         rest = chain([chunk], chunks)
         yield from rest if self.encoding == "utf-8" else map(str.encode, codecs.iterdecode(rest, self.encoding))
 
@@ -92,8 +92,11 @@ class _Utf8Stream(io.RawIOBase):
 def _detect(chunk: bytes) -> str:
     from chardet import detect
 
+    # chardet tells code pages apart by the first 16 KB that it gets. UTF-16 cannot be split at single bytes.
+    lines = (line for line in chunk.splitlines(keepends=True) if not line.isascii())
+    sample = chunk if b"\0" in chunk else b"".join(lines)
     guess = detect(
-        chunk if _LETTERS.search(chunk) else b"",
+        sample if _LETTERS.search(sample) else b"",
         max_bytes=len(chunk),
         include_encodings=[*_UNICODE, *_CODE_PAGES],
         empty_input_encoding="cp1252",

@@ -105,3 +105,17 @@ def test_a_damaged_byte_in_utf8_is_refused_with_its_line(tmp_path, town, count):
 def test_utf8_is_read_as_it_is_whatever_it_says(tmp_path, line):
     (path := tmp_path / "a.txt").write_bytes(f"{line}\n".encode())
     assert (text_of(path), encoding_notes(parse_file(path))) == (f"{line}\n", [])
+
+
+@pytest.mark.parametrize(("encoding", "towns"), [("cp1251", "Москва Новосибирск"), ("cp1253", "Αθήνα Θεσσαλονίκη")])
+def test_a_code_page_is_found_below_many_rows_of_ascii(tmp_path, encoding, towns):
+    text = "London,1\n" * 5_000 + "".join(f"{town},2\n" for town in towns.split())
+    (path := tmp_path / "a.csv").write_bytes(text.encode(encoding))
+    assert text_of(path) == text
+
+
+@pytest.mark.parametrize("count", [50, 50_000])
+def test_a_nul_among_ascii_is_utf8(tmp_path, count):
+    text = "a,b\0\n" + "".join(f"{number},order of the day\n" for number in range(count)) + "3,é\n" * (count > 50)
+    (path := tmp_path / "a.csv").write_bytes(text.encode())
+    assert (text_of(path), encoding_notes(parse_file(path))) == (text, [])
