@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import lru_cache
+from itertools import accumulate
 from os import SEEK_END
 from struct import Struct
 from typing import IO
@@ -18,6 +19,7 @@ NAMESPACE = "{http://schemas.openxmlformats.org/spreadsheetml/2006/main}"
 _ITEM, _RUN, _TEXT = (NAMESPACE + name for name in ("si", "r", "t"))
 _CHUNK_BYTES = 1 << 15
 _SPAN = Struct("<QI")  # A text's offset and length, in bytes.
+_MEMORY_BYTES = 1 << 21  # Up to this size a file stays in memory, where jumping between texts is cheap.
 _CACHED_TEXTS = 1024  # A cell has at most 32,767 characters.
 
 
@@ -49,9 +51,9 @@ class SharedStrings:
         offset = self._texts.seek(0, SEEK_END)
         self._spans.seek(0, SEEK_END)
         try:
-            for text in texts:
-                self._spans.write(_SPAN.pack(offset, len(text)))
-                offset += self._texts.write(text)
+            lengths = list(map(len, texts))
+            self._spans.write(b"".join(map(_SPAN.pack, accumulate(lengths, initial=offset), lengths)))
+            self._texts.write(b"".join(texts))
             self._spans.flush()
             self._texts.flush()
         except OSError as error:
@@ -61,7 +63,10 @@ class SharedStrings:
 
 @contextmanager
 def open_strings(xml: IO[bytes] | None) -> Iterator[SharedStrings]:
-    with tempfile.TemporaryFile(dir=scratch.folder()) as texts, tempfile.TemporaryFile(dir=scratch.folder()) as spans:
+    with (
+        tempfile.SpooledTemporaryFile(_MEMORY_BYTES, dir=str(scratch.folder())) as texts,
+        tempfile.SpooledTemporaryFile(_MEMORY_BYTES, dir=str(scratch.folder())) as spans,
+    ):
         yield SharedStrings(xml, texts, spans)
 
 

@@ -1,5 +1,6 @@
 """The texts that a workbook's sheets share, as Excel saves them: their values, their memory, and their passes."""
 
+import tempfile
 import tracemalloc
 import zipfile
 
@@ -65,6 +66,12 @@ def test_a_changed_text_fails_the_checksum(tmp_path):
     path.write_bytes(path.read_bytes().replace(b"<t>text 1</t>", b"<t>text 7</t>"))
     with pytest.raises(LocalError, match="CRC"):
         list(cells_of(path))
+
+
+def test_a_few_thousand_texts_are_not_read_from_disk(tmp_path, monkeypatch):
+    path = questions(tmp_path, 2_500, words=1)
+    monkeypatch.delattr(tempfile, "TemporaryFile")
+    assert sum(1 for _ in cells_of(path)) == 2_501
 
 
 def test_memory_does_not_grow_with_the_texts(tmp_path):
