@@ -38,7 +38,7 @@ from .environment import (
 from .project import PROJECT_ERRORS, Project, Selection, default_selection, find_project
 from .pytorch import check_gpu
 from .uv import UvFailed, find_uv, stand_ins
-from .uv_options import options_of
+from .uv_options import options_of, with_absolute_path
 from .uv_request import UvRequest, install_request
 
 _ENVIRONMENT = Path(JOB_ENVIRONMENT)
@@ -68,6 +68,9 @@ class _Command:
 
     def values(self, *names: str) -> list[str]:
         return [value for name in names for value in self.options.get(name, ())]
+
+    def has_plain_option(self, prefix: str) -> bool:
+        return any(word.startswith(prefix) for word in self.plain_options)
 
     @property
     def python(self) -> str:
@@ -141,7 +144,10 @@ def _prepare(command: _Command) -> Path | None:
     ]
     packages += [f"{Path(folder).absolute()}/" for folder in command.values("--with-editable")]
     files = [Path(name).absolute() for name in command.values("--with-requirements")]
-    request = UvRequest(packages=packages, with_files=files, python=command.python, plain_options=command.plain_options)
+    plain_options = list(map(with_absolute_path, command.plain_options))
+    if command.name == "sync" and command.has_plain_option("--upgrade"):
+        return None  # Later commands follow the lock that it writes.
+    request = UvRequest(packages=packages, with_files=files, python=command.python, plain_options=plain_options)
     script = Path(*command.program[:1])
     if script.suffix == ".py" and script.is_file() and (metadata := inline_metadata(script)) is not None:
         return _separate_environment(replace(request, script=script.absolute(), metadata=metadata), [])
@@ -161,7 +167,11 @@ def _prepare(command: _Command) -> Path | None:
         state = _read_state()
         is_synced = "--no-sync" in command.options and "selection" in state
         if not is_synced and not (command.name == "run" and skips_project()):
+            if command.has_plain_option("--only-") and _selection(command, project, state).options():
+                return None  # One `uv sync` cannot take both `--only-group` and the extras of an earlier command.
             _sync(command, request, project, state)
+        elif packages or files:
+            return None if state.get("plain_python") else _prepare_with(request)
         if state.get("plain_python") and state["project"] == str(project.folder):
             return Path(state["plain_python"])
         if not state["layers"]:
@@ -227,7 +237,7 @@ def _project_environment(project: Project, layers: list[str], *, is_required: bo
 
 
 def _prepare_with(request: UvRequest) -> Path | None:
-    """Return the interpreter for `--with` outside a project. As in uv, the job's environment stays visible."""
+    """Return the interpreter for `--with` without syncing a project. As in uv, the job's packages stay visible."""
     state = _read_state()
     if not state["layers"] or os.environ.get("VIRTUAL_ENV") != JOB_ENVIRONMENT:
         return None

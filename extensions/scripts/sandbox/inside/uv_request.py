@@ -11,6 +11,7 @@ from typing import Any
 
 from .declaration import Declaration, read_declaration
 from .environment import ProjectFailed, say, visible_folders
+from .logins import without_secrets
 from .other_python import find_python, python_requests, recorded_python
 from .plain import empty_environment, inexpressible_setting, install_plain
 from .plan import install_layers
@@ -40,7 +41,7 @@ class UvRequest:
     plain_options: Sequence[str] = ()
 
     def declaration(self, state: dict[str, Any]) -> Declaration:
-        options = [asdict(self.selection), self.python, *self.plain_options]
+        options = [asdict(self.selection), self.python, *(without_secrets(word, ()) for word in self.plain_options)]
         files = [*filter(None, [self.file]), *self.with_files]
         with chdir(state["folder"]):  # The paths of the job's requirements start there.
             return read_declaration(state["variables"], self.metadata, files, self.packages, self.project, options)

@@ -8,7 +8,7 @@ from http.server import SimpleHTTPRequestHandler
 import pytest
 
 from support.processes.script_packages import VERSIONS, indexed_node, use_tiny_packages, write_wheel
-from support.processes.script_projects import pyproject
+from support.processes.script_projects import package, pyproject
 from support.processes.script_sandbox import needs_bubblewrap
 
 pytestmark = [needs_bubblewrap, pytest.mark.slow]
@@ -172,6 +172,38 @@ async def test_uv_run_is_recorded_with_any_of_its_options(node, tmp_path, option
 async def test_with_requirements_outside_a_project_still_sees_the_jobs_packages(node) -> None:
     command = ("sh", "-c", "uv pip install einops && uv run --with-requirements more.txt main.py tool einops tables")
     assert (await run(node, {"more.txt": "tool"}, command=command))[0].endswith("\n2.0 1.0 1.0\n")
+
+
+@pytest.mark.parametrize(
+    ("line", "versions"),
+    [
+        ("uv run --no-project --no-binary --with ./lib main.py lib", "own"),
+        ("uv sync && uv run --no-sync --with-requirements more.txt main.py tool einops", "2.0 1.0"),
+        ("uv sync && uv run --no-sync --with tool main.py tool einops", "2.0 1.0"),
+        ("uv sync --extra x && uv run --only-group g true && uv run main.py tool", "2.0"),
+        ("cd sub && uv run --find-links wheels --with 'tool<1' ../main.py tool", "0.5"),
+    ],
+    ids=["no-binary", "no-sync file", "no-sync with", "only-group", "relative path"],
+)
+async def test_an_option_means_what_it_does_in_uv(node, tmp_path, line, versions) -> None:
+    more = '[project.optional-dependencies]\nx = ["tool"]\n[dependency-groups]\ng = []'
+    wheel = write_wheel(tmp_path / "wheels", "tool", "0.5")
+    files = {"pyproject.toml": pyproject("einops", more=more), "more.txt": "tool"}
+    files |= {f"sub/wheels/{wheel.name}": wheel.read_bytes(), **package(pyproject(name="lib"), "lib", "lib/")}
+    log, _ = await run(node, files, command=("sh", "-c", line))
+    assert log.endswith(f"\n{versions}\n")
+
+
+async def test_an_upgrade_by_uv_sync_holds_for_the_next_command(node) -> None:
+    line = "uv lock -P tool==1.0 && uv sync --upgrade && uv run main.py tool"
+    assert (await run(node, {"pyproject.toml": pyproject("tool")}, command=("sh", "-c", line)))[0].endswith("\n2.0\n")
+
+
+async def test_the_login_of_an_index_option_is_no_part_of_the_record(node) -> None:
+    command = ("sh", "-c", f"uv run --index {node.index.replace('//', '//me:$TOKEN@')} --with tool main.py tool")
+    log, record = await run(node, command=command, secrets={"TOKEN": "s3cret"})
+    assert "s3cret" not in log + record
+    assert (await run(node, command=command, secrets={"TOKEN": "renewed"}))[1] == record
 
 
 async def test_a_variable_in_the_requirements_is_part_of_them(node) -> None:
