@@ -7,11 +7,12 @@ units are used up, or its worker fails.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 import trio
 
+from ....protocol.bounded_dict import BoundedDict
 from ....protocol.contract.money import earned
 from ....protocol.errors import CyxError
 from ....protocol.inference import InferTask
@@ -33,6 +34,7 @@ class WorkerConnection:
     conversation: Conversation
     pool: ConnectionPool
     budget: Budget
+    bought_for: Sellers = ANYBODY
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     free: bool = False
     was_reserved: bool = True  # whether the worker still reserved capacity for us when the last request began
@@ -77,9 +79,11 @@ class WorkerConnection:
         return earned(self.conversation.contract.terms, units)
 
     def release(self) -> None:
-        """Make the connection available again, and restart its idle timeout."""
+        """Bill the last user, make the connection available again, and restart its idle timeout."""
+        self.bill()
         self.free = True
         self.scope.deadline = trio.current_time() + CONNECTION_IDLE_S
+        self.pool.notify()
 
     def close(self) -> None:
         """Close the connection. The tokens received so far are paid for."""
@@ -90,63 +94,88 @@ class WorkerConnection:
 
 @dataclass(slots=True, eq=False)
 class Purchase:
-    """A running auction. Its contract goes to whichever request is first in line."""
+    """A running auction among `sellers`. Its contract goes to the first request in line that admits its worker."""
 
-    excluded: frozenset[NodeId]
+    sellers: Sellers
+    excluded: frozenset[NodeId] = frozenset()
     withdrawn: trio.Event = field(default_factory=trio.Event)
+
+
+@dataclass(slots=True, eq=False)
+class Waiter:
+    """A request in line, with the contract that it needs. `failure` is set when it has no worker and none is sold."""
+
+    request: JobRequest
+    failure: CyxError | None = None
+
+    @property
+    def sellers(self) -> Sellers:
+        return self.request.terms.sellers
 
 
 @dataclass(slots=True)
 class ConnectionPool:
-    """The connections for one model and one worker preference. `failure` is the error of the last purchase."""
+    """The connections for one model, and the requests that wait for them, each with its own sellers.
+
+    Purchases are counted, fail and sell out separately for each set of nodes to which requests are limited.
+    """
 
     cache_waiters: int = 0  # requests that wait outside the line, for the worker that has their earlier turns
-    line: list[JobRequest] = field(default_factory=list)  # the contract that each request needs, in order of arrival
+    line: list[Waiter] = field(default_factory=list)  # in order of arrival
     purchases: list[Purchase] = field(default_factory=list)
-    failure: CyxError | None = None
     no_other_workers: bool = False  # only the workers already in the pool will sell a contract
-    ended_at: float = -math.inf  # when a connection last closed, or moved to another pool
     changed: trio.Event = field(default_factory=trio.Event)
     affinity: CacheAffinity = field(default_factory=CacheAffinity)
     _open: list[WorkerConnection] = field(default_factory=list)
     _is_closed: bool = False
-    _sold_out_size: int = 0  # the pool's size when a purchase last failed
-    _sold_out_until: float = -math.inf
+    _ended_at: BoundedDict[NodeId, float] = field(default_factory=lambda: BoundedDict(CONNECTIONS_MAX))
+    _sold_out_until: dict[frozenset[NodeId], float] = field(default_factory=dict)
 
-    @property
-    def capacity(self) -> int:
-        """The pool's size limit, which is lowered for SOLD_OUT_S after a failed purchase."""
-        return self._sold_out_size if trio.current_time() < self._sold_out_until else CONNECTIONS_MAX
+    def open_to(self, sellers: Sellers) -> list[WorkerConnection]:
+        return [connection for connection in self._open if sellers.admit(connection.worker)]
 
-    @property
-    def capacity_restored_at(self) -> float:
-        """When the lowered size limit ends, or infinity if it is not lowered. `changed` is not set at that time."""
-        return self._sold_out_until if trio.current_time() < self._sold_out_until else math.inf
+    def workers(self, sellers: Sellers = ANYBODY) -> frozenset[NodeId]:
+        return frozenset(connection.worker for connection in self.open_to(sellers))
 
-    def __len__(self) -> int:
-        return len(self._open)
+    def waiters(self, sellers: Sellers) -> list[Waiter]:
+        return [waiter for waiter in self.line if waiter.sellers.only == sellers.only]
 
-    @property
-    def workers(self) -> frozenset[NodeId]:
-        return frozenset(connection.worker for connection in self._open)
+    def purchases_among(self, sellers: Sellers) -> list[Purchase]:
+        return [purchase for purchase in self.purchases if purchase.sellers.only == sellers.only]
+
+    def size(self, sellers: Sellers) -> int:
+        """Return the number of connections that are open or being bought."""
+        return len(self.open_to(sellers)) + len(self.purchases_among(sellers))
+
+    def has_free(self, sellers: Sellers) -> bool:
+        return any(connection.free for connection in self.open_to(sellers))
+
+    def ended_at(self, sellers: Sellers) -> float:
+        """Return when a connection to one of the sellers last closed."""
+        return max((time for worker, time in self._ended_at.items() if sellers.admit(worker)), default=-math.inf)
+
+    def sold_out_until(self, sellers: Sellers) -> float | None:
+        """Return when the pool may grow again after a failed purchase, if it may not now. `changed` is not set then."""
+        until = self._sold_out_until.get(sellers.only, -math.inf)
+        return until if trio.current_time() < until else None
 
     def count(self, worker: NodeId) -> int:
         """Return the number of connections to one worker."""
         return sum(connection.worker == worker for connection in self._open)
 
-    @property
-    def ready(self) -> bool:
-        """Whether any connection is free."""
-        return any(connection.free for connection in self._open)
-
-    def take(self, task: InferTask, sellers: Sellers = ANYBODY) -> WorkerConnection | None:
+    def take(self, task: InferTask, sellers: Sellers, ahead: Sequence[Waiter] = ()) -> WorkerConnection | None:
         """Take a free connection whose contract covers the task's longest possible response, or return None.
 
         A worker that has just processed the start of the dialogue is preferred for its prefix cache. Ties go to the
-        order in `sellers`, then to the lowest price. Candidates with too few units left are closed.
+        order in `sellers`, then to the lowest price. Candidates with too few units left are closed. A worker that
+        one of the requests `ahead` admits is left to that request.
         """
         cached_worker = self.affinity.worker_for(task)
-        free = [candidate for candidate in self._open if candidate.free and sellers.admit(candidate.worker)]
+        free = [
+            candidate
+            for candidate in self.open_to(sellers)
+            if candidate.free and not any(waiter.sellers.admit(candidate.worker) for waiter in ahead)
+        ]
         for connection in sorted(
             free,
             key=lambda candidate: (
@@ -166,50 +195,39 @@ class ConnectionPool:
         self.purchases.remove(purchase)
         if isinstance(result, WorkerConnection):
             self._open.append(result)
-            self.failure = None
             result.release()
             if self._is_closed:
                 result.close()
         elif purchase.withdrawn.is_set():
             pass
-        elif not purchase.excluded.isdisjoint(self.workers):
+        elif not purchase.excluded.isdisjoint(self.workers(purchase.sellers)):
             self.no_other_workers = True
         else:
-            self.failure = result
-            self._sold_out_size = max(1, len(self._open))
-            self._sold_out_until = trio.current_time() + SOLD_OUT_S
+            self._sold_out_until[purchase.sellers.only] = trio.current_time() + SOLD_OUT_S
+            for waiter in self.waiters(purchase.sellers):
+                waiter.failure = None if self.open_to(waiter.sellers) else result
         self.notify()
 
     def remove(self, connection: WorkerConnection) -> None:
-        """Remove a connection. With the last one, the purchases that were to add to it are withdrawn too."""
+        """Remove a connection, and withdraw the purchases that were to add to it if it was their last one."""
         if connection not in self._open:
             return
         self._open.remove(connection)
         self.no_other_workers = False
-        self.failure = None
-        self.ended_at = trio.current_time()
-        self._sold_out_until = -math.inf
-        if not self._open:
-            self._withdraw_purchases()
+        self._ended_at[connection.worker] = trio.current_time()
+        self._sold_out_until.clear()
+        for purchase in self.purchases:
+            if purchase.sellers.admit(connection.worker) and not self.open_to(purchase.sellers):
+                purchase.withdrawn.set()
         self.notify()
 
     def close(self) -> None:
         """Close all connections, and end all purchases."""
         self._is_closed = True
-        self._withdraw_purchases()
-        for connection in tuple(self._open):
-            connection.close()
-
-    def _withdraw_purchases(self) -> None:
         for purchase in self.purchases:
             purchase.withdrawn.set()
-
-    def transfer(self, connection: WorkerConnection, other: ConnectionPool) -> None:
-        """Move a connection to the pool `other`."""
-        self._open.remove(connection)
-        self.ended_at = trio.current_time()
-        other._open.append(connection)
-        connection.pool = other
+        for connection in tuple(self._open):
+            connection.close()
 
     def drop_worker(self, worker: NodeId) -> None:
         """Close all connections to `worker`, including those with a response in progress."""

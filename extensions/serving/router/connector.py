@@ -1,9 +1,9 @@
 """Hands out connections in the order in which requests arrive, and buys a contract when none is free.
 
-A purchase belongs to a pool and not to a request, so the first request in line takes its contract. While the pool has a
-healthy worker, purchases exclude the failed ones, and may hold funds for a minute without a bid. When the pool loses
-its last connection they are withdrawn, and the next purchase starts only after they have ended. A failover therefore
-never competes with them for the buyer's funds.
+A purchase belongs to a pool and not to a request, so the first request in line that admits its worker takes its
+contract. While the pool has a healthy worker, purchases exclude the failed ones, and may hold funds for a minute
+without a bid. When the pool loses its last connection they are withdrawn, and the next purchase starts only after they
+have ended. A failover therefore never competes with them for the buyer's funds.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from ....scheduler.wire.supervision import supervised
 from ..conversations.busy import NodesBusy
 from ..conversations.converse import converse
 from .budget import Budget
-from .connections import ConnectionPool, Purchase, WorkerConnection
+from .connections import ConnectionPool, Purchase, Waiter, WorkerConnection
 from .exchange import unless_stopped
 from .failover import FailedWorkers
 from .limits import (
@@ -32,10 +32,10 @@ from .limits import (
     CACHED_WORKER_WAIT_S,
     CONCURRENT_PURCHASES_MAX,
     CONNECTION_WAIT_S,
+    CONNECTIONS_MAX,
     SETTLEMENT_GRACE_S,
 )
 from .output_limit import within_units
-from .pools import ModelConnections
 from .providers import ModelProviders, conversation_request
 
 log = structlog.get_logger()
@@ -60,13 +60,13 @@ class Connector:
     is_server: bool = False
     is_in_server: bool = False  # It runs in a server's process, which `job cancel` must not interrupt.
     failures: FailedWorkers = field(init=False)
-    _pools: dict[bytes, ModelConnections] = field(default_factory=dict)  # by model
+    _pools: dict[bytes, ConnectionPool] = field(default_factory=dict)  # by model
 
     def __post_init__(self) -> None:
         self.failures = FailedWorkers(self.service)
 
     def pool_of(self, providers: ModelProviders) -> ConnectionPool:
-        return self._pools.setdefault(providers.model, ModelConnections()).of(providers.sellers)
+        return self._pools.setdefault(providers.model, ConnectionPool())
 
     def request_for(self, providers: ModelProviders, task: InferTask) -> JobRequest:
         """Return the request for a contract that covers tasks like `task`, as far as the budgets allow."""
@@ -98,56 +98,66 @@ class Connector:
         connection = None
         try:
             async with unless_stopped(stop_requested):
-                connection = None if pool.line else await self._return_to_cache(providers, task, request)
+                if not pool.line and (connection := await self._return_to_cache(providers, task, request)) is None:
+                    await self._buy_for_preference(providers, request)
                 connection = connection or await self._wait_in_line(providers, task, request, is_retry=is_retry)
         except BaseException:
             if connection is not None:
-                self.release(providers, connection)
+                connection.release()
             raise
         if self.is_server:  # The first spare goes to another node, so that a failover finds the model loaded.
-            if len(pool.workers) == 1 < len(providers.nodes) and not pool.no_other_workers:
-                self.buy(pool, request, pool.workers)
-            elif not pool.ready and len(pool) < providers.max_concurrency:
+            workers = pool.workers(providers.sellers)
+            has_room = len(pool.open_to(providers.sellers)) < providers.max_concurrency
+            if len(workers) == 1 < len(providers.nodes) and not pool.no_other_workers:
+                self.buy(pool, request, workers)
+            elif has_room and not pool.has_free(providers.sellers):
                 self.buy(pool, request)
         return connection
 
-    def release(self, providers: ModelProviders, connection: WorkerConnection) -> None:
-        """Bill a connection's user, and pass it on."""
-        connection.bill()
-        connection.release()
-        self._pools[providers.model].notify()
-
     def close(self) -> None:
         """Close all connections and withdraw all purchases. Their tasks in `nursery` end soon afterwards."""
-        for pools in self._pools.values():
-            pools.close()
+        for pool in self._pools.values():
+            pool.close()
 
     async def _wait_in_line(
         self, providers: ModelProviders, task: InferTask, request: JobRequest, *, is_retry: bool
     ) -> WorkerConnection:
-        """Wait as long as the pool has connections, since each of them either answers or is given up."""
+        """Wait as long as the sellers have connections, since each of them either answers or is given up."""
         pool = self.pool_of(providers)
-        pools = self._pools[providers.model]
+        sellers = providers.sellers
         arrived_at = trio.current_time()
         wait_s = math.inf if self.service.network.is_patient(self.terms) else CONNECTION_WAIT_S
-        pool.line.insert(0 if is_retry else len(pool.line), request)
+        waiter = Waiter(request)
+        pool.line.insert(0 if is_retry else len(pool.line), waiter)
         try:
-            while pool.line[0] is not request or (connection := pools.take(task, providers)) is None:
-                deadline = math.inf if len(pool) else max(arrived_at, pool.ended_at) + wait_s
+            while (connection := pool.take(task, sellers, pool.line[: pool.line.index(waiter)])) is None:
+                deadline = math.inf if pool.open_to(sellers) else max(arrived_at, pool.ended_at(sellers)) + wait_s
                 if trio.current_time() >= deadline:
                     raise TransientError(f"no worker has been available for {wait_s:.0f} s")
-                has_room = len(pool) + len(pool.purchases) < providers.max_concurrency
+                has_room = pool.size(sellers) < providers.max_concurrency
                 # Unless the nodes are named, one auction looks for those that the buyer has not heard of.
-                if not pool.ready and (has_room or not (providers.sellers.only or pool.purchases)):
-                    self.buy(pool, pool.line[0])
-                with trio.move_on_at(min(deadline, pool.capacity_restored_at)):
+                if not pool.has_free(sellers) and (has_room or not (sellers.only or pool.purchases_among(sellers))):
+                    self.buy(pool, pool.waiters(sellers)[0].request)
+                waiter.failure = None
+                with trio.move_on_at(min(deadline, pool.sold_out_until(sellers) or math.inf)):
                     await pool.changed.wait()
-                if pool.failure is not None and not len(pool):
-                    await _raise_if_final(pool, pool.failure)
+                await _raise_if_final(pool, waiter)
             return connection
         finally:
-            pool.line = [other for other in pool.line if other is not request]
+            pool.line.remove(waiter)
             pool.notify()
+
+    async def _buy_for_preference(self, providers: ModelProviders, request: JobRequest) -> None:
+        """Wait briefly for a better worker, if all open contracts were bought for other preferences."""
+        pool = self.pool_of(providers)
+        sellers = providers.sellers
+        choices = {(each.bought_for.only, bool(each.bought_for.first)) for each in pool.open_to(sellers)}
+        has_best = pool.workers().issuperset(sellers.first[:1] or providers.nodes)
+        if choices and (sellers.only, bool(sellers.first)) not in choices and not has_best:
+            purchase = self.buy(pool, request)
+            with trio.move_on_after(CACHED_WORKER_WAIT_S):
+                while purchase in pool.purchases:
+                    await pool.changed.wait()
 
     async def _return_to_cache(
         self, providers: ModelProviders, task: InferTask, request: JobRequest
@@ -165,28 +175,32 @@ class Connector:
             try:
                 self.buy(pool, request.with_terms(sellers=replace(providers.sellers, first=(worker,))))
                 with trio.move_on_after(CACHED_WORKER_WAIT_S):
-                    while (connection := pool.take(task, sellers)) is None and pool.purchases:
+                    while (connection := pool.take(task, sellers)) is None and pool.purchases_among(providers.sellers):
                         await pool.changed.wait()
             finally:
                 pool.cache_waiters -= 1
         return connection
 
-    def buy(self, pool: ConnectionPool, request: JobRequest, excluded: frozenset[NodeId] = frozenset()) -> None:
+    def buy(
+        self, pool: ConnectionPool, request: JobRequest, excluded: frozenset[NodeId] = frozenset()
+    ) -> Purchase | None:
         """Start buying a connection, unless the pool is full, enough purchases run, or one is being withdrawn."""
+        sellers = request.terms.sellers
+        wanted_count = max(1, min(len(pool.waiters(sellers)) + pool.cache_waiters, CONCURRENT_PURCHASES_MAX))
         if (
-            len(pool.purchases) >= max(1, min(len(pool.line) + pool.cache_waiters, CONCURRENT_PURCHASES_MAX))
-            or len(pool) + len(pool.purchases) >= pool.capacity
+            len(pool.purchases_among(sellers)) >= wanted_count
+            or pool.size(sellers) >= (1 if pool.sold_out_until(sellers) else CONNECTIONS_MAX)
             or any(purchase.withdrawn.is_set() for purchase in pool.purchases)
         ):
-            return
-        sellers = self.failures.ranked(request.terms.sellers)
-        if pool.workers - sellers.last:
-            excluded |= sellers.last - pool.workers
-        purchase = Purchase(excluded)
+            return None
+        ranked = self.failures.ranked(sellers)
+        if pool.workers(sellers) - ranked.last:
+            excluded |= ranked.last - pool.workers(sellers)
+        purchase = Purchase(sellers, excluded)
         pool.purchases.append(purchase)
-        pool.failure = None
-        request = request.with_terms(sellers=replace(sellers, but=sellers.but | excluded))
+        request = request.with_terms(sellers=replace(ranked, but=ranked.but | excluded))
         self.nursery.start_soon(supervised, JobId(b""), self._hold, pool, purchase, request)
+        return purchase
 
     async def _hold(self, pool: ConnectionPool, purchase: Purchase, request: JobRequest) -> None:
         """Buy a contract, and hold it open until its connection is closed."""
@@ -196,7 +210,7 @@ class Connector:
         contract = converse(self.service, request, is_in_server=is_in_server, withdrawn=purchase.withdrawn)
         try:
             async with contract as conversation:
-                connection = WorkerConnection(conversation, pool, self.budget)
+                connection = WorkerConnection(conversation, pool, self.budget, purchase.sellers)
                 pool.finish(purchase, connection)
                 try:
                     with connection.scope:
@@ -204,7 +218,8 @@ class Connector:
                 finally:
                     connection.close()
         except CyxError as error:
-            if self.is_server and pool.line and not (len(pool) or purchase.withdrawn.is_set()):
+            is_needed = pool.waiters(purchase.sellers) and not pool.open_to(purchase.sellers)
+            if self.is_server and is_needed and not purchase.withdrawn.is_set():
                 log.warning("no inference session", model=request.model, cause=str(error))
             else:  # No request depends on it, or its caller shows the error.
                 log.info("no contract bought", model=request.model, cause=str(error))
@@ -216,13 +231,15 @@ class Connector:
                 connection.bill()
 
 
-async def _raise_if_final(pool: ConnectionPool, failure: CyxError) -> None:
-    """Raise the error of an empty pool's purchase, unless another is running or a new one may succeed."""
+async def _raise_if_final(pool: ConnectionPool, waiter: Waiter) -> None:
+    """Raise the error of a request without any worker, unless another purchase is running or a new one may succeed."""
+    if (failure := waiter.failure) is None or pool.open_to(waiter.sellers):
+        return
     if isinstance(failure, NodesBusy):
         raise NodesBusy(str(failure), failure.wait_s)
-    if pool.purchases:
+    if pool.purchases_among(waiter.sellers):
         return
-    if trio.current_time() <= pool.ended_at + SETTLEMENT_GRACE_S:
+    if trio.current_time() <= pool.ended_at(waiter.sellers) + SETTLEMENT_GRACE_S:
         await trio.sleep(BUY_RETRY_INTERVAL_S)  # The previous contract is about to free its worker and its funds.
     elif isinstance(failure, LocalError):
         raise PurchaseFailed(failure.message, field=failure.field, fix=failure.fix)

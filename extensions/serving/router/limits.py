@@ -9,7 +9,7 @@ assert CONNECTION_IDLE_S < CONVERSATION_IDLE_S, "workers would end contracts tha
 CONNECTION_WAIT_S = 120.0  # how long a request waits while no contract is open
 SETTLEMENT_GRACE_S = 30.0
 """How long a worker may stay busy after its contract ends. Failed purchases are retried during this time."""
-CACHED_WORKER_WAIT_S = 5.0  # how long a chat waits for a new contract with the worker that has its earlier turns
+CACHED_WORKER_WAIT_S = 5.0  # how long a request waits for a new contract with a worker that it prefers
 BUY_RETRY_INTERVAL_S = 1.0
 SOLD_OUT_S = 60.0  # how long a pool stops growing after a purchase has failed
 assert BUY_RETRY_INTERVAL_S < SETTLEMENT_GRACE_S < CONNECTION_WAIT_S, "requests would time out before a worker is free"

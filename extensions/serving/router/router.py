@@ -132,7 +132,7 @@ class Router:
             stream.on_connect(prepared, conversation)
             yield prepared, connection, task
         except LocalError:
-            self.connector.release(prepared, connection)
+            connection.release()
             raise
         except WORKER_ERRORS as error:
             connection.close()
@@ -145,7 +145,7 @@ class Router:
         except BaseException:
             connection.close()
             raise
-        self.connector.release(prepared, connection)
+        connection.release()
 
     async def _connect(
         self, providers: ModelProviders, task: InferTask, stream: ResponseStream, *, has_limit: bool

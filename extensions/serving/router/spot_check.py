@@ -43,7 +43,7 @@ async def spot_check(
         while len(verdicts) < 2:
             if not (candidates := verifiers.difference(verdicts)):
                 return
-            connection = pool.take(task, replace(providers.sellers, but=frozenset(pool.workers - candidates)))
+            connection = pool.take(task, replace(providers.sellers, but=pool.workers() - candidates))
             if connection is None and not verdicts:
                 return  # only a disputed response justifies buying a contract
             if connection is None:
@@ -57,11 +57,11 @@ async def spot_check(
             except CyxError as error:
                 log.info("not scored", job=base58(connection.conversation.contract.job), cause=str(error))
                 # A worker that cannot verify this response can still generate others.
-                return connector.release(providers, connection) if isinstance(error, LocalError) else connection.close()
+                return connection.release() if isinstance(error, LocalError) else connection.close()
             except BaseException:
                 connection.close()
                 raise
-            connector.release(providers, connection)
+            connection.release()
             if not objection and len(verdicts) == 1:
                 return
         first, second = verdicts

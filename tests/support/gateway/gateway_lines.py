@@ -40,8 +40,4 @@ async def say(
 
 def workers(here: Dispatcher) -> list[NodeId]:
     """Return the workers of the open inference sessions, in order."""
-    return [
-        line.worker
-        for lines in here.router.connector._pools[model_id(MODEL)]._by_choice.values()
-        for line in lines._open
-    ]
+    return [connection.worker for connection in here.router.connector._pools[model_id(MODEL)]._open]

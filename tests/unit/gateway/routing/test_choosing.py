@@ -50,6 +50,19 @@ async def test_the_cheapest_answers_again_when_its_contract_is_renewed(autojump_
         assert (await say(here, "c")).worker == cheapest
 
 
+async def test_a_preference_holds_beside_the_contracts_of_another(autojump_clock: MockClock) -> None:
+    def priced(name: str) -> Models:
+        price = {"node2": 100_000, "node3": 900_000}.get(name, 400_000)
+        return SimulatedModels([(MODEL, price)], seconds_per_token=0.02 if name == "node3" else 0.05)
+
+    for suffixes in ("cheapest", "fastest"), ("fastest", "cheapest"):
+        async with open_router(serve=priced) as (here, world):
+            best = {"cheapest": world.peers["node2"].node_id, "fastest": world.peers["node3"].node_id}
+            for suffix in 2 * suffixes:
+                assert (await say(here, "a", to=f"sim:{suffix}")).worker == best[suffix]
+                await trio.sleep(5)
+
+
 async def test_a_request_for_a_named_node_goes_only_to_it(autojump_clock: MockClock) -> None:
     async with open_router() as (here, world):
         for peer in world.peers.values():

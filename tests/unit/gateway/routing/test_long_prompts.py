@@ -10,6 +10,7 @@ import trio
 
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import JobId
+from cyxnode.scheduler.buyer.auction.sellers import ANYBODY
 from support.gateway.gateway_lines import open_router, say, workers
 from support.market.conversation_world import MODEL
 from support.serving.simulated_models import SimulatedModels
@@ -60,7 +61,7 @@ async def test_a_waiting_request_gets_a_node_that_has_become_free(autojump_clock
         pool = router.router.connector.pool_of(await router.market.find("sim"))
         while pool.purchases:
             await pool.changed.wait()
-        assert pool.capacity == 1
+        assert pool.sold_out_until(ANYBODY)
         for node in others:
             del node.leaser.active_leases[job]
         assert (await say(router, "short", tokens=3)).worker != busy_worker

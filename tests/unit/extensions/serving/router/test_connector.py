@@ -16,19 +16,25 @@ from trio.testing import MockClock
 from cyxnode.extensions.serving.conversations.busy import NodesBusy
 from cyxnode.extensions.serving.conversations.buyer import Conversation
 from cyxnode.extensions.serving.router.budget import Budget
-from cyxnode.extensions.serving.router.connections import ConnectionPool, Purchase, WorkerConnection
-from cyxnode.extensions.serving.router.limits import CONNECTION_IDLE_S, CONNECTIONS_MAX, SOLD_OUT_S
+from cyxnode.extensions.serving.router.connections import ConnectionPool, Purchase, Waiter, WorkerConnection
+from cyxnode.extensions.serving.router.limits import CONNECTION_IDLE_S, SOLD_OUT_S
 from cyxnode.extensions.serving.router.response_stream import CompletedResponse, ResponseStream
 from cyxnode.gateway.refusals import Refused
+from cyxnode.gateway.routing.dispatcher import Dispatcher
+from cyxnode.gateway.routing.market import Market
 from cyxnode.gateway.routing.request import InferenceRequest
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.inference import InferTask, Turn
 from cyxnode.protocol.language_model import model_id
 from cyxnode.protocol.messages.trade import Decline, Reason
 from cyxnode.protocol.pool_ids import model_pool
+from cyxnode.protocol.units import JobId, base58
+from cyxnode.scheduler.buyer.auction.sellers import ANYBODY
+from cyxnode.scheduler.wire.supervision import plain_nursery
 from cyxnode.simulation.world.world import BALANCE
 from support.gateway.gateway_lines import LONG, open_router, say
-from support.market.conversation_world import MODEL
+from support.market.conversation_world import MODEL, serving
+from support.market.talkers_world import CONVERSATION_REQUEST, talkers
 
 pytestmark = pytest.mark.slow
 
@@ -192,11 +198,13 @@ async def test_a_model_server_serves_prompts_up_to_its_max_concurrency(autojump_
 
 
 def sold_out_pool() -> tuple[ConnectionPool, WorkerConnection]:
-    pool = ConnectionPool(purchases=[first := Purchase(frozenset()), second := Purchase(frozenset())])
-    connection = WorkerConnection(cast(Conversation, Mock()), pool, Budget())
+    pool = ConnectionPool(purchases=[first := Purchase(ANYBODY), second := Purchase(ANYBODY)])
+    pool.line.append(Waiter(CONVERSATION_REQUEST))
+    conversation = Mock(**{"usage.units": 0, "contract.terms.units": 1, "contract.terms.price": 1})
+    connection = WorkerConnection(cast(Conversation, conversation), pool, Budget())
     pool.finish(first, connection)
     pool.finish(second, TransientError("all others are busy"))
-    assert pool.failure is not None and pool.capacity == 1
+    assert pool.sold_out_until(ANYBODY)
     return pool, connection
 
 
@@ -204,14 +212,14 @@ async def test_a_purchase_failure_is_cleared_when_a_contract_ends() -> None:
     """Prompts that wait for the only worker would all be refused when its contract is used up."""
     pool, connection = sold_out_pool()
     connection.close()
-    assert pool.failure is None and pool.capacity == CONNECTIONS_MAX
+    assert pool.line[0].failure is None and not pool.sold_out_until(ANYBODY)
 
 
 async def test_capacity_is_restored_after_the_sold_out_period(autojump_clock: MockClock) -> None:
     """Other nodes may have capacity by then, and no contract ends under steady load."""
     pool, _ = sold_out_pool()
     await trio.sleep(SOLD_OUT_S)
-    assert pool.capacity == CONNECTIONS_MAX
+    assert not pool.sold_out_until(ANYBODY)
 
 
 async def test_an_answer_ends_before_a_stop_word(autojump_clock: MockClock) -> None:
@@ -237,3 +245,42 @@ async def test_invalid_requests_are_refused_without_breaking_the_router(autojump
     async with open_router(budget=1_000) as (here, _):
         with pytest.raises(LocalError, match="max_tokens"):
             await say(here, "a")
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+async def test_all_choices_of_workers_share_one_line(autojump_clock: MockClock, nodes: int) -> None:
+    """Only one node has a slot for us, and the line is longer than an auction waits for a busy node."""
+    served = list[int]()
+
+    async def one(number: int) -> None:
+        await say(here, LONG, to=names[number % 3])
+        served.append(number)
+
+    serve = lambda name: serving(seconds_per_token=0.5)  # noqa: E731
+    async with talkers(nodes=nodes, serve=serve) as world, plain_nursery() as nursery:
+        here = Dispatcher(Market(world.service), nursery)
+        free, *others = world.nodes.values()
+        assert all(node.leaser.take(JobId(b"of somebody else"), "train", b"") for node in others)
+        names = "sim", "sim:fastest", f"sim:{base58(free.party.me)}"
+        await here.market.find("sim")
+        async with plain_nursery() as requests:
+            for number in range(24):
+                requests.start_soon(one, number)
+                await trio.sleep(0.01)
+        assert served == list(range(24))
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_request_for_a_busy_node_fails_alone_and_holds_up_no_other(autojump_clock: MockClock) -> None:
+    async def ask_busy_node() -> None:
+        with pytest.raises(NodesBusy):
+            await say(here, "a", to=f"sim:{base58(busy.party.me)}")
+
+    async with open_router() as (here, world), trio.open_nursery() as nursery:
+        busy = world.nodes["node0"]
+        assert busy.leaser.take(JobId(b"of somebody else"), "train", b"")
+        await say(here, "a")
+        nursery.start_soon(ask_busy_node)
+        await trio.sleep(1)
+        with trio.fail_after(5):
+            await say(here, "b")
