@@ -6,7 +6,7 @@ all workers fail at once. Only a worker that has been caught serving another mod
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
@@ -21,11 +21,12 @@ from .limits import FAILED_WORKER_COOLDOWN_S, WORKERS_TRIED_MAX
 
 T = TypeVar("T")
 WORKER_ERRORS = (TransientError, RemoteError, ExecutionFailed)  # Another worker may succeed after these.
+Failures = Mapping[NodeId, CyxError]  # The workers that have failed a request, with their errors, the latest last.
 
 
 @dataclass
 class WorkerFailed(Exception):
-    """Ends one attempt of `with_failover`. It does not count if the worker had only closed an idle contract."""
+    """Ends one attempt of `with_failover`. One that is not the worker's fault, such as a pause, does not count."""
 
     worker: NodeId
     error: CyxError
@@ -37,7 +38,7 @@ async def _always(failure: WorkerFailed) -> bool:
 
 
 async def with_failover(
-    attempt: Callable[[frozenset[NodeId]], Awaitable[T]],
+    attempt: Callable[[Failures], Awaitable[T]],
     may_replace: Callable[[WorkerFailed], Awaitable[bool]] = _always,
 ) -> T:
     """Call `attempt` with the workers that have failed it so far, until it does not raise WorkerFailed.
@@ -47,7 +48,7 @@ async def with_failover(
     failures = list[WorkerFailed]()
     while len(failures) < WORKERS_TRIED_MAX:
         try:
-            return await attempt(frozenset(failure.worker for failure in failures))
+            return await attempt({failure.worker: failure.error for failure in failures})
         except WorkerFailed as failure:
             if not await may_replace(failure):
                 raise failure.error from None

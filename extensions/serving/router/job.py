@@ -23,7 +23,6 @@ from ....protocol.limits.compute import PROMPTS_MAX
 from ....protocol.limits.job import CLOSING_TIMEOUT_S
 from ....protocol.order import ConversationOrder, encode_order
 from ....protocol.problems import Problem
-from ....protocol.units import NodeId
 from ....scheduler.buyer.auction.effects import Unsold
 from ....scheduler.buyer.interactive import InteractiveBuying
 from ....scheduler.buyer.job import Job
@@ -39,7 +38,7 @@ from ....scheduler.contract.watcher import ContractWatcher, FollowedContract
 from ..conversations.buyer import Conversation, open_conversation
 from ..conversations.usage import MeteredResponse
 from .exchange import ask_worker, unless_stopped
-from .failover import WORKER_ERRORS, WorkerFailed, with_failover
+from .failover import WORKER_ERRORS, Failures, WorkerFailed, with_failover
 from .limits import STOP_TIMEOUT_S
 from .response_stream import ResponseStream
 
@@ -56,7 +55,6 @@ class ConversationJob:
     chain: ContractWatcher
     successors: Successors
     _responses: list[SignedResponse] = field(default_factory=list)
-    _failure: CyxError | None = None  # that of the previous worker
 
     @property
     def recorder(self) -> JobRecorder:
@@ -73,22 +71,22 @@ class ConversationJob:
             return await self._end("failed", Problem.of(error))
         return await self._end("completed")
 
-    async def _attempt(self, first_contract: Contract, failed_workers: frozenset[NodeId]) -> None:
+    async def _attempt(self, first_contract: Contract, failures: Failures) -> None:
         job = self.job
-        if self._failure is None:
+        if not failures:
             return await self._converse(first_contract, job.request)
-        self.recorder.stage("left", str(self._failure))
-        job.save(quote=job.plan.with_sellers(but=job.request.terms.sellers.but | failed_workers).quote)
+        *_, failure = failures.values()
+        self.recorder.stage("left", str(failure))
+        job.save(quote=job.plan.with_sellers(but=job.request.terms.sellers.but.union(failures)).quote)
         try:
             sale = await self.seller.find_worker()
         except CyxError as error:
-            raise replace(Problem.of(error), text=f"{self._failure}; {error}").as_error(CyxError) from None
+            raise replace(Problem.of(error), text=f"{failure}; {error}").as_error(CyxError) from None
         if isinstance(sale, Unsold):
-            raise self._failure
+            raise failure
         await self._converse(sale, job.request)
 
     async def _may_replace(self, failure: WorkerFailed) -> bool:
-        self._failure = failure.error
         return not (self._responses or self.job.stop) and await self.successors.exists(self.job.request, failure.worker)
 
     async def resume(self) -> JobResult:

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from hashlib import sha256
-from typing import Literal, TypeVar
+from typing import Literal, Protocol, TypeVar
 
 import structlog
 import trio
@@ -32,8 +33,8 @@ from .budget import Budget
 from .connections import WorkerConnection
 from .connector import Connector
 from .exchange import ask_worker, unless_stopped
-from .failover import WORKER_ERRORS, WorkerFailed, with_failover
-from .hosts import Hosts
+from .failover import WORKER_ERRORS, Failures, WorkerFailed, with_failover
+from .hosts import Hosts, OnProgress
 from .latency import LatencyHistory
 from .limits import SPOT_CHECK_ONE_IN
 from .output_limit import NO_LIMIT, OutputLimiter
@@ -43,6 +44,19 @@ from .spot_check import spot_check
 
 log = structlog.get_logger()
 T = TypeVar("T")
+
+
+class NodeQueues(Protocol):
+    """A job's places in the queues of nodes."""
+
+    async def wait(self, model: HostedModel, failures: Failures) -> NodeId:
+        """Return a node that has not failed, once the job has its turn there. Without any, raise the last failure."""
+
+    def unless_lost(self, node: NodeId) -> AbstractAsyncContextManager[None]:
+        """Abandon the block with a TransientError if the node drops the job's place or stops answering."""
+
+    async def excuses(self, node: NodeId, error: CyxError) -> bool:
+        """Return whether an error only means that the job has to wait for its turn again."""
 
 
 @dataclass(slots=True)
@@ -78,14 +92,7 @@ class Router:
 
         A task without an output limit gets one from the budget, or else from the buyer's funds. Raises as `run` does.
         """
-
-        async def attempt(failed_workers: frozenset[NodeId]) -> CompletedResponse:
-            rest = stream.start_attempt(task)
-            lease = self._lease(providers, rest, stream, failed_workers, has_limit=task.num_predict != NO_LIMIT)
-            async with lease as (prepared, connection, fitted_task):
-                return await self._ask(prepared, connection, fitted_task, stream)
-
-        return await with_failover(attempt)
+        return await self._serve(providers, task, stream, partial(self._ask, stream), stream.start_attempt)
 
     async def run(
         self,
@@ -100,52 +107,75 @@ class Router:
         TransientError if WORKERS_TRIED_MAX attempts have failed.
         """
         stream = stream or ResponseStream(lambda text: None)
+        return await self._serve(providers, longest, stream, lambda prepared, held, _: use(prepared, held.conversation))
 
-        async def attempt(failed_workers: frozenset[NodeId]) -> T:
-            lease = self._lease(providers, longest, stream, failed_workers, has_limit=longest.num_predict != NO_LIMIT)
-            async with lease as (prepared, connection, _):
-                return await use(prepared, connection.conversation)
+    async def run_in_turns(
+        self,
+        model: HostedModel,
+        queues: NodeQueues,
+        use: Callable[[ModelProviders], Awaitable[T]],
+        on_progress: OnProgress,
+    ) -> T:
+        """Call `use` with a node that has prepared `model` in a job's turn, and again in later turns until it returns.
+
+        A node that refuses or fails without an excuse is given up for another. Raises as `run` and `queues.wait` do.
+        """
+
+        async def attempt(failures: Failures) -> T:
+            node = await queues.wait(model, failures)
+            try:
+                async with queues.unless_lost(node):
+                    return await use(await self.hosts.prepare(model, Sellers(only=frozenset({node})), on_progress))
+            except CyxError as error:
+                if isinstance(error, LocalError) and error.field != "model":
+                    raise
+                raise WorkerFailed(node, error, counts=not await queues.excuses(node, error)) from None
+            finally:
+                self.hosts.forget(model)  # The node may drop it before the next turn.
 
         return await with_failover(attempt)
 
-    @asynccontextmanager
-    async def _lease(
+    async def _serve(
         self,
         providers: ModelProviders,
         task: InferTask,
         stream: ResponseStream,
-        failed_workers: frozenset[NodeId],
-        *,
-        has_limit: bool,
-    ) -> AsyncIterator[tuple[ModelProviders, WorkerConnection, InferTask]]:
-        """Hold a connection for one attempt, with the task as it fits. A worker's error becomes WorkerFailed."""
-        providers = replace(providers, sellers=replace(providers.sellers, last=providers.sellers.last | failed_workers))
-        may_shorten = not has_limit and bool(self.connector.budget.limit)
-        prepared, connection, task = await self._connect(providers, task, stream, has_limit=has_limit)
-        conversation = connection.conversation
-        is_new = connection.was_reserved and not conversation.usage.number
-        tokens_before = stream.tokens
-        started_at = trio.current_time()
-        connection.charge = stream.charge
-        try:
-            task = await connection.reserve(task, may_shorten=may_shorten)
-            stream.on_connect(prepared, conversation)
-            yield prepared, connection, task
-        except LocalError:
+        use: Callable[[ModelProviders, WorkerConnection, InferTask], Awaitable[T]],
+        rest_of: Callable[[InferTask], InferTask] = lambda task: task,
+    ) -> T:
+        """Call `use` with a connection and the rest of the task as it fits, and replace each worker that fails."""
+        has_limit = task.num_predict != NO_LIMIT
+
+        async def attempt(failures: Failures) -> T:
+            ranked = replace(providers, sellers=replace(providers.sellers, last=providers.sellers.last.union(failures)))
+            may_shorten = not has_limit and bool(self.connector.budget.limit)
+            prepared, connection, rest = await self._connect(ranked, rest_of(task), stream, has_limit=has_limit)
+            is_new = connection.was_reserved and not connection.conversation.usage.number
+            tokens_before = stream.tokens
+            started_at = trio.current_time()
+            connection.charge = stream.charge
+            try:
+                rest = await connection.reserve(rest, may_shorten=may_shorten)
+                stream.on_connect(prepared, connection.conversation)
+                result = await use(prepared, connection, rest)
+            except LocalError:
+                connection.release()
+                raise
+            except WORKER_ERRORS as error:
+                connection.close()
+                if providers.hosted is not None:
+                    self.hosts.forget(providers.hosted)
+                stream.on_failure(error)
+                has_output = stream.tokens > tokens_before
+                wasted_s = 0.0 if has_output else trio.current_time() - started_at
+                raise self._failure(connection, error, wasted_s, is_blamed=is_new or has_output) from None
+            except BaseException:
+                connection.close()
+                raise
             connection.release()
-            raise
-        except WORKER_ERRORS as error:
-            connection.close()
-            if providers.hosted is not None:
-                self.hosts.forget(providers.hosted)
-            stream.on_failure(error)
-            has_output = stream.tokens > tokens_before
-            wasted_s = 0.0 if has_output else trio.current_time() - started_at
-            raise self._failure(connection, error, wasted_s, is_blamed=is_new or has_output) from None
-        except BaseException:
-            connection.close()
-            raise
-        connection.release()
+            return result
+
+        return await with_failover(attempt)
 
     async def _connect(
         self, providers: ModelProviders, task: InferTask, stream: ResponseStream, *, has_limit: bool
@@ -190,7 +220,7 @@ class Router:
         return WorkerFailed(connection.worker, error, counts)
 
     async def _ask(
-        self, providers: ModelProviders, connection: WorkerConnection, task: InferTask, stream: ResponseStream
+        self, stream: ResponseStream, providers: ModelProviders, connection: WorkerConnection, task: InferTask
     ) -> CompletedResponse:
         """Ask one worker, and learn from its response."""
         worker = connection.worker
@@ -215,14 +245,18 @@ class Router:
 
 
 @asynccontextmanager
-async def open_router(service: BuyerService, terms: JobTerms) -> AsyncIterator[Router]:
+async def open_router(
+    service: BuyerService, terms: JobTerms, *, contract_budget: int = 0, is_in_server: bool = False
+) -> AsyncIterator[Router]:
     """Open a router that buys no spare contract and no spot check. The budget in `terms` is for all its responses.
 
-    Leaving the context closes its contracts, and voids the awards of its auctions, also after an error.
+    `contract_budget` limits the price of one contract, and `is_in_server` is that of `Connector`. Leaving the context
+    closes its contracts, and voids the awards of its auctions, also after an error.
     """
     failure = None
     async with plain_nursery() as nursery:
-        connector = Connector(service, nursery, terms, Budget(terms.budget))
+        contract_terms = replace(terms, budget=MicroCyx(contract_budget or terms.budget))
+        connector = Connector(service, nursery, contract_terms, Budget(terms.budget), is_in_server=is_in_server)
         try:
             yield Router(connector, Hosts(service))
         except CyxError as error:

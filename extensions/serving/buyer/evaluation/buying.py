@@ -15,30 +15,27 @@ from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-import trio
 from msgspec import structs
 
 from .....client.requester.session import JobSession
 from .....protocol.contract.money import earned
 from .....protocol.envelope import codec
-from .....protocol.errors import CyxError, LocalError, PromptError
+from .....protocol.errors import CyxError, PromptError, TransientError
 from .....protocol.inference import InferTask, max_billable_tokens
 from .....protocol.limits.compute import PREDICT_MAX
 from .....protocol.limits.conversation import BATCH_MAX_BYTES, BATCH_TASKS_MAX
 from .....protocol.limits.shared import MICRO
 from .....protocol.units import MicroCyx, NodeId
 from .....scheduler.buyer.auction.sellers import Sellers
-from .....scheduler.buyer.log.blocker import Blocker, BlockerCause
 from .....scheduler.buyer.terms import JobTerms
 from .....scheduler.buyer.waiting import with_deadline
 from .....scheduler.wire.supervision import plain_nursery
-from ...conversations.busy import NodesBusy
 from ...conversations.buyer import Conversation
 from ...conversations.usage import MeteredResponse
 from ...router.hosts import OnProgress, limited_sellers
 from ...router.providers import HostedModel, ModelProviders
 from ...router.router import Router, open_router
-from .places import Place, open_places
+from .places import open_places
 from .record import RESUME_HINT, EvaluationJob, OnStage
 from .stored import Response, ResponseStore, model_key, task_key
 from .turns import Turns
@@ -98,9 +95,12 @@ async def buy_responses(
         terms = with_deadline(replace(terms, sellers=await service.resolve(terms.sellers)), service.party.wire.clock)
         store = ResponseStore(session.folder, job.name)
         try:
-            async with open_router(service, JobTerms(budget=terms.budget)) as router:
-                router.connector.terms = JobTerms(budget=MicroCyx(payer.contract_budget) or terms.budget)
-                router.connector.is_in_server = session.is_server
+            async with open_router(
+                service,
+                JobTerms(budget=terms.budget),
+                contract_budget=payer.contract_budget,
+                is_in_server=session.is_server,
+            ) as router:
                 turns = Turns(router.hosts, places, job, terms)
                 buyer = ResponseBuyer(job, turns, router, store, payer, observer, models)
                 await buyer.run()
@@ -169,46 +169,23 @@ class ResponseBuyer:
             if tasks.missing:
                 tasks.model = await self.router.hosts.store(tasks.model)
         for index, tasks in enumerate(self.models):
-            self.turns.given_up.clear()
-            while tasks.missing:
-                node = await self.turns.wait(tasks.model)
-                async with plain_nursery() as nursery:
-                    nursery.start_soon(self._cancel_when_lost, self.turns.places.by_node[node], nursery.cancel_scope)
-                    await self._use_turn(node, tasks, self.models[index + 1 :], nursery)
-                    nursery.cancel_scope.cancel()
-                self.router.hosts.forget(tasks.model)  # The node may drop it before the next turn.
+            if tasks.missing:
+                use_turn = partial(self._use_turn, tasks, self.models[index + 1 :])
+                await self.router.run_in_turns(tasks.model, self.turns, use_turn, self.observer.on_load_progress)
 
-    async def _cancel_when_lost(self, place: Place, scope: trio.CancelScope) -> None:
-        while not place.is_lost:
-            await self.turns.places.changed.wait()
-        scope.cancel()
-
-    async def _use_turn(
-        self, node: NodeId, tasks: ModelTasks, later: Sequence[ModelTasks], nursery: trio.Nursery
-    ) -> None:
-        """Ask one node for as long as the turn lasts. A node that refuses or fails although it is up is given up."""
-        places = self.turns.places
-        place = places.by_node[node]
-        sellers = Sellers(only=frozenset({node}))
-        try:
-            providers = await self.router.hosts.prepare(tasks.model, sellers, self.observer.on_load_progress)
+    async def _use_turn(self, tasks: ModelTasks, later: Sequence[ModelTasks], providers: ModelProviders) -> None:
+        """Ask one node for all missing responses. Raises TransientError if the turn ends before that."""
+        (node,) = providers.nodes
+        async with plain_nursery() as nursery:
             if (following := next((other for other in later if other.missing), None)) is not None:
                 nursery.start_soon(self._prepare_early, following.model, node)
             self._reuse([tasks], providers.model)  # Another process may have bought some meanwhile.
-            while tasks.missing and place.has_turn:
+            while tasks.missing:
+                if not self.turns.places.by_node[node].has_turn:
+                    raise TransientError("the evaluation's turn has ended")
                 longest = max(map(providers.fitted, tasks.missing.values()), key=max_billable_tokens)
                 await self.router.run(providers, longest, partial(self._ask_batch, tasks))
-        except CyxError as error:
-            if isinstance(error, LocalError) and error.field != "model":
-                raise
-            await places.refresh(node)
-            if place.was_interrupted:  # An auction from before the interruption may fail only now.
-                place.was_interrupted = not place.has_turn
-                return
-            if isinstance(error, NodesBusy) and (self.turns.is_patient or places.party.policy.queues_jobs):
-                await self.turns.pause(Blocker.of(BlockerCause.BUSY, str(error)))
-            else:
-                self.turns.given_up[node] = error
+            nursery.cancel_scope.cancel()
 
     async def _prepare_early(self, model: HostedModel, node: NodeId) -> None:
         if limited_sellers(model, self.turns.terms.sellers).admit(node):
