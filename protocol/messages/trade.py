@@ -138,6 +138,7 @@ class NoBid(JobMessage, frozen=True, omit_defaults=True):
     hint: Annotated[str, Meta(max_length=HINT_MAX_CHARS)]  # The details for a person. Code never reads them.
     wait_s: Count = 0  # when the node expects to be free; 0 if that is soon or unknown
     revision: Count = 0  # see `Bid`
+    is_open_ended: bool = False  # It may be busy for long, but cannot say how long, as during a script.
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,9 +148,11 @@ class Decline:
     reason: Reason
     hint: str
     wait_s: int = 0
+    is_open_ended: bool = False
 
     def for_job(self, job: bytes) -> NoBid:
-        return NoBid(job, self.reason, shortened(self.hint, HINT_MAX_CHARS), min(COUNT_MAX, self.wait_s))
+        hint = shortened(self.hint, HINT_MAX_CHARS)
+        return NoBid(job, self.reason, hint, min(COUNT_MAX, self.wait_s), is_open_ended=self.is_open_ended)
 
 
 class QueuePlace(Message, frozen=True, omit_defaults=True):

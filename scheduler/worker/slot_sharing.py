@@ -73,10 +73,10 @@ class SlotSharing:
             cause = f"{work} is using the {device}, and the model does not fit beside it"
         else:
             return None
-        return Decline(Reason.BUSY, cause, self._wait_s(pool, slot))
+        return self._busy(cause, pool, slot)
 
-    def _wait_s(self, pool: bytes, slot: DeviceSlot) -> int:
-        """Return the time until the slot is free or runs a job that leaves room, or 0 if it is short or unknown."""
+    def _busy(self, cause: str, pool: bytes, slot: DeviceSlot) -> Decline:
+        """Decline with the time until the slot is free or runs a job that leaves room, unless that time is short."""
         end = self.listing.free_time(slot)
         for job, turn in sorted(self.listing.expected_turns().items(), key=lambda item: item[1].start):
             if slot.name not in turn.slots:
@@ -86,4 +86,5 @@ class SlotSharing:
                 break
             end = turn.end
         wait_ms = end.at_ms - self.listing.wire.clock.unix_ms()
-        return -(-wait_ms // 1_000) if end.is_known and wait_ms >= STATED_WAIT_MIN_MS else 0
+        wait_s = -(-wait_ms // 1_000) if wait_ms >= STATED_WAIT_MIN_MS else 0
+        return Decline(Reason.BUSY, cause, wait_s if end.is_known else 0, bool(wait_s) and not end.is_known)

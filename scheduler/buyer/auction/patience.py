@@ -1,12 +1,13 @@
 """Decides how long an auction without a viable bid goes on.
 
 It usually lasts a minute, but only seconds if nodes decline for reasons that waiting cannot change. A request that does
-not wait ends as soon as all nodes that could take it are paused, or busy for that minute or longer. It waits up to half
-a minute for a briefly busy node before it takes one that ranks last.
+not wait ends as soon as all nodes that could take it are paused, busy for that minute or longer, or busy with a job
+whose end is unknown. It waits up to half a minute for a briefly busy node before it takes one that ranks last.
 """
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 
 from ....protocol.limits.job import BUSY_AUCTION_S
@@ -34,7 +35,7 @@ class JobPatience:
         """Return the nodes that rank last, as long as a better candidate is busy and may bid soon."""
         last = bidders.sellers.last
         responses = (declines.latest[node] for node in (self.candidates - last) & declines.latest.keys())
-        may_bid_soon = any(each.reason in BUSY_REASONS and each.wait_s < PREFERRED_NODE_WAIT_S for each in responses)
+        may_bid_soon = any(each.reason in BUSY_REASONS and _wait_s(each) < PREFERRED_NODE_WAIT_S for each in responses)
         return last if may_bid_soon and now_ms < bidders.opened_ms + 1_000 * PREFERRED_NODE_WAIT_S else frozenset()
 
     def _timeout_s(self, bidders: BidBook, declines: Declines) -> float:
@@ -58,4 +59,8 @@ class JobPatience:
 
 
 def _outlasts_auction(decline: NoBid) -> bool:
-    return decline.reason is Reason.DRAINING or (decline.reason is Reason.BUSY and decline.wait_s >= UNSOLD_AFTER_S)
+    return decline.reason is Reason.DRAINING or (decline.reason is Reason.BUSY and _wait_s(decline) >= UNSOLD_AFTER_S)
+
+
+def _wait_s(decline: NoBid) -> float:
+    return math.inf if decline.is_open_ended else decline.wait_s

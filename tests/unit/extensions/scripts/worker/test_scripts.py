@@ -195,6 +195,7 @@ async def test_no_model_stays_or_responds_beside_a_script(autojump_clock):
         await start(group, sleeping_script(50))
         assert peer.node.sharing.demand(peer.compute.slots[0].name).is_starting
         assert peer.node.sharing.obstacle(bytes(32)).hint == "another job is using the CPU"
+        assert peer.node.sharing.obstacle(bytes(32)).for_job(bytes(32)).is_open_ended
 
 
 async def test_restarts_are_bounded(autojump_clock):

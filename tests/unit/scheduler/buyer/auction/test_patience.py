@@ -30,3 +30,10 @@ def test_it_ends_only_if_no_candidate_can_bid_in_time(candidates, declines, has_
     assert (auction.state.outcome is not None) == has_ended
     if has_ended:
         assert auction.state.outcome.busy_declines[0].wait_s == 1_800
+
+
+def test_a_job_without_a_known_end_is_not_waited_for():
+    auction = AuctionDriver(patience=JobPatience(candidates=frozenset({node(1)})))
+    auction.state.on_decline(node(1), NoBid(auction.state.bidders.job, Reason.BUSY, "", is_open_ended=True))
+    auction.until(2_000)
+    assert auction.state.outcome.busy_declines
