@@ -28,6 +28,7 @@ PART_BYTES = BLOB_CHUNK_BYTES
 BATCH_TASKS_MAX = 128  # prompts that one signature pays for
 BATCH_MAX_BYTES = 8 * REQUEST_ITEMS_MAX  # a larger batch could have too many containers
 BATCH_TOKEN_MAX_S = 5.0  # the longest time per output token for which a buyer waits in a batch
+BATCH_STOP_GRACE_S = 20.0  # how long the running responses of a stopped batch may take to finish, on an open network
 REQUESTS_HELD_MAX_BYTES = 256 * 1024**2  # total size of the prompts of several parts that a node holds in memory
 UNCOUNTED_CHARS_PER_TOKEN = 6  # bills a prompt whose server reported no count; English has about 4
 MARKUP_TOKENS_MAX = 32  # billable tokens for the markup around a tool call or the reasoning

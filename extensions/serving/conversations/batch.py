@@ -1,7 +1,8 @@
 """Generates the responses of a batch on all of a model's sequences, and buffers them until the buyer has signed.
 
 A response is sent only once it is complete. So one that a pause or Ctrl-C breaks off can be free of charge, and its
-buyer does not pay for it a second time when it asks again.
+buyer does not pay for it a second time when it asks again. A batch that its buyer stops first finishes the running
+responses, so that the worker is paid for all its work.
 """
 
 from __future__ import annotations
@@ -13,13 +14,19 @@ import trio
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ....protocol.limits.conversation import KEEPALIVE_S
+from ....protocol.limits.conversation import BATCH_STOP_GRACE_S, KEEPALIVE_S
 from ....protocol.messages.conversation import Answered, Outcome, Piece, Prompt
 from ....protocol.ports.compute import Models
 from ....protocol.ports.transport import Stream
+from ....scheduler.wire.party import Party
 from ....scheduler.wire.supervision import plain_nursery
 from .response import PendingResponse
 from .usage import FREE, UsageMeter
+
+
+def stop_grace_s(party: Party) -> float:
+    """Return how long a stopped batch may go on. A group's nodes hold no unpaid work against a member."""
+    return 0.0 if party.policy.queues_jobs else BATCH_STOP_GRACE_S
 
 
 class PendingBatch:
@@ -30,6 +37,7 @@ class PendingBatch:
         self._usage = usage
         self._responses = [PendingResponse(usage, replace(prompt, task=task, batch=UNSET)) for task in prompt.tasks]
         self._abort_reason = ""
+        self._grace = trio.CancelScope()
 
     @property
     def answered(self) -> Answered | None:
@@ -37,6 +45,11 @@ class PendingBatch:
         if any(response.answered is None for response in self._responses):
             return None
         return self._answered(len(self._responses) - 1)
+
+    @property
+    def has_unpaid_work(self) -> bool:
+        """Whether a stop has broken off a response."""
+        return self._grace.cancelled_caught
 
     def _answered(self, index: int) -> Answered:
         """Return the end of a response, with the running total that includes all responses before it."""
@@ -48,9 +61,10 @@ class PendingBatch:
         """Generate the responses. No more than one per sequence waits for the model, so other buyers get turns."""
         concurrency = next((offer.at_once for offer in models.offers() if offer.model == self._usage.order.model), 1)
         responses = iter(self._responses)
-        async with plain_nursery() as nursery:
-            for _ in range(concurrency):
-                nursery.start_soon(self._write_in_turn, responses, models)
+        with self._grace:
+            async with plain_nursery() as nursery:
+                for _ in range(concurrency):
+                    nursery.start_soon(self._write_in_turn, responses, models)
         self.end("failed", reason=self._abort_reason)
 
     async def _write_in_turn(self, responses: Iterator[PendingResponse], models: Models) -> None:
@@ -65,8 +79,10 @@ class PendingBatch:
             if response.answered is None:
                 response.end(outcome, reason=reason)
 
-    def stop(self) -> None:
-        self.abort("the buyer stopped the batch")
+    def stop(self, grace_s: float = 0.0) -> None:
+        """Begin no further response, and abandon the running ones after `grace_s`."""
+        self._abort_reason = self._abort_reason or "the buyer stopped the batch"
+        self._grace.deadline = min(self._grace.deadline, trio.current_time() + grace_s)
 
     def abort(self, reason: str) -> None:
         """Abandon the unfinished responses, which are not billed."""

@@ -33,6 +33,7 @@ from ....protocol.units import base58
 from ....scheduler.contract.watcher import ContractWatcher
 from ....scheduler.wire.protocols import CONVERSATION
 from ....scheduler.wire.wire import Wire
+from .batch import stop_grace_s
 from .prompt_parts import split_prompt
 from .usage import FREE, CallCallback, LogprobsCallback, MeteredResponse, TextCallback, UsageMeter, overcharged
 
@@ -85,6 +86,7 @@ class Conversation:
     tokens: int = 0  # Tokens received for the latest response, or 0 if the server returns only text.
     input_counts: tuple[int, int] = (0, 0)  # The latest prompt's tokens and cached tokens, or 0 while unknown.
     cpu_notice: str = ""  # Why the latest response came from a CPU beside a GPU, in printable ASCII.
+    grace_s: float = 0.0  # How long `close` waits for the running responses of an interrupted batch.
     _keep: KeepBatch = lambda responses, units: None  # That of the latest batch.
     _on_response: Callable[[int], None] = lambda index: None
     _is_sending: bool = False
@@ -126,7 +128,11 @@ class Conversation:
             self._keep = keep
             self._on_response = on_response
             exchange = _Exchange(prompt, list(map(MeteredResponse, tasks)))
-            await self._exchange(exchange)
+            try:
+                await self._exchange(exchange)
+            except (trio.Cancelled, KeyboardInterrupt):
+                self.grace_s = stop_grace_s(self.chain.party)
+                raise
             return exchange.responses
 
     async def judge(self, task: InferTask, reply: Reply) -> str:
@@ -145,7 +151,7 @@ class Conversation:
 
         A cancelled response is paid as far as it got.
         """
-        with _cleanup_scope():
+        with _cleanup_scope(self.grace_s):
             try:
                 async with self._lock:
                     await self._finish_cancelled()
@@ -326,9 +332,9 @@ class Conversation:
                 await stream.reset()
 
 
-def _cleanup_scope() -> trio.CancelScope:
+def _cleanup_scope(extra_s: float = 0.0) -> trio.CancelScope:
     """Return a shielded scope with a short deadline, for sending a final message even during cancellation."""
-    return trio.CancelScope(shield=True, deadline=trio.current_time() + CLEANUP_TIMEOUT_S)
+    return trio.CancelScope(shield=True, deadline=trio.current_time() + CLEANUP_TIMEOUT_S + extra_s)
 
 
 def open_conversation(chain: ContractWatcher, contract: Contract, order: ConversationOrder) -> Conversation:

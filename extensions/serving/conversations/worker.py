@@ -46,7 +46,7 @@ from ....scheduler.wire.protocols import CONVERSATION
 from ....scheduler.wire.supervision import plain_nursery, supervised
 from ....scheduler.wire.wire import Wire
 from ....scheduler.worker.extension import InteractiveSelling, SlotLeases
-from .batch import PendingBatch
+from .batch import PendingBatch, stop_grace_s
 from .prompt_parts import PromptAssembler
 from .response import PendingResponse
 from .usage import UsageMeter
@@ -84,7 +84,7 @@ class ServedConversation:
     ended: trio.Event = field(default_factory=trio.Event)
     paid: trio.Event = field(default_factory=trio.Event)  # the contract is finished
     leaving: bool = False  # The current response is the last one.
-    has_unpaid_work: bool = False  # The buyer has stopped a batch, whose unfinished responses are free.
+    stopped_batch: PendingBatch | None = None
     node_held_bytes: Callable[[], int] = lambda: 0  # The sum of `held_bytes` over the node's conversations.
     _assembler: PromptAssembler = field(default_factory=PromptAssembler)
     _upload: Stream | None = None  # The stream whose parts `_assembler` collects.
@@ -158,9 +158,11 @@ class ServedConversation:
 
     def _stop(self, response: Pending) -> None:
         """Stop a response. A stopped batch ends the conversation, so that free work cannot be ordered repeatedly."""
-        response.stop()
-        if isinstance(response, PendingBatch) and response.answered is None:
-            self.has_unpaid_work = True
+        if not isinstance(response, PendingBatch):
+            response.stop()
+        elif response.answered is None:
+            response.stop(stop_grace_s(self.chain.party))
+            self.stopped_batch = response
             self.end(now=False)
 
     def _add_part(self, part: PromptPart, stream: Stream) -> Prompt | None:
@@ -347,7 +349,8 @@ class ConversationWorker:
                 nursery.start_soon(conversation.end_at_notice, followed)
                 await conversation.wait_until_ended()
                 nursery.cancel_scope.cancel()
-            is_fully_signed = conversation.response is None and not conversation.has_unpaid_work
+            batch = conversation.stopped_batch
+            is_fully_signed = conversation.response is None and (batch is None or not batch.has_unpaid_work)
         finally:
             conversation.end()
             if conversation.response is not None:

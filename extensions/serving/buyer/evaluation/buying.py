@@ -209,7 +209,11 @@ class ResponseBuyer:
         self.job.set_blocker(None)
         max_units = sum(map(conversation.usage.max_units, batch.values()))
         async with self.payer.reserve(earned(contract.terms, max_units)):
-            responses = await conversation.ask_batch(list(batch.values()), keep, on_response)
+            try:
+                responses = await conversation.ask_batch(list(batch.values()), keep, on_response)
+            finally:
+                if wait_s := conversation.grace_s:
+                    self.observer.on_stage("stopping", f"the responses in progress get up to {wait_s:.0f} s to finish")
         errors = (response.error for key, response in zip(batch, responses, strict=True) if key in tasks.missing)
         if (error := next(errors, None)) is not None:
             await self.turns.places.refresh(contract.worker)

@@ -10,7 +10,7 @@ from cyxnode.extensions.serving.conversations.batch import PendingBatch
 from cyxnode.extensions.serving.conversations.buyer import open_conversation
 from cyxnode.protocol.errors import LocalError, PromptError, RemoteError, TransientError
 from cyxnode.protocol.limits.compute import PREDICT_MAX
-from cyxnode.protocol.limits.conversation import ANSWER_SILENT_S, BATCH_TASKS_MAX
+from cyxnode.protocol.limits.conversation import ANSWER_SILENT_S, BATCH_STOP_GRACE_S, BATCH_TASKS_MAX
 from cyxnode.protocol.messages.conversation import Prompt
 from support.market.conversation_world import MODEL, ORDER, conversations
 from support.models.inference_models import ask
@@ -87,7 +87,20 @@ async def test_an_interrupted_batch_pays_for_exactly_what_it_keeps(autojump_cloc
             else:
                 nursery.cancel_scope.cancel()
         assert await paid_units(world, conversation) == kept.units > 0
-        assert len(kept.texts) == SEQUENCES
+        assert len(kept.texts) == (SEQUENCES if cause == "pause" else 2 * SEQUENCES), "running responses may finish"
+
+
+@pytest.mark.parametrize(
+    ("token_s", "count"), [(BATCH_STOP_GRACE_S, 2 * SEQUENCES), (3 * BATCH_STOP_GRACE_S, SEQUENCES)]
+)
+async def test_a_stopped_batch_is_unpaid_work_only_if_it_outlasts_its_grace(autojump_clock, token_s, count):
+    async with conversations(Sequences(token_s)) as world:
+        conversation, kept = opened(world)
+        with trio.move_on_after(1.5 * token_s):
+            await conversation.ask_batch(TASKS, kept)
+        served = world.workers["worker"]._conversations[conversation.contract.job]
+        assert await paid_units(world, conversation) == kept.units
+        assert (len(kept.texts), served.stopped_batch.has_unpaid_work) == (count, count == SEQUENCES)
 
 
 async def test_nothing_is_paid_for_the_batch_of_a_killed_worker(autojump_clock):

@@ -224,6 +224,35 @@ async def test_a_node_that_is_up_but_always_fails_ends_it_free_of_charge(tmp_pat
         assert [(row.outcome, row.cost_micro_cyx) for row in evaluating.rows()] == [("failed", 0)]
 
 
+@pytest.mark.parametrize("has_members", [True, False])
+async def test_the_router_gives_up_a_node_that_always_fails(tmp_path, autojump_clock, monkeypatch, has_members):
+    def fail(*_):
+        raise ExecutionFailed("the model has crashed")
+
+    async with group(tmp_path, nodes=2, has_members=has_members) as (world, evaluating):
+        broken, healthy = world.computes
+        monkeypatch.setattr(world.computes[broken].models, "session", fail)
+        with pytest.raises(TransientError, match="the model has crashed"):
+            await evaluating.buy(sellers=Sellers(only=frozenset({broken})))
+        assert all(response.text for response in (await evaluating.buy([(FIRST, TASKS)])).responses[0])
+        assert (await evaluating.buy([(FIRST, TASKS)], sellers=Sellers(only=frozenset({healthy})))).cost_micro_cyx == 0
+
+
+async def test_a_market_does_not_hold_interruptions_against_a_buyer(tmp_path, autojump_clock):
+    async with group(tmp_path, has_members=False) as (world, evaluating):
+        for progress in 0.1, 0.3, 0.5:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(evaluating.buy)
+                await evaluating.until(lambda progress=progress: evaluating.progress >= progress)
+                nursery.cancel_scope.cancel()
+            await trio.sleep(10)
+            assert (
+                not world.nodes["node0"].quoter.ignored["converse"].nodes(world.service.party.wire.clock.monotonic_ms())
+            )
+        assert any(line.startswith("stopping") for line in evaluating.lines)
+        assert (await evaluating.buy()).cost_micro_cyx
+
+
 async def test_it_waits_behind_a_training_and_a_later_one_waits_for_it(tmp_path, autojump_clock, nursery):
     async def ready(_):
         return HostStatus(state="ready", offer=next(offer for offer in card.registry.offers() if offer.name == "large"))
