@@ -170,7 +170,7 @@ class ConnectionPool:
         order in `sellers`, then to the lowest price. Candidates with too few units left are closed. A worker that
         one of the requests `ahead` admits is left to that request.
         """
-        cached_worker = self.affinity.worker_for(task)
+        cached_worker = self.affinity.worker_for(task, sellers)
         free = [
             candidate
             for candidate in self.open_to(sellers)

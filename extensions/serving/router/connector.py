@@ -23,6 +23,7 @@ from ....scheduler.buyer.terms import JobTerms
 from ....scheduler.wire.supervision import supervised
 from ..conversations.busy import NodesBusy
 from ..conversations.converse import converse
+from .affinity import choice_of
 from .budget import Budget
 from .connections import ConnectionPool, Purchase, Waiter, WorkerConnection
 from .exchange import unless_stopped
@@ -151,9 +152,9 @@ class Connector:
         """Wait briefly for a better worker, if all open contracts were bought for other preferences."""
         pool = self.pool_of(providers)
         sellers = providers.sellers
-        choices = {(each.bought_for.only, bool(each.bought_for.first)) for each in pool.open_to(sellers)}
+        choices = {choice_of(connection.bought_for) for connection in pool.open_to(sellers)}
         has_best = pool.workers().issuperset(sellers.first[:1] or providers.nodes)
-        if choices and (sellers.only, bool(sellers.first)) not in choices and not has_best:
+        if choices and choice_of(sellers) not in choices and not has_best:
             purchase = self.buy(pool, request)
             with trio.move_on_after(CACHED_WORKER_WAIT_S):
                 while purchase in pool.purchases:
@@ -164,7 +165,8 @@ class Connector:
     ) -> WorkerConnection | None:
         """Take a connection to the worker that has a chat's earlier turns, and buy one if that worker has room."""
         pool = self.pool_of(providers)
-        worker = pool.affinity.worker_for(task) if any(turn.role == "assistant" for turn in task.turns) else None
+        is_later_turn = any(turn.role == "assistant" for turn in task.turns)
+        worker = pool.affinity.worker_for(task, providers.sellers) if is_later_turn else None
         # A buyer hears of other nodes only now and then, so a live worker may be missing from `providers`.
         if worker is None or not providers.sellers.admit(worker) or providers.nodes.keys() <= {worker}:
             return None

@@ -232,7 +232,7 @@ class Router:
                 stream.details.is_effort_ignored = True
         answer, latency = await ask_worker(connection.conversation, task, stream)
         connection.bill()
-        connection.pool.affinity.record(task, worker)
+        connection.pool.affinity.record(task, providers.sellers, worker)
         if self.latencies.record(providers, worker, latency) and providers.sellers.first:  # Others may be faster.
             connection.pool.affinity.forget(worker)
             connection.close()
