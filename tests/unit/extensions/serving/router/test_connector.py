@@ -123,6 +123,9 @@ async def test_nobody_waits_for_nodes_that_are_busy_for_long(autojump_clock: Moc
         with pytest.raises(NodesBusy, match=r"serve sim is busy until about \d\d:\d\d.*: another job is") as busy:
             await say(here, "a")
         assert trio.current_time() < start_time + 5 and busy.value.wait_s == 29 * 60
+        node.leaser.sharing_obstacle = lambda pool: Decline(Reason.BUSY, "a script is running", is_open_ended=True)
+        with trio.fail_after(5), pytest.raises(NodesBusy):
+            await say(here, "a")
         free_at = trio.current_time() + 20
         starting = Decline(Reason.BUSY, "a job is starting")
         node.leaser.sharing_obstacle = lambda pool: starting if trio.current_time() < free_at else None
