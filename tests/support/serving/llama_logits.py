@@ -59,6 +59,8 @@ class LoadedFile(Vocabulary):
 
     def __init__(self, library_path: str, path: str, context: int) -> None:
         super().__init__(library_path, path)
+        with self.loading_tokenizer():
+            pass
         self._api = ctypes.CDLL(library_path)
         for name, (result, *arguments) in _FUNCTIONS.items():
             getattr(self._api, name).restype = result
