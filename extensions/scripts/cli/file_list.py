@@ -56,4 +56,6 @@ def list_files(job_id: str, patterns: tuple[str, ...], profile: Profile, bootstr
         print_notes([f"the list is cut off: {file_list.cut_off}"])
     elif not file_list.files:
         matching = f" that matches {' or '.join(patterns)}" if patterns else ""
-        print_notes([plain(f"the script has written no file{matching}{'' if file_list.has_ended else ' so far'}")])
+        print_notes(
+            [plain(f"the script has created or changed no file{matching}{'' if file_list.has_ended else ' so far'}")]
+        )

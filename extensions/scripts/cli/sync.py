@@ -71,7 +71,7 @@ def sync(
     size = size_text(sum(file.size for file in files))
     click.echo(plain(f"synced {folder}: {len(files):,} file{'s' * (len(files) != 1)}, {size}; not verified"))
     if not files:
-        print_notes([plain(f"the script has written no file that matches {' or '.join(patterns)}")])
+        print_notes([plain(f"the script has created or changed no file that matches {' or '.join(patterns)}")])
 
 
 async def _follow(folder_sync: FolderSync, *, once: bool) -> None:

@@ -91,4 +91,3 @@ class LoadedFile(Vocabulary):
 
     def free(self) -> None:
         self._api.llama_model_free(self._weights)
-        self._api.llama_model_free(self._model)

@@ -18,16 +18,10 @@ def script_path(runs: str, command: Sequence[str], start: str) -> Path | None:
 
 
 def lookup_folders(runs: str, command: Sequence[str], start: str) -> list[Path]:
-    """Return the script's folder, or else the start folder, and those above it up to the top of the upload."""
+    """Return the folder of the script that a job runs or names, those above it, and then those of a command's start."""
     script = script_path(runs, command, start)
     folder = Path(start) if script is None or ".." in script.parts else script.parent
-    return [folder, *folder.parents]
-
-
-def project_folders(runs: str, command: Sequence[str], start: str) -> list[Path]:
-    """Return the folders in which a project is looked for. Those above a script that a command names come first."""
-    if runs != "command":
-        return lookup_folders(runs, command, start)
     paths = (Path(posixpath.normpath(posixpath.join(start, word))) for word in command if word.endswith(_SCRIPTS))
-    script = next((path for path in paths if not path.is_absolute() and ".." not in path.parts), Path())
-    return list(dict.fromkeys([*list(script.parents)[:-1], *lookup_folders(runs, command, start)]))
+    named = next((path for path in paths if not path.is_absolute() and ".." not in path.parts), Path())
+    named_folders = list(named.parents)[:-1] if runs == "command" else []
+    return list(dict.fromkeys([*named_folders, folder, *folder.parents]))

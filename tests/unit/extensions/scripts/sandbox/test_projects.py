@@ -395,6 +395,13 @@ async def test_a_version_that_does_not_exist_yet_fails_the_job(node) -> None:
     assert script_exit.detail.endswith("; add --exclude /requirements.txt")
 
 
+@pytest.mark.parametrize("program", [(), ("python",), ("python3", "-u")])
+async def test_a_script_gets_the_requirements_beside_it_however_it_is_started(node, program) -> None:
+    files = {"in/run.py": VERSIONS, "in/requirements.txt": "tool<2", "requirements.txt": "tool>=2"}
+    options = {"runs": "command" if program else "script", "command": (*program, "in/run.py", "tool")}
+    assert (await node.output(files=files, **options)).endswith("\n1.0\n")
+
+
 async def test_a_command_in_a_subfolder_gets_its_requirements_its_project_and_its_imports(node) -> None:
     files = {
         "in/train.py": "import einops, numbers2, os, tool\nprint(os.environ['PWD'], numbers2.version, tool.version)",
