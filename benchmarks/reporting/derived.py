@@ -95,10 +95,6 @@ def wrongly_paid_jobs(result: Stored) -> Count:
     return Count(result["jobs"] - result["paid_exactly_once"], result["jobs"])
 
 
-def seconds(milliseconds: float) -> float:
-    return milliseconds / 1_000
-
-
 def runs_with_violations(result: Stored) -> Count:
     return Count(len(result["violated"]), result["worlds"])
 
@@ -112,9 +108,3 @@ def profiting_cheats(result: Stored) -> Count:
     """Count the cheats that gain once the machine time that they save is included."""
     cheats = entries(result)
     return Count(sum(cheat["profits_more"] for cheat in cheats), len(cheats))
-
-
-def uncertain_cheats(result: Stored) -> Count:
-    """Count the cheats whose pay for work differs from the honest run's, but by at most two standard errors."""
-    cheats = entries(result)
-    return Count(sum(0 < abs(cheat["pay_gain"]) <= 2 * cheat["pay_standard_error"] for cheat in cheats), len(cheats))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
-from decimal import Decimal
 from pathlib import Path
 from typing import Any, NamedTuple, cast
 
@@ -66,16 +65,32 @@ class Figure:
         if value is None:
             return NOT_MEASURED
         if isinstance(value, Count):
-            number: float = value.cases
             text = f"{value.cases:,} of {value.total:,}"
         else:
-            number = value
             text = self.format(value)
             if self.margin_path and (margin := replace(self, path=self.margin_path).read(folder)) is not None:
                 text = f"{text.split()[0]} ± {self.format(cast(float, margin))}"
+        return f"**{text} (missed)**" if self.is_missed(folder) else text
+
+    def is_missed(self, folder: Path) -> bool:
+        value = self.read(folder)
+        if value is None:
+            return False
+        number = value.cases if isinstance(value, Count) else value
         is_low_enough = self.at_most is None or number <= self.at_most
         is_high_enough = self.at_least is None or number >= self.at_least
-        return text if is_low_enough and is_high_enough else f"**{text} (missed)**"
+        return not (is_low_enough and is_high_enough)
+
+    def cpus(self, folder: Path) -> str:
+        """Return the CPU of the run that stored the figure, or those of all runs if it comes from the whole result."""
+        key = self.path.partition("/")[0]
+        runs = read_result(folder / f"{self.result}.json").get("runs", [])
+        return " and ".join(sorted({_cpu(run["machine"]) for run in runs if not key or key in run["keys"]}))
+
+
+def _cpu(machine: str) -> str:
+    """Shorten "2 cores of Intel(R) Xeon(R) Processor @ 2.00GHz, 24 GiB, …" to "2 cores of Intel Xeon"."""
+    return machine.partition(",")[0].partition(" Processor")[0].replace("(R)", "")
 
 
 def figure_table(figures: Iterable[Figure], folder: Path = RESULTS) -> str:
@@ -84,66 +99,52 @@ def figure_table(figures: Iterable[Figure], folder: Path = RESULTS) -> str:
     return _table(("Figure", "Target", "Measured"), rows)
 
 
+def missed_table(figures: Iterable[Figure], folder: Path = RESULTS) -> str:
+    """Return a table of only those figures that miss their target, each with a link to its stored result."""
+    missed = [figure for figure in figures if figure.is_missed(folder)]
+    return figure_table([replace(one, label=f"{_link(one.result)}: {one.label}") for one in missed], folder)
+
+
 class Comparison(NamedTuple):
     """A figure that is relative to `reference`, such as another program."""
 
     label: str
     reference: str
     figure: Figure
+    is_simulated: bool = False
 
 
 def comparison_table(comparisons: Iterable[Comparison], folder: Path = RESULTS) -> str:
-    """Return a table of stored values and what they are compared with, without targets."""
-    rows = [
-        (label, reference, replace(figure, at_most=None, at_least=None).measured_cell(folder))
-        for label, reference, figure in comparisons
-    ]
-    return _table(("Figure", "Compared with", "cyxnode"), rows)
-
-
-def count_table(header: Sequence[str], result: str, part: str, key: str, folder: Path = RESULTS) -> str:
-    """Return a table of the counts of jobs that one part of a benchmark has stored under `key`, by their cause."""
-    figures = read_result(folder / f"{result}.json").get(part)
-    if figures is None:
-        return _table(header, [("", NOT_MEASURED)])
-    return _table(header, [(_cause_label(cause), f"{count:,}") for cause, count in figures[key].items()])
-
-
-def _cause_label(cause: str) -> str:
-    """Return a stored cause as a row that names the job, since "it" has nothing to refer to in a table."""
-    first_word, _, rest = cause.partition(" ")
-    subject = {"it": "the job", "its": "the job's"}.get(first_word, first_word)
-    return f"{subject} {rest}".rstrip().capitalize()
+    """Return a table of stored values, what they are compared with and where they were measured, without targets."""
+    rows = []
+    for label, reference, figure, is_simulated in comparisons:
+        value = replace(figure, at_most=None, at_least=None).measured_cell(folder)
+        rows.append((label, reference, value, "Simulated" if is_simulated else figure.cpus(folder)))
+    return _table(("Task", "Compared with", "cyxnode", "Measured on"), rows)
 
 
 def audit_table(folder: Path = RESULTS) -> str:
-    """Return the verdicts and distances of `rerun_audit.py`, with one row for each precision and model."""
+    """Return the verdicts of `rerun_audit.py`, with one row for each precision and model."""
     result = read_result(folder / "rerun_audit.json")
     rows = []
     for precision in ("float32", "bf16"):
         for model, runs in result.get(precision, {}).items():
-            row = [f"{model}, {precision}"]
-            for kind in ("honest", "false_step", "false_loss"):
-                row.append(f"{runs[kind]['different']} of {runs[kind]['of']}")
-            for kind in ("honest", "false_step"):
-                low, high = (Decimal(f"{100 * runs[kind][key]:.2g}") for key in ("min_distance", "max_distance"))
-                row.append(f"{low:f} to {high:f} %")
-            rows.append(row)
-    verdicts = ('Honest, but "different"', "False step found", "False loss found")
-    return _table(("Job", *verdicts, "Honest distance", "With a false step"), rows)
+            counts = [f"{runs[kind]['different']} of {runs[kind]['of']}" for kind in ("honest", "false_step")]
+            rows.append([f"{model}, {precision}", *counts])
+    return _table(("Job", 'Honest, but "different"', "False step found"), rows)
 
 
 def result_list(results: Iterable[str], folder: Path = RESULTS) -> str:
-    """Return a list of the machines on which the named benchmarks ran, with links to their stored results."""
-    names_by_machine: dict[str, set[str]] = {}
+    """Return a list of the CPUs on which the named benchmarks ran, with links to their stored results."""
+    names_by_cpu: dict[str, set[str]] = {}
     for name in sorted(set(results)):
         for run in read_result(folder / f"{name}.json").get("runs", []):
-            names_by_machine.setdefault(run["machine"], set()).add(name)
-    lines = []
-    for machine, names in names_by_machine.items():
-        links = ", ".join(f"[{name}](../../benchmarks/results/{name}.json)" for name in sorted(names))
-        lines.append(f"- On {machine}: {links}")
-    return "\n".join(lines)
+            names_by_cpu.setdefault(_cpu(run["machine"]), set()).add(name)
+    return "\n".join(f"- On {cpu}: {', '.join(map(_link, sorted(names)))}" for cpu, names in names_by_cpu.items())
+
+
+def _link(result: str) -> str:
+    return f"[{result}](../../benchmarks/results/{result}.json)"
 
 
 def _table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

@@ -9,14 +9,6 @@ from .markdown import Figure
 TABLES = {
     "inference": [
         Figure(
-            "CPU time of generating 128 tokens, against verifying them",
-            "inference",
-            "checking",
-            "{:.1f} times",
-            derive=derived.smallest("times_cheaper"),
-            at_least=12,
-        ),
-        Figure(
             "Rejected: honest completions",
             "inference",
             "catching",
@@ -36,67 +28,14 @@ TABLES = {
             derive=derived.rejected_completions(lambda kind: kind.endswith("weights")),
         ),
         Figure(
-            "Rejected: bf16 weights, with the true model's logits",
-            "inference",
-            "catching",
-            derive=derived.rejected_completions(lambda kind: kind == "bf16 weights, tokens only"),
-        ),
-        Figure(
             "Rejected: int8 weights, with the true model's logits",
             "inference",
             "catching",
             derive=derived.rejected_completions(lambda kind: kind == "int8 weights, tokens only"),
         ),
     ],
-    "studio": [
-        Figure("From the page's request to a usable first screen", "studio", "first_screen_s", "{:.2f} s", at_most=1),
-        Figure("Until the preview of 100,000 chats begins", "studio", "preview_s", "{:.2f} s", at_most=2),
-        Figure("Drawing five runs of 100,000 steps", "studio", "curves_s", "{:.2f} s", at_most=1),
-        Figure("A new quote after another learning rate or epoch count", "studio", "requote_s", "{:.2f} s", at_most=1),
-    ],
-    "banking": [
-        Figure("Five categories of Banking77: exact match of the fine-tune", "banking77", "tuned_accuracy", "{:.1%}"),
-        Figure("Lower end of the fine-tune's 95 % confidence interval", "banking77", "tuned_accuracy_low", "{:.1%}"),
-        Figure("Exact match of the base model", "banking77", "base_accuracy", "{:.1%}"),
-        Figure("Exact match of guessing the most common category", "banking77", "guessing_accuracy", "{:.1%}"),
-    ],
-    "editor": [
-        Figure(
-            "Palmer penguins: accuracy of the species", "editor", "penguins_accuracy_percent", "{:.1f} %", at_least=95
-        ),
-        Figure("Auto MPG: root mean squared error", "editor", "mpg_rmse", "{:.1f} mpg"),
-        Figure("Auto MPG: standard deviation of the training targets", "editor", "mpg_deviation", "{:.1f} mpg"),
-    ],
     "serving": [
-        Figure(
-            "Prompts that equal those of transformers",
-            "serving",
-            "",
-            derive=derived.count_of("prompts_equal", "prompts"),
-            at_least=50,
-        ),
         Figure("Time per token, against llama.cpp alone", "serving", "decode_of_server", TIMES, at_most=1.1),
-        Figure("Time per token of the fast model, against llama.cpp alone", "serving", "fast_decode_of_server", TIMES),
-        Figure(
-            "CPU time added to each token of the fast model",
-            "serving",
-            "added_cpu_ms_per_token",
-            "{:.2f} ms",
-            at_most=1,
-        ),
-        Figure(
-            "Time per token with 8 requests at once, against one", "serving", "batched_of_single", TIMES, at_most=0.65
-        ),
-        Figure(
-            "A turn of two alternating chats, against reading the whole prompt",
-            "serving",
-            "alternating_of_prefill",
-            TIMES,
-            at_most=0.1,
-        ),
-        Figure(
-            "First chat after a fine-tuning, against a finished GGUF", "serving", "first_chat_of_load", TIMES, at_most=2
-        ),
         Figure(
             "First chat after a fine-tuning, against starting llama.cpp alone", "serving", "first_chat_of_server", TIMES
         ),
@@ -124,27 +63,69 @@ TABLES = {
             derive=derived.count_of("cheats_passed", "cheats"),
             at_most=0,
         ),
-        Figure("CPU time of verifying a completion, against generating it", "serving", "replay_of_generation", TIMES),
-        Figure(
-            "Reserved against allocated VRAM", "serving", "announced_of_used_memory", TIMES, at_least=1, at_most=1.2
-        ),
-        Figure(
-            "Memory of an adapter and its base, against the base",
-            "serving",
-            "adapter_and_base_of_one",
-            TIMES,
-            at_most=1.2,
-        ),
     ],
-    "gateway": [
-        Figure("Added time to the first token", "gateway", "first_token_added_ms", "{:.1f} ms", at_most=25),
-        Figure("Throughput, as a share of the model's own", "gateway", "throughput_share", PERCENT, at_least=0.98),
-        Figure(
-            "Concurrent streams that are lost",
-            "gateway",
-            "",
-            derive=derived.count_of("streams_lost", "streams"),
-            at_most=0,
-        ),
+    "banking": [
+        Figure("Accuracy of the fine-tune", "banking77", "tuned_accuracy", "{:.1%}"),
+        Figure("Accuracy of guessing", "banking77", "guessing_accuracy", "{:.1%}"),
     ],
 }
+
+OTHER_TARGETS = [
+    Figure(
+        "CPU time of generating 128 tokens, against verifying them",
+        "inference",
+        "checking",
+        "{:.1f} times",
+        derive=derived.smallest("times_cheaper"),
+        at_least=12,
+    ),
+    Figure("From the page's request to a usable first screen", "studio", "first_screen_s", "{:.2f} s", at_most=1),
+    Figure("Until the preview of 100,000 chats begins", "studio", "preview_s", "{:.2f} s", at_most=2),
+    Figure("Drawing five runs of 100,000 steps", "studio", "curves_s", "{:.2f} s", at_most=1),
+    Figure("A new quote after another learning rate or epoch count", "studio", "requote_s", "{:.2f} s", at_most=1),
+    Figure("Palmer penguins: accuracy of the species", "editor", "penguins_accuracy_percent", "{:.1f} %", at_least=95),
+    Figure(
+        "Chat prompts that equal those of transformers",
+        "serving",
+        "",
+        derive=derived.count_of("prompts_equal", "prompts"),
+        at_least=50,
+    ),
+    Figure(
+        "CPU time added to each token of the fast model",
+        "serving",
+        "added_cpu_ms_per_token",
+        "{:.2f} ms",
+        at_most=1,
+    ),
+    Figure("Time per token with 8 requests at once, against one", "serving", "batched_of_single", TIMES, at_most=0.65),
+    Figure(
+        "A turn of two alternating chats, against reading the whole prompt",
+        "serving",
+        "alternating_of_prefill",
+        TIMES,
+        at_most=0.1,
+    ),
+    Figure(
+        "First chat after a fine-tuning, against a finished GGUF", "serving", "first_chat_of_load", TIMES, at_most=2
+    ),
+    Figure("Reserved against allocated VRAM", "serving", "announced_of_used_memory", TIMES, at_least=1, at_most=1.2),
+    Figure(
+        "Memory of an adapter and its base, against the base",
+        "serving",
+        "adapter_and_base_of_one",
+        TIMES,
+        at_most=1.2,
+    ),
+    Figure("Time that the gateway adds to the first token", "gateway", "first_token_added_ms", "{:.1f} ms", at_most=25),
+    Figure(
+        "Throughput through the gateway, against the model's own", "gateway", "throughput_share", PERCENT, at_least=0.98
+    ),
+    Figure(
+        "Concurrent streams that are lost",
+        "gateway",
+        "",
+        derive=derived.count_of("streams_lost", "streams"),
+        at_most=0,
+    ),
+]

@@ -2,60 +2,57 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 
 from . import derived, network_tables, serving_tables, training_tables, verification_tables
-from .formats import TIMES
-from .markdown import Comparison, Figure, audit_table, comparison_table, count_table, figure_table, result_list
+from .markdown import Comparison, Figure, audit_table, comparison_table, figure_table, missed_table, result_list
 
-_MATCHER = "A central matcher that runs every 0.2 s"
+_AS_LONG = "{:.2f} times as long"
 HEADLINE = [
-    Comparison("Time of the fine-tuning above, from command to adapter, with a jury", "TRL", training_tables.WALL_TIME),
-    Comparison("Time of the fine-tuning above, without a jury", "TRL", training_tables.UNVERIFIED_WALL_TIME),
+    Comparison("The fine-tuning above, verified", "TRL", replace(training_tables.WALL_TIME, template=_AS_LONG)),
+    Comparison("The same, not verified", "TRL", replace(training_tables.UNVERIFIED_WALL_TIME, template=_AS_LONG)),
     Comparison(
-        "CPU time of a fine-tuning of only three steps, with a jury",
+        "A verified fine-tuning of only three steps",
         "TRL",
-        Figure("", "end_to_end", "job_of_trl", TIMES),
+        Figure("", "end_to_end", "job_of_trl", "{:.2f} times the CPU time"),
     ),
     Comparison(
-        "Training time, the worst of a CNN, ResNet-18 and a GPT",
+        "Training a CNN, ResNet-18 or GPT",
         "Plain PyTorch",
-        Figure("", "training", "", TIMES, derive=derived.worst_training_ratio),
+        Figure("", "training", "", f"Up to {_AS_LONG}", derive=derived.worst_training_ratio),
+    ),
+    Comparison("One token of a chat", "llama.cpp alone", Figure("", "serving", "decode_of_server", _AS_LONG)),
+    Comparison(
+        "Buying a job in the auction",
+        "A central matcher",
+        replace(network_tables.AUCTION_PRICE, template="{:.2f} times the price"),
+        is_simulated=True,
     ),
     Comparison(
-        "Time per token of a chat with SmolLM2-135M, through a gateway and a provider",
-        "llama.cpp alone",
-        Figure("", "serving", "decode_of_server", TIMES),
+        "Waiting for a job to start (95th percentile)",
+        "A central matcher",
+        replace(network_tables.AUCTION_WAIT, template="{:.1f} s longer"),
+        is_simulated=True,
     ),
     Comparison(
-        "Mean price in the auction, in the worst of four simulated markets", _MATCHER, network_tables.AUCTION_PRICE
-    ),
-    Comparison(
-        "Added wait until a job starts, at the 95th percentile of the worst simulated market",
-        _MATCHER,
-        network_tables.AUCTION_WAIT,
-    ),
-    Comparison(
-        "Cost of verifying a 30-minute 8B LoRA job (simulated)",
+        "Verifying a 30-minute LoRA of an 8B model",
         "The job's price",
-        verification_tables.VERIFICATION_SHARE,
+        replace(verification_tables.VERIFICATION_SHARE, template="{:.1%} of it"),
+        is_simulated=True,
     ),
 ]
 """The README's table. The manual has the same measurements with their targets."""
 
-TABLES = {
-    **training_tables.TABLES,
-    **verification_tables.TABLES,
-    **serving_tables.TABLES,
-    **network_tables.TABLES,
-}
+_TOPICS = (training_tables, verification_tables, serving_tables, network_tables)
+TABLES = {name: figures for topic in _TOPICS for name, figures in topic.TABLES.items()}
+OTHER_TARGETS = [figure for topic in _TOPICS for figure in topic.OTHER_TARGETS]
+"""Figures by which no user would decide. The manual shows one only while it misses its target."""
+
+_ALL_FIGURES = [*(figure for figures in TABLES.values() for figure in figures), *OTHER_TARGETS]
 
 WRITERS = {f"{name} figures": partial(figure_table, figures) for name, figures in TABLES.items()}
 WRITERS["headline figures"] = partial(comparison_table, HEADLINE)
-WRITERS["incomplete jobs"] = partial(
-    count_table, ("Why a job was not completed", "Jobs"), "private_networks", "hostile", "causes"
-)
+WRITERS["other missed targets"] = partial(missed_table, OTHER_TARGETS)
 WRITERS["rerun audits"] = audit_table
-WRITERS["benchmark runs"] = partial(
-    result_list, ["rerun_audit", *(figure.result for figures in TABLES.values() for figure in figures)]
-)
+WRITERS["benchmark runs"] = partial(result_list, ["rerun_audit", *(figure.result for figure in _ALL_FIGURES)])

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from torch import Tensor
 
-ROUNDINGS_MAX = 8  # each is 2^-23 of the sum of the terms' magnitudes; calibrated in docs/reference/figures.md
+ROUNDINGS_MAX = 8  # each is 2^-23 of the sum of the terms' magnitudes; calibrated by benchmarks/step_limits.py
 TOLERANCE = ROUNDINGS_MAX * 2.0**-23
 SETTING_ERROR = 2.0**-24  # twice the largest error of a setting below 1 that is rounded to float32
 UNDERFLOW = 2.0**-126  # the smallest normal float32: a result below it may lose all of its digits

@@ -9,7 +9,7 @@ import pytest
 
 sys.path.append(str(Path(__file__).parents[3] / "benchmarks"))
 from reporting import store, tables
-from reporting.markdown import Comparison, Count, Figure, comparison_table
+from reporting.markdown import Comparison, Count, Figure, comparison_table, missed_table
 
 
 def git(*arguments):
@@ -86,7 +86,20 @@ def test_a_miss_or_a_missing_result_is_marked(tmp_path, stored, options, cell):
     assert Figure("Speed", "speed", "ratio", **options).measured_cell(tmp_path) == cell
 
 
-def test_a_comparison_shows_an_unfavourable_value_without_its_target(tmp_path):
-    (tmp_path / "speed.json").write_text(json.dumps({"ratio": 1.27}))
+def test_a_comparison_shows_an_unfavourable_value_without_its_target_and_with_the_cpu_of_its_run(tmp_path):
+    runs = [
+        {"machine": "2 cores of AMD EPYC, 24 GiB, Linux", "keys": ["other"]},
+        {"machine": "4 cores of Intel(R) Xeon(R) Processor @ 2.00GHz, 24 GiB, Linux", "keys": ["ratio"]},
+    ]
+    (tmp_path / "speed.json").write_text(json.dumps({"ratio": 1.27, "other": 1, "runs": runs}))
     comparison = Comparison("Time", "A peer", Figure("Speed", "speed", "ratio", at_most=1.1))
-    assert comparison_table([comparison], tmp_path).splitlines()[-1] == "| Time | A peer | 1.27 |"
+    row = comparison_table([comparison], tmp_path).splitlines()[-1]
+    assert row == "| Time | A peer | 1.27 | 4 cores of Intel Xeon |"
+
+
+def test_another_target_is_shown_only_while_it_is_missed(tmp_path):
+    (tmp_path / "speed.json").write_text(json.dumps({"fast": 0.5, "slow": 2}))
+    figures = [Figure(key, "speed", key, at_most=1) for key in ("fast", "slow", "absent")]
+    assert missed_table(figures, tmp_path).splitlines()[2:] == [
+        "| [speed](../../benchmarks/results/speed.json): slow | ≤ 1.00 | **2.00 (missed)** |"
+    ]
