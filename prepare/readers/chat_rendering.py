@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from concurrent.futures import Executor
 from typing import Any
 
 from ...common.hints import extra_command
@@ -27,14 +28,42 @@ class ChatRenderer:
             number: str(token) for number, token in getattr(tokenizer, "added_tokens_decoder", {}).items()
         }
         self._prefixes = PrefixTokenizer(tokenizer) if can_reuse_prefixes(tokenizer) else None
+        self._whole: tuple[ChatTranscript, str] | None = None
+        self._expected = dict[str, tuple[str, Any]]()  # The text and the encoding of conversations that will come.
+
+    @property
+    def can_tokenize_ahead(self) -> bool:
+        return self._prefixes is not None
+
+    def tokenize_ahead(self, rendered: list[tuple[ChatTranscript, str]], executor: Executor) -> Callable[[], None]:
+        """Start to tokenize conversations' texts. After a call of the returned function, `begin` finds them done."""
+        assert self._prefixes is not None
+        encodings = executor.submit(self._prefixes.encodings_of, [text for _, text in rendered])
+
+        def use_tokens() -> None:
+            self._expected = {}
+            if encodings.exception() is None:  # Otherwise the text that is to blame raises it again in its turn.
+                for (conversation, text), encoding in zip(rendered, encodings.result(), strict=True):
+                    self._expected[repr(conversation)] = text, encoding
+
+        return use_tokens
 
     def begin(self, conversation: ChatTranscript) -> None:
         """Tokenize a whole conversation, which makes `tokens` fast for its prefixes."""
-        if self._prefixes is not None:
-            self._prefixes.set_conversation(self.text(conversation, conversation.messages))
+        if self._prefixes is None:
+            return
+        # The key is a text, because equal dicts may order their keys differently, which a template shows.
+        text, encoding = self._expected.get(repr(conversation)) or (
+            self.text(conversation, conversation.messages),
+            None,
+        )
+        self._whole = conversation, text
+        self._prefixes.set_conversation(text, encoding)
 
     def text(self, conversation: ChatTranscript, messages: list[Message], *, prompted: bool = False) -> Any:
         """Return the text of `messages`, followed by the generation prompt if `prompted` is set."""
+        if self._whole and self._whole[0] is conversation and not prompted and messages == conversation.messages:
+            return self._whole[1]
         return self._apply(conversation, messages, prompted=prompted, tokenize=False)
 
     def probe(self, conversation: ChatTranscript, messages: list[Message], *, prompted: bool = False) -> str:

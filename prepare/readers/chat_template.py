@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import inspect
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, Protocol
@@ -23,6 +23,7 @@ from .reasoning import Reasoning
 from .special_tokens import SpecialTokens
 
 IGNORED = -100  # the label that cross_entropy skips
+_SHAPES_MAX = 1_000
 _OTHER_TEMPLATE = "use a model or a chat template that does, or remove that from the data"
 _SWITCHED = (
     "prompted with {name}={value}, because the answers have {reasoning}; inference needs the same argument, which "
@@ -63,10 +64,11 @@ class ChatEncoder:
 
     def __init__(self, tokenizer: ChatTokenizer) -> None:
         self._tokenizer: Any = tokenizer
-        self._renderer = ChatRenderer(tokenizer)
-        self._reasoning = Reasoning(self._renderer)
-        self._answers = AnswerEncoder(self._renderer, self._reasoning)
+        self.renderer = ChatRenderer(tokenizer)
+        self._reasoning = Reasoning(self.renderer)
+        self._answers = AnswerEncoder(self.renderer, self._reasoning)
         self._kinds: dict[tuple[str | None, bool], set[type]] = {}
+        self._rendered_shapes = set[Hashable]()
         self.has_template = bool(getattr(tokenizer, "chat_template", True))
         self.special = SpecialTokens.of(tokenizer)
         self.prompting = Prompting(uses_template=False)  # This summarizes all that has been encoded.
@@ -92,13 +94,13 @@ class ChatEncoder:
             messages=[self._reasoning.with_known_key(message) for message in conversation.messages],
             template_arguments=conversation.template_arguments | switch,
         )
-        self._renderer.begin(conversation)
+        self.renderer.begin(conversation)
         answers = {index: self._answers.encode(conversation, index) for index in conversation.answers}
         examples = []
         count = len(conversation.messages)
         while answers:
             last = answers.get(count - 1)
-            tokens = last.tokens if last else self._renderer.tokens(conversation, conversation.messages[:count])
+            tokens = last.tokens if last else self.renderer.tokens(conversation, conversation.messages[:count])
             spans = {index: self._answers.locate(conversation, answer, tokens) for index, answer in answers.items()}
             trained = {index: (answers.pop(index), span) for index, span in spans.items() if span is not None}
             if trained:
@@ -182,7 +184,7 @@ class ChatEncoder:
         if (content, has_tools) not in self._kinds:
             has_named_templates = isinstance(getattr(self._tokenizer, "chat_template", None), dict)
             conversation = replace(EMPTY_CONVERSATION, tools=[_PROBE_TOOL] if has_tools and has_named_templates else [])
-            question = self._renderer.probe(conversation, [QUESTION])
+            question = self.renderer.probe(conversation, [QUESTION])
             kinds: set[type] = set()
             self._kinds[content, has_tools] = kinds
             key = MARK.format(0)
@@ -190,7 +192,7 @@ class ChatEncoder:
             for arguments in ({key: value}, json.dumps({key: value})):
                 call = {"id": "call00001", "type": "function", "function": {"name": "f", "arguments": arguments}}
                 answer = {"role": "assistant", "content": content, "tool_calls": [call]}
-                text = self._renderer.probe(conversation, [QUESTION, answer])
+                text = self.renderer.probe(conversation, [QUESTION, answer])
                 text = text[common_prefix(question, text) :]  # The instructions for tools may contain "None".
                 if value in text and not any(artifact in text for artifact in (f'\\"{key}', f"'{key}'", "None")):
                     kinds.add(type(arguments))
@@ -218,7 +220,7 @@ class ChatEncoder:
         is_formatted = self.special.has_header(prompt)
         ends = tuple(filter(None, (*self.special.closing, eos) if is_formatted else (eos, *self.special.closing)))
         completion = completion.rstrip() if completion.rstrip().endswith(ends) else completion + "".join(ends[:1])
-        leading = self._renderer.bare_tokens(self.special.begin) if is_formatted else self._leading_tokens
+        leading = self.renderer.bare_tokens(self.special.begin) if is_formatted else self._leading_tokens
         tokens = self._plain_tokens(prompt + completion, leading)
         prompt_tokens = self._plain_tokens(prompt, leading)
         start = min(common_prefix(prompt_tokens, tokens), max(0, len(tokens) - 1))
@@ -232,13 +234,13 @@ class ChatEncoder:
         return Example(tokens, [IGNORED] * start + tokens[start:], tuple(notes))
 
     def _plain_tokens(self, text: str, leading: Tokens) -> Tokens:
-        tokens = self._renderer.bare_tokens(text)
+        tokens = self.renderer.bare_tokens(text)
         return tokens if tokens[: len(leading)] == leading else [*leading, *tokens]
 
     @cached_property
     def _leading_tokens(self) -> Tokens:
         framed = list(self._tokenizer("a")["input_ids"])
-        bare = self._renderer.bare_tokens("a")
+        bare = self.renderer.bare_tokens("a")
         return framed[
             : next((position for position in range(len(framed)) if framed[position : position + len(bare)] == bare), 0)
         ]
@@ -247,7 +249,13 @@ class ChatEncoder:
         """Raise ConversationError if the template omits a part of the conversation.
 
         Templates silently skip what they do not know, so this marks every part and looks for the marks in the text.
+        Once a shape of conversation has passed, it is enough that the texts of the next one are in its rendering.
         """
+        shape = _plain_shape(conversation, answers) if count == len(conversation.messages) else None
+        if shape in self._rendered_shapes:
+            text = self.renderer.text(conversation, conversation.messages)
+            if all(message["content"].strip() in text for message in conversation.messages):
+                return
         marker = _Marker()
         tools = [marker.function(tool, "the tools") for tool in conversation.tools]
         messages = [
@@ -258,16 +266,30 @@ class ChatEncoder:
         if "documents" in arguments:
             arguments["documents"] = [marker.document(item) for item in arguments["documents"]]
         marked_conversation = replace(conversation, tools=tools, template_arguments=arguments)
-        text = self._renderer.text(marked_conversation, messages)
+        text = self.renderer.text(marked_conversation, messages)
         if count > 1 and count - 1 in answers and answers[count - 1].is_edited:  # Its history is that of the prompt.
-            text += self._renderer.text(marked_conversation, messages[:-1], prompted=True)
+            text += self.renderer.text(marked_conversation, messages[:-1], prompted=True)
         for number, part in enumerate(marker.parts):
             if isinstance(text, str) and MARK.format(number) not in text:
                 raise ConversationError(f": the chat template does not render {part}", _OTHER_TEMPLATE)
+        if shape is not None and isinstance(text, str) and len(self._rendered_shapes) < _SHAPES_MAX:
+            self._rendered_shapes.add(shape)
 
     @cached_property
     def _reserved_arguments(self) -> set[str]:
         return set(inspect.signature(self._tokenizer.apply_chat_template).parameters) - {"documents"}
+
+
+def _plain_shape(conversation: ChatTranscript, answers: dict[int, Answer]) -> Hashable:
+    """Return all that a template can go by besides the texts, or None if the conversation has more than texts."""
+    messages = conversation.messages
+    if conversation.tools or "documents" in conversation.template_arguments:
+        return None
+    if any(len(message) > 2 or not message["content"] or "</think>" in message["content"] for message in messages):
+        return None
+    roles = tuple((message["role"], message["content"].isspace()) for message in messages)
+    edits = tuple((index, answer.is_edited) for index, answer in answers.items())
+    return roles, edits, repr(conversation.template_arguments)
 
 
 class _Marker:

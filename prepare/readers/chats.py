@@ -28,12 +28,13 @@ from ..datasets.problem_groups import ProblemGroup, add_to_groups
 from ..datasets.token_examples import TokenExamples
 from .audit import RecordAudit
 from .chat_examples import SKIPPED, Changes, Examples, RecordFormat, supervised_examples
-from .chat_forms import ConversationError
+from .chat_forms import ConversationError, parse_conversation
 from .chat_keys import KeyCollector
 from .chat_masks import PREFERENCE_FIX
 from .chat_records import ChatRecord, is_learnt_as_text, learnt_records
 from .chat_template import ChatEncoder, Example
 from .chat_template import ChatTokenizer as ChatTokenizer
+from .read_ahead import tokenized_ahead
 from .record_decoding import decoded_record
 from .row_rules import NO_RULES, RowRules, null_cell_error
 from .sources import source_label
@@ -64,6 +65,17 @@ class RecordEncoder:
         if not self._rules.skips_invalid:
             raise error from None
         add_to_groups(self.skipped, error)
+
+    def read_ahead(self, records: Iterator[ChatRecord]) -> Iterator[ChatRecord]:
+        """Return the records, with the tokenizer ahead of them. Skipped rows must be met in the file's order."""
+        encoder = self._encoder
+        if self._rules.skips_invalid or not (encoder.has_template and encoder.renderer.can_tokenize_ahead):
+            return records
+        return tokenized_ahead(
+            records,
+            encoder.renderer,
+            lambda record: parse_conversation(decoded_record(self._rules.apply(record)).value),
+        )
 
     def encode(self, stored: ChatRecord) -> Examples:
         """Return the examples of the next record. A bad one is passed to `reject` with its line or row."""
@@ -152,8 +164,11 @@ def chat_tokens(
     # The windows of a text file count as separate rows, so that some can be held out for validation.
     is_document = is_learnt_as_text(name, rules.roles)
     validation_rows = 0
+    records = rules.checked(learnt_records(source, rules.roles, encoder.reject), name)
+    if isinstance(source, str | Path):  # A program's generator may yield one object again and again.
+        records = encoder.read_ahead(records)
     with tempfile.TemporaryFile(dir=folder(), buffering=0) as file:
-        for count, record in enumerate(rules.checked(learnt_records(source, rules.roles, encoder.reject), name), 1):
+        for count, record in enumerate(records, 1):
             examples = encoder.encode(record)
             keys.add(examples, encoder.changes.content, is_document=is_document)
             for example in examples:

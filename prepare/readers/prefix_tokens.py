@@ -43,15 +43,20 @@ class PrefixTokenizer:
         self._encode_cached = lru_cache(_CACHED_ENDINGS)(self._encode)
         self._always_splits = cache(self._splits_in_any_context)
 
-    def set_conversation(self, text: str) -> None:
+    def encodings_of(self, texts: list[str]) -> list[Any]:
+        """Encode whole conversations for `set_conversation`. Another thread may call this."""
+        return list(self._encode(texts).encodings)
+
+    def set_conversation(self, text: str, encoding: Any = None) -> None:
         """Encode the whole text of a conversation, and remember where the tokenizer has split it."""
-        encoding = self._encode(text)
+        if encoding is None:
+            (encoding,) = self._encode(text).encodings
         self._text = text
-        self._tokens = encoding["input_ids"]
+        self._tokens = encoding.ids
         self._split_points = []
         for index in [index for index, token in enumerate(self._tokens) if token in self._added_tokens]:
             token = self._tokens[index]
-            start, end = encoding.encodings[0].token_to_chars(index)
+            start, end = encoding.token_to_chars(index)
             # The unknown token is an added token too, but it stands for other text.
             if self._always_splits(token) and text[start:end].strip() == self._added_tokens[token].content:
                 self._split_points.append(_SplitPoint(index, start, end))
@@ -74,7 +79,7 @@ class PrefixTokenizer:
             return bisect_right(self._split_points, len(text), key=lambda point: point.end)
         return bisect_left(self._split_points, True, key=lambda point: not text.startswith(self._text[: point.end]))
 
-    def _encode(self, text: str) -> Any:
+    def _encode(self, text: str | list[str]) -> Any:
         return self._tokenizer(text, add_special_tokens=False, return_attention_mask=False, verbose=False)
 
     def _splits_in_any_context(self, token: int) -> bool:
