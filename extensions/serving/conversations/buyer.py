@@ -20,7 +20,7 @@ from ....protocol.contract.accounts import Contract
 from ....protocol.contract.statements import acceptance_message
 from ....protocol.envelope import codec
 from ....protocol.envelope.envelope import Signed, open_any
-from ....protocol.errors import LocalError, PeerUnreachable, RemoteError, TransientError
+from ....protocol.errors import CyxError, LocalError, PeerUnreachable, RemoteError, TransientError
 from ....protocol.evidence.replies import Reply
 from ....protocol.inference import InferTask, max_quiet_s
 from ....protocol.limits.conversation import ANSWER_SILENT_S, BATCH_TOKEN_MAX_S, FIRST_TOKEN_S, REJOIN_DELAYS_S
@@ -128,11 +128,13 @@ class Conversation:
             self._keep = keep
             self._on_response = on_response
             exchange = _Exchange(prompt, list(map(MeteredResponse, tasks)))
+            self.grace_s = stop_grace_s(self.chain.party)  # Another task may call `close` before we are cancelled.
             try:
                 await self._exchange(exchange)
-            except (trio.Cancelled, KeyboardInterrupt):
-                self.grace_s = stop_grace_s(self.chain.party)
+            except CyxError:
+                self.grace_s = 0.0
                 raise
+            self.grace_s = 0.0
             return exchange.responses
 
     async def judge(self, task: InferTask, reply: Reply) -> str:

@@ -103,6 +103,24 @@ async def test_a_stopped_batch_is_unpaid_work_only_if_it_outlasts_its_grace(auto
         assert (len(kept.texts), served.stopped_batch.has_unpaid_work) == (count, count == SEQUENCES)
 
 
+async def test_the_grace_holds_if_the_task_that_closes_is_cancelled_with_the_batch(autojump_clock):
+    """The router holds a contract in a task of its own."""
+
+    async def hold():
+        try:
+            await trio.sleep_forever()
+        finally:
+            await conversation.close()
+
+    async with conversations(Sequences(BATCH_STOP_GRACE_S)) as world:
+        conversation, kept = opened(world)
+        with trio.move_on_after(1.5 * BATCH_STOP_GRACE_S):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(hold)
+                await conversation.ask_batch(TASKS, kept)
+        assert len(kept.texts) == 2 * SEQUENCES
+
+
 async def test_nothing_is_paid_for_the_batch_of_a_killed_worker(autojump_clock):
     async def kill():
         await trio.sleep(1.7)
