@@ -35,6 +35,7 @@ class WorkerConnection:
     pool: ConnectionPool
     budget: Budget
     bought_for: Sellers = ANYBODY
+    is_expensive: bool = False  # It was bought from named nodes, at a price that an open auction would not pay.
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     free: bool = False
     was_reserved: bool = True  # whether the worker still reserved capacity for us when the last request began
@@ -45,6 +46,11 @@ class WorkerConnection:
     @property
     def worker(self) -> NodeId:
         return self.conversation.contract.worker
+
+    def serves(self, sellers: Sellers) -> bool:
+        """Return whether a request may use the connection. An expensive one is only for the nodes that were named."""
+        is_named = bool(sellers.only) and sellers.only <= self.bought_for.only
+        return sellers.admit(self.worker) and (is_named or not self.is_expensive)
 
     def take(self) -> None:
         """Mark the connection as busy, and suspend its idle timeout."""
@@ -132,9 +138,9 @@ class ConnectionPool:
     _sold_out_until: dict[frozenset[NodeId], float] = field(default_factory=dict)
 
     def open_to(self, sellers: Sellers) -> list[WorkerConnection]:
-        return [connection for connection in self._open if sellers.admit(connection.worker)]
+        return [connection for connection in self._open if connection.serves(sellers)]
 
-    def workers(self, sellers: Sellers = ANYBODY) -> frozenset[NodeId]:
+    def workers(self, sellers: Sellers) -> frozenset[NodeId]:
         return frozenset(connection.worker for connection in self.open_to(sellers))
 
     def waiters(self, sellers: Sellers) -> list[Waiter]:
@@ -174,7 +180,7 @@ class ConnectionPool:
         free = [
             candidate
             for candidate in self.open_to(sellers)
-            if candidate.free and not any(waiter.sellers.admit(candidate.worker) for waiter in ahead)
+            if candidate.free and not any(candidate.serves(waiter.sellers) for waiter in ahead)
         ]
         for connection in sorted(
             free,
@@ -217,7 +223,7 @@ class ConnectionPool:
         self._ended_at[connection.worker] = trio.current_time()
         self._sold_out_until.clear()
         for purchase in self.purchases:
-            if purchase.sellers.admit(connection.worker) and not self.open_to(purchase.sellers):
+            if connection.serves(purchase.sellers) and not self.open_to(purchase.sellers):
                 purchase.withdrawn.set()
         self.notify()
 

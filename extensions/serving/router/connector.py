@@ -17,6 +17,7 @@ import trio
 from ....protocol.errors import CyxError, LocalError, TransientError
 from ....protocol.inference import InferTask, max_billable_tokens
 from ....protocol.units import JobId, MicroCyx, NodeId
+from ....scheduler.buyer.auction.sellers import ANYBODY
 from ....scheduler.buyer.request import JobRequest
 from ....scheduler.buyer.service import BuyerService
 from ....scheduler.buyer.terms import JobTerms
@@ -153,7 +154,7 @@ class Connector:
         pool = self.pool_of(providers)
         sellers = providers.sellers
         choices = {choice_of(connection.bought_for) for connection in pool.open_to(sellers)}
-        has_best = pool.workers().issuperset(sellers.first[:1] or providers.nodes)
+        has_best = pool.workers(sellers).issuperset(sellers.first[:1] or providers.nodes)
         if choices and choice_of(sellers) not in choices and not has_best:
             purchase = self.buy(pool, request)
             with trio.move_on_after(CACHED_WORKER_WAIT_S):
@@ -212,7 +213,9 @@ class Connector:
         contract = converse(self.service, request, is_in_server=is_in_server, withdrawn=purchase.withdrawn)
         try:
             async with contract as conversation:
-                connection = WorkerConnection(conversation, pool, self.budget, purchase.sellers)
+                price = conversation.contract.terms.price
+                is_expensive = bool(purchase.sellers.only) and price > self._open_price_limit(request)
+                connection = WorkerConnection(conversation, pool, self.budget, purchase.sellers, is_expensive)
                 pool.finish(purchase, connection)
                 try:
                     with connection.scope:
@@ -231,6 +234,10 @@ class Connector:
                 pool.finish(purchase, failure)
             else:
                 connection.bill()
+
+    def _open_price_limit(self, request: JobRequest) -> int:
+        """Return the price limit that a request would have without a budget and without named nodes."""
+        return self.service.quoted(request.with_terms(sellers=ANYBODY, budget=0)).price_limit
 
 
 async def _raise_if_final(pool: ConnectionPool, waiter: Waiter) -> None:

@@ -43,7 +43,7 @@ async def spot_check(
         while len(verdicts) < 2:
             if not (candidates := verifiers.difference(verdicts)):
                 return
-            connection = pool.take(task, replace(providers.sellers, but=pool.workers() - candidates))
+            connection = pool.take(task, replace(providers.sellers, but=pool.workers(providers.sellers) - candidates))
             if connection is None and not verdicts:
                 return  # only a disputed response justifies buying a contract
             if connection is None:

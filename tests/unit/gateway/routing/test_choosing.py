@@ -72,6 +72,24 @@ async def test_a_request_for_a_named_node_goes_only_to_it(autojump_clock: MockCl
         assert "sim" in refused.value.fix
 
 
+async def test_a_named_node_above_the_price_limit_gets_no_other_requests(autojump_clock: MockClock) -> None:
+    def priced(name: str) -> Models:
+        return SimulatedModels([(MODEL, 2_000_000 if name == "node3" else 100_000)], seconds_per_token=0.05)
+
+    async def one(prompt: str) -> None:
+        workers.add((await say(here, prompt)).worker)
+
+    workers = set[NodeId]()
+    async with open_router(serve=priced) as (here, world):
+        expensive = world.peers["node3"].node_id
+        first = await say(here, "a", to=f"sim:{base58(expensive)}")
+        async with trio.open_nursery() as nursery:
+            for prompt in "abcdef":
+                nursery.start_soon(one, prompt)
+        assert expensive not in workers
+        assert (await say(here, "b", to=f"sim:{base58(expensive)}")).job == first.job
+
+
 async def test_a_named_nodes_open_contract_is_reused(autojump_clock: MockClock) -> None:
     async with open_router() as (here, _):
         first = await say(here, "a")
