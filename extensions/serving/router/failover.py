@@ -59,6 +59,16 @@ async def with_failover(
     raise TransientError(f"{workers} failed in {len(failures)} attempts; the last error: {failures[-1].error}")
 
 
+def remember_failure(failed: IgnoreList, worker: NodeId, error: CyxError, now_ms: int, wasted_s: float = 0.0) -> None:
+    """Remember a failure briefly, or for long if the worker has stalled or overcharged.
+
+    `wasted_s` is how long an attempt without any output took. A silent worker ends in an ordinary timeout.
+    """
+    is_at_fault = isinstance(error, RemoteError) or wasted_s >= ANSWER_SILENT_S
+    for_s = IGNORED_S if is_at_fault else FAILED_WORKER_COOLDOWN_S
+    failed.ignore(worker, now_ms, max(for_s, failed.remaining_s(worker, now_ms)))
+
+
 @dataclass(slots=True)
 class FailedWorkers:
     """The workers that have recently failed one buyer's requests."""
@@ -68,13 +78,7 @@ class FailedWorkers:
     _excluded: IgnoreList = field(default_factory=IgnoreList)
 
     def record(self, worker: NodeId, error: CyxError, wasted_s: float = 0.0) -> None:
-        """Remember a failure briefly, or for long if the worker has stalled or overcharged.
-
-        `wasted_s` is how long an attempt without any output took. A silent worker ends in an ordinary timeout.
-        """
-        is_at_fault = isinstance(error, RemoteError) or wasted_s >= ANSWER_SILENT_S
-        for_s = IGNORED_S if is_at_fault else FAILED_WORKER_COOLDOWN_S
-        self._failed.ignore(worker, self._now_ms, max(for_s, self._failed.remaining_s(worker, self._now_ms)))
+        remember_failure(self._failed, worker, error, self._now_ms, wasted_s)
 
     def exclude(self, worker: NodeId) -> None:
         self._excluded.ignore(worker, self._now_ms)

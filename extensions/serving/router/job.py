@@ -38,7 +38,7 @@ from ....scheduler.contract.watcher import ContractWatcher, FollowedContract
 from ..conversations.buyer import Conversation, open_conversation
 from ..conversations.usage import MeteredResponse
 from .exchange import ask_worker, unless_stopped
-from .failover import WORKER_ERRORS, Failures, WorkerFailed, with_failover
+from .failover import WORKER_ERRORS, Failures, WorkerFailed, remember_failure, with_failover
 from .limits import STOP_TIMEOUT_S
 from .response_stream import ResponseStream
 
@@ -127,8 +127,13 @@ class ConversationJob:
             self.recorder.emit(Reached("carried", detail, unverified=True))
         await self._settle(contract, conversation.usage.units)
         await conversation.reset_stream()
+        if isinstance(failure, WORKER_ERRORS):
+            if self.job.stop is None:  # The buyer's next auctions read this list, and so does its router.
+                now_ms = self.recorder.clock.monotonic_ms()
+                remember_failure(self.seller.sales.ignored, contract.worker, failure, now_ms)
+            raise WorkerFailed(contract.worker, failure)
         if failure is not None:
-            raise WorkerFailed(contract.worker, failure) if isinstance(failure, WORKER_ERRORS) else failure
+            raise failure
 
     async def _ask(self, conversation: Conversation, task: InferTask) -> MeteredResponse:
         """Return one paid response. Raises the errors of `ask_worker`."""

@@ -9,6 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from cyxnode.cli.job.receipt_result import check_result
+from cyxnode.extensions.serving.router.limits import FAILED_WORKER_COOLDOWN_S
 from cyxnode.ledger.server.direct import DirectRpc
 from cyxnode.ledger.wallet.receipts import chain_findings
 from cyxnode.protocol.errors import ExecutionFailed, LocalError
@@ -16,6 +17,7 @@ from cyxnode.protocol.evidence.receipt import verify_receipt
 from cyxnode.protocol.messages.trade import Decline, Reason
 from support.gateway.gateway_world import opened
 from support.market.conversation_world import MODEL, serving
+from support.serving.simulated_models import SimulatedModels
 
 pytestmark = pytest.mark.slow
 SERVER_MODEL = replace(MODEL, kind="server")
@@ -125,6 +127,23 @@ async def test_another_worker_replaces_one_whose_server_fails(tmp_path, autojump
         assert (status["status"], status["earlier_ids"]) == ("completed", [job])
         first, second = status["money"]["contracts"]
         assert first["worker"] != second["worker"] and first["cost_micro_cyx"] == 0
+
+
+async def test_the_next_job_avoids_a_worker_that_has_just_failed(tmp_path, autojump_clock):
+    def priced(name):
+        return SimulatedModels([(SERVER_MODEL, 100_000 if name == "node0" else 200_000)], seconds_per_token=0.01)
+
+    async def workers():
+        status = await final_status(client, await submit(client))
+        return [contract["worker"] for contract in status["money"]["contracts"]]
+
+    async with opened(tmp_path, nodes=2, serve=priced) as gateway, gateway.client() as client:
+        actions = [*3 * [trio.lowlevel.checkpoint], crash]
+        intercept(gateway, "Well", lambda: actions.pop()())
+        cheapest, other = await workers()
+        assert await workers() == [other]
+        await trio.sleep(FAILED_WORKER_COOLDOWN_S)
+        assert await workers() == [cheapest]
 
 
 @pytest.mark.parametrize("ending", ["cancelled", "failed"])
