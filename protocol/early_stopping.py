@@ -7,6 +7,9 @@ with it, so any worker stops at the same step. For example, with a patience of 2
     step       100  200  300  400
     loss       0.9  0.7  0.8  0.7
     stale        0    0    1    2   so the training ends after step 400, and its best step is 200
+
+Jurors do not see the validation set, so a worker can lie about the losses. A claim that ends early may therefore be
+rounded up only as far as its jurors' fees, which bounds what stopping too early can earn.
 """
 
 from __future__ import annotations

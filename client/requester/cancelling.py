@@ -2,6 +2,9 @@
 
 The processes of an identity share one libp2p host. If the suspended one runs it, only the chain and, in a group, a
 second key of the home can reach the worker.
+
+A cancellation is a journal record of its own, which any process may write. In the job's log it would race with the
+process that follows the job, and as a message it would be lost while that process is suspended.
 """
 
 from __future__ import annotations

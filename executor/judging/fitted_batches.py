@@ -13,6 +13,8 @@ For each per cent by which the error changes the loss, the tolerance may exceed 
 worker cannot raise the cap by a false step that shrinks the gradient, inflates its rounding error, or pushes the loss
 below about 10⁻⁸, where p is exactly 1 on every device. After any of these, it must still compute the later steps,
 except for the gradients of up to half of the tensors, if it has made them all rounding.
+
+Computing 1 - p exactly would keep these steps provable, but the results would differ from PyTorch's.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Compiles the kernels in memory with NVRTC, the compiler library that PyTorch's CUDA build depends on."""
+"""Compiles the kernels in memory with NVRTC, the compiler library that PyTorch's CUDA build depends on.
+
+Triton would need a C compiler and a writable cache, and shipped PTX would be a generated file to maintain.
+"""
 
 from __future__ import annotations
 

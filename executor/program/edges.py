@@ -5,7 +5,10 @@ whether the gradient passes. In a ResNet-50 this affects three activations in a 
 several per cent.
 
 So the worker records the *side* on which each value near an edge fell. The juror follows that record, but only for
-values that are also near the edge on its own machine. See docs/adr/0024 for the design.
+values that are also near the edge on its own machine.
+
+The juror finds those values by perturbing its own rounding. A threshold by magnitude would fail, since one huge bias
+makes all other values look near zero. Smoothing the ReLU would change PyTorch's gradient.
 """
 
 from __future__ import annotations

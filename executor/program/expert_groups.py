@@ -7,6 +7,9 @@ neighbours in that ranking share a product. With 100, 90, 20, 15 and 0 rows, two
 The layout depends only on the routing and on shapes, so every run of a step rounds alike.
 
 Padding adds at most half to the rows.
+
+Sizing the groups by the free memory would make the rounding depend on other programs. PyTorch's `_grouped_mm` would not
+help, since it loops over the experts on most GPUs.
 """
 
 from __future__ import annotations

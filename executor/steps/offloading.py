@@ -2,6 +2,9 @@
 
 The frozen embeddings and the inputs of recomputed segments go first, because a step moves few bytes of them. The output
 layer goes only if that is not enough, because each batch uploads all of it. No choice changes a bit of the result.
+
+For that reason a layer is never split by tokens, which would sum its weights' gradients in another order. Jurors do not
+offload, because their registration has only one memory figure.
 """
 
 from __future__ import annotations

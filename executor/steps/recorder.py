@@ -5,6 +5,9 @@ checkpoint when one is due. Only states of successful steps are stored. Since th
 may read the state only during the next forward and backward passes; `release_state` orders the next update after that.
 
 On a GPU, the host runs 2 to 32 steps ahead, bounded by 2 s of device time.
+
+If a step turns out to be non-finite, the later ones are discarded. A guard on the device would cost launches in every
+step.
 """
 
 from __future__ import annotations

@@ -86,7 +86,7 @@ class LocalChain:
         self.store = ChainStore(path) if path is not None else None
         self._history = RetainedTransactions(self.store.archive if self.store else MemoryJournal(), self.account)
         self._sequence = 0
-        # Not persisted: if old blockhashes were valid after a restart, payments could land twice (docs/adr/0002).
+        # Not persisted: if old blockhashes were valid after a restart, payments could land twice.
         self._blockhashes: OrderedDict[bytes, set[bytes]] = OrderedDict()
         self._slot_hashes: deque[tuple[int, Hash]] = deque(maxlen=SLOT_HASHES_MAX)
         self._slot_times: deque[tuple[int, int]] = deque(maxlen=SLOT_HASHES_MAX)

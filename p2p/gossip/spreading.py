@@ -1,6 +1,8 @@
 """Decides which peers get a message itself (the mesh), and which only its id (IHAVE). See docs/adr/0031.
 
 The libp2p router and the simulator's router share these rules.
+
+IDONTWANT is not used. It is no faster than messages of this size, so it would cross the copy that it should prevent.
 """
 
 from __future__ import annotations

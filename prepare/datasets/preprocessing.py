@@ -3,6 +3,8 @@
 The buyer adds these statistics to a job's result as a tensor, so that the trained model can take raw rows anywhere.
 
 Exported code reads the statistics and names as JSON, so no text of a table becomes code.
+
+A second file could be lost or mismatched. The price of the tensor is that nodes can read the names.
 """
 
 from __future__ import annotations

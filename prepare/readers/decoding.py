@@ -1,4 +1,8 @@
-"""Opens a text file as a stream of text, whatever its compression and encoding."""
+"""Opens a text file as a stream of text, whatever its compression and encoding.
+
+One call of chardet names the encoding, from the first lines that are not ASCII. Signs such as £ without any letter
+count as Windows-1252, because those bytes are letters in other code pages.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 Detection never imports optional packages. A user who passes a DataFrame has already imported pandas. The
 readers of tables are imported when they are needed, because they import pyarrow.
+
+A folder is read as images if it has any, except that `finetune` reads its documents. An array of bytes counts as images
+only if it has their shape and range. Paths of images in a Parquet file are not followed.
 """
 
 from __future__ import annotations

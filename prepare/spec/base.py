@@ -1,4 +1,8 @@
-"""Defines `Spec`, which parses, checks, overrides and resolves the settings that its subclasses declare."""
+"""Defines `Spec`, which parses, checks, overrides and resolves the settings that its subclasses declare.
+
+A specification is flat. Flags, Python keywords and the extra fields of OpenAI's clients are flat too, so nested structs
+would give each setting a second address.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,10 @@ never downloads its frozen weights.
 
 A quantized script downloads a weight's file only when it trains or uses that weight. A custom loss or hook, images, or
 an adapter other than LoRA needs all of them.
+
+Plain placeholders would break a script that evaluates after the job is paid, and running it again with real weights
+would repeat its side effects. A model that is not quantized is loaded and uploaded, so that it also trains on providers
+that cannot reach the hub.
 """
 
 from __future__ import annotations

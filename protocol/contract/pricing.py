@@ -2,6 +2,9 @@
 
 Everything follows from the announced sizes and the bid, so buyer, worker and jurors cannot disagree about it. A fee
 covers the bytes that a juror fetches, and the units that it computes at the job's own price.
+
+A bid's times are capped by the announced work. A cap from other bids would let the fastest liar exclude everyone.
+Operators state their uplink, because a transfer measured on a LAN would overstate it and put deposits at risk.
 """
 
 from __future__ import annotations

@@ -91,7 +91,7 @@ class KnownPeers(dict[NodeId, KnownPeer]):
         if len(self) < limits.PEERS_KEPT_MAX:
             return True
         oldest = min(self, key=lambda node: (self[node].seen_at_ms, node))
-        # Evict only stale peers, or a flood of fresh keys could replace every stored peer (docs/adr/0011).
+        # Evict only stale peers, or a flood of fresh keys could replace every stored peer.
         if now_ms - self[oldest].seen_at_ms < limits.PEER_STALE_MS:
             return False
         del self[oldest]

@@ -103,7 +103,7 @@ class Wire:
         batch = self._pending.setdefault(topic, [])
         batch += records
         try:
-            # Batching pays because every node must process each gossip message, whatever its size (docs/adr/0008).
+            # Batching pays because every node must process each gossip message, whatever its size.
             await trio.sleep(window_s)
         except trio.Cancelled:
             batch[:] = [record for record in batch if record not in records]

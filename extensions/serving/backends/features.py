@@ -3,6 +3,9 @@
 The node describes the tools in the system prompt instead of the server's own field if the template or the server does
 not support them, as vLLM without `--enable-auto-tool-choice`. It also does so for a request with a JSON schema, and on
 Ollama for one that requires a call or has a prefill.
+
+If a server cannot parse its model's call, the response ends there and is reported as truncated. `reasoning_tokens` is
+an estimate.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ That culprit is the newest request. The others continue after their last token, 
 
 An adapter gets a separate process if it differs in NF4, chat template, quantisation or context, has a merged layer, or
 does not fit beside the others.
+
+llama.cpp's server assumes that its users trust each other. The node therefore assigns the sequences itself, and turns
+off the server's RAM cache.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Reads one sheet of an Excel workbook as rows of text, which then follow the rules of CSV."""
+"""Reads one sheet of an Excel workbook as rows of text, which then follow the rules of CSV.
+
+A formula gives its last saved value, and an error counts as empty. A formula counts as never computed if it has no
+value, or has 0 in a workbook that asks to be recalculated, as XlsxWriter saves it.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,9 @@ job has ended.
 
 A key is `cost/` and the job's number, followed by `c` and a contract id or by `t` and a transaction signature.
 `cost-pending/` lists the jobs whose costs are not final yet.
+
+Costs never come from the wallet's balance, which several programs share. A contract whose outcome is unknown counts
+against spending limits in full.
 """
 
 from __future__ import annotations

@@ -13,6 +13,9 @@ failure before the start declines the award, and one after it closes the contrac
 
 An award must contain our bid, which requires an escrow balance that covers the job. A buyer whose award fails is
 ignored for a while: immediately if it lied, and otherwise after the second failure on a market.
+
+That applies only to the same kind of job, because a gateway buys for many users under one key, and one bad training
+must not block all their chats.
 """
 
 from __future__ import annotations

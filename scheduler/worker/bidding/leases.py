@@ -1,4 +1,8 @@
-"""Pure bookkeeping of the slots, disk space and stake that each job has reserved."""
+"""Pure bookkeeping of the slots, disk space and stake that each job has reserved.
+
+A job keeps its memory until its claim is approved, unless it pauses. If the next job took it, a replay for a juror
+could fail.
+"""
 
 from __future__ import annotations
 

@@ -11,6 +11,9 @@ installs only what is missing. uv must be shown the lower ones (`uv.py`).
 
 A layer is not reused if a requirement names a local file, a variable or a Git branch, or if the index has failed while
 it was installed.
+
+The lower layers lie outside `sys.prefix`. `site.getsitepackages()` lists them all, but `sysconfig` names only the
+first.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The fixed list of what a result leaves out, which docs/internals/script-sandbox.md repeats.
+"""The fixed list of what a result leaves out.
 
 Paths begin with `files` for the script's folder, `home` for ~, and `tmp` for /tmp. Each entry is the place of one known
 tool, and never a folder such as ~/.cache or ~/.config, in which a script may keep its own work.
