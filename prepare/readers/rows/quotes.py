@@ -7,7 +7,8 @@ therefore checked against the width of the table:
 - If a stray quote spans lines that are all whole rows, a TSV file gives those rows, since such files are often written
   without quoting. A CSV file is refused.
 - A record that follows RFC 4180 and has the width of the table is never refused or split. It gets a note if its lines
-  look like rows, since two stray quotes give the same text.
+  look like rows, since two stray quotes give the same text. In a file of one column, every line looks like a row, so
+  there is no note if the cell begins in the first row, ends before line 12, spans a blank line or follows such a cell.
 """
 
 from __future__ import annotations
