@@ -56,12 +56,12 @@ class Market:
         peer.service.party.wire.transport.learn(self.node.party.me, self.node.party.wire.transport.addresses())
         return peer.service
 
-    async def adapter(self, buyer, weights=None, **fields):
+    async def adapter(self, buyer, weights=None, alpha=8, **fields):
         weights = weights or (self.hub.folder / "adapter/adapter_model.safetensors").read_bytes()
         data = buyer.purchases.records.data
         cid = await data.store.put(weights, until_ms=LATER_MS)
         data.grant(cid, {self.node.party.me}, job=adapter_job(self.node.party.me, cid), until_ms=LATER_MS)
-        return replace(BARE, adapter=LoraAdapter(weights=cid, size=len(weights), alpha_micro=8_000_000, **fields))
+        return replace(BARE, adapter=LoraAdapter(weights=cid, size=len(weights), alpha_micro=alpha * 10**6, **fields))
 
     async def ask(self, buyer, model, **fields):
         request = HostRequest(model=model, **fields)

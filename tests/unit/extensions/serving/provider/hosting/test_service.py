@@ -156,7 +156,7 @@ async def test_an_nf4_adapter_shares_with_its_base_and_responses_carry_the_cpu_n
         buyer = await here.buyer()
         tuned = await here.adapter(buyer, nf4="float32")
         base = base_of(HostedModel("", tuned, (hub.folder / "adapter/adapter_model.safetensors").read_bytes()))
-        assert await here.adapter(buyer, base.weights, nf4="float32") == base.source
+        assert await here.adapter(buyer, base.weights, alpha=1, nf4="float32") == base.source
         offers = [(await here.prepare(buyer, model)).offer for model in (tuned, base.source)]
         (process,) = {hosted.entry.process for hosted in here.service.models.values()}
         process.cpu_notice = "no GPU"
