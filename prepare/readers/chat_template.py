@@ -80,10 +80,7 @@ class ChatEncoder:
         """
         if not self.has_template or self.special.is_formatted(conversation):
             return [self._completion(conversation)]
-        if reserved := self._reserved_arguments & conversation.template_arguments.keys():
-            raise ConversationError(
-                f": chat_template_kwargs sets {min(reserved)}", "keep only the template's variables"
-            )
+        self.check_arguments(conversation)
         switch = self._reasoning.switch_for([conversation, *alternatives])
         notes = [
             _SWITCHED.format(name=name, value=value, reasoning="reasoning" if value else "no reasoning")
@@ -111,6 +108,13 @@ class ChatEncoder:
             count = max(answers, default=0) + 1
         self._record_prompting(conversation)
         return examples[::-1]
+
+    def check_arguments(self, conversation: ChatTranscript) -> None:
+        """Raise ConversationError if a conversation sets an option of the tokenizer, such as another template."""
+        if reserved := self._reserved_arguments & conversation.template_arguments.keys():
+            raise ConversationError(
+                f": chat_template_kwargs sets {min(reserved)}", "keep only the template's variables"
+            )
 
     def _example(
         self, conversation: ChatTranscript, tokens: Tokens, answers: Iterable[tuple[Answer, slice]], notes: list[str]
@@ -249,13 +253,13 @@ class ChatEncoder:
         """Raise ConversationError if the template omits a part of the conversation.
 
         Templates silently skip what they do not know, so this marks every part and looks for the marks in the text.
-        Once a shape of conversation has passed, it is enough that the texts of the next one are in its rendering.
+        Once a shape of conversation has passed, it is enough that the next one's rendering has all its texts, and as
+        many characters besides them. The count reveals an omitted text that also occurs elsewhere.
         """
         shape = _plain_shape(conversation, answers) if count == len(conversation.messages) else None
-        if shape in self._rendered_shapes:
-            text = self.renderer.text(conversation, conversation.messages)
-            if all(message["content"].strip() in text for message in conversation.messages):
-                return
+        frame_length = None if shape is None else self._frame_length(conversation)
+        if (shape, frame_length) in self._rendered_shapes:
+            return
         marker = _Marker()
         tools = [marker.function(tool, "the tools") for tool in conversation.tools]
         messages = [
@@ -272,8 +276,16 @@ class ChatEncoder:
         for number, part in enumerate(marker.parts):
             if isinstance(text, str) and MARK.format(number) not in text:
                 raise ConversationError(f": the chat template does not render {part}", _OTHER_TEMPLATE)
-        if shape is not None and isinstance(text, str) and len(self._rendered_shapes) < _SHAPES_MAX:
-            self._rendered_shapes.add(shape)
+        if frame_length is not None and len(self._rendered_shapes) < _SHAPES_MAX:
+            self._rendered_shapes.add((shape, frame_length))
+
+    def _frame_length(self, conversation: ChatTranscript) -> int | None:
+        """Return how many characters the template writes around a conversation's texts, or None if one is missing."""
+        text = self.renderer.text(conversation, conversation.messages)
+        contents = [message["content"].strip() for message in conversation.messages]
+        if not isinstance(text, str) or not all(content in text for content in contents):
+            return None
+        return len(text) - sum(map(len, contents))
 
     @cached_property
     def _reserved_arguments(self) -> set[str]:

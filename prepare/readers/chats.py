@@ -28,7 +28,7 @@ from ..datasets.problem_groups import ProblemGroup, add_to_groups
 from ..datasets.token_examples import TokenExamples
 from .audit import RecordAudit
 from .chat_examples import SKIPPED, Changes, Examples, RecordFormat, supervised_examples
-from .chat_forms import ConversationError, parse_conversation
+from .chat_forms import ChatTranscript, ConversationError, parse_conversation
 from .chat_keys import KeyCollector
 from .chat_masks import PREFERENCE_FIX
 from .chat_records import ChatRecord, is_learnt_as_text, learnt_records
@@ -71,11 +71,13 @@ class RecordEncoder:
         encoder = self._encoder
         if self._rules.skips_invalid or not (encoder.has_template and encoder.renderer.can_tokenize_ahead):
             return records
-        return tokenized_ahead(
-            records,
-            encoder.renderer,
-            lambda record: parse_conversation(decoded_record(self._rules.apply(record)).value),
-        )
+
+        def parse(record: ChatRecord) -> ChatTranscript:
+            conversation = parse_conversation(decoded_record(self._rules.apply(record)).value)
+            encoder.check_arguments(conversation)
+            return conversation
+
+        return tokenized_ahead(records, encoder.renderer, parse)
 
     def encode(self, stored: ChatRecord) -> Examples:
         """Return the examples of the next record. A bad one is passed to `reject` with its line or row."""

@@ -53,8 +53,23 @@ def test_the_first_fault_of_the_file_is_reported(tmp_path, bad_record, line):
         chat_tokens(saved(tmp_path, records, "{broken\n"), tokenizer_of("smollm2"), None)
 
 
-def test_a_template_that_omits_only_some_texts_is_noticed_after_others_have_passed(tmp_path):
-    template = "{% for m in messages %}{{ m.role }}:{{ '' if 'Gate 8' in m.content else m.content }}<|end|>{% endfor %}"
-    template += "{{ 'assistant:' if add_generation_prompt }}"
+@pytest.mark.parametrize("answer", ["Hall 1.", "Gate 8? That is in hall 1."])
+def test_a_template_that_omits_only_some_texts_is_noticed_after_others_have_passed(tmp_path, answer):
+    template = "{% for m in messages %}{{ m.role }}:{{ '' if loop.first and 'Gate 8' in m.content else m.content }}"
+    template += "<|end|>{% endfor %}{{ 'assistant:' if add_generation_prompt }}"
+    records = chats(10)
+    records[8]["messages"][1]["content"] = answer
     with pytest.raises(LocalError, match="line 9: the chat template does not render the text of message 1"):
-        chat_tokens(saved(tmp_path, chats(10)), tokenizer_with(template), None)
+        chat_tokens(saved(tmp_path, records), tokenizer_with(template), None)
+
+
+def test_a_template_in_a_record_is_refused_without_being_run(tmp_path):
+    tokenizer = tokenizer_of("smollm2")
+    records = chats(3)
+    records[2]["chat_template_kwargs"] = {"chat_template": "{{ messages }}"}
+    with (
+        patch.object(tokenizer, "get_chat_template", wraps=tokenizer.get_chat_template) as render,
+        pytest.raises(LocalError, match="line 3: chat_template_kwargs sets chat_template"),
+    ):
+        chat_tokens(saved(tmp_path, records), tokenizer, None)
+    assert render.called and "{{ messages }}" not in str(render.call_args_list)
