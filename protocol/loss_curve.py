@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import struct
+from bisect import bisect_left
 from collections.abc import Mapping
 from typing import TypeVar
 
@@ -69,10 +70,17 @@ def with_claimed(
         if abs(loss) < LOSS_MAX
     }
     points |= {point[0]: point for point in curve}
+    known_steps = sorted(points)
+    ranks = {step: rank for rank, step in enumerate(points)}  # Of two equally near points, the older one is taken.
     for step, loss_micro in (validation or {}).items() if points else ():
-        nearest = step if step in points else min(points, key=lambda other_step: abs(other_step - step))
+        index = bisect_left(known_steps, step)
+        neighbours = known_steps[max(0, index - 1) : index + 1]
+        nearest = min(neighbours, key=lambda other_step: (abs(other_step - step), ranks[other_step]))
+        if nearest != step:
+            known_steps.insert(index, step)
+            ranks[step] = len(ranks)
         points[step] = step, points[nearest][1], loss_micro
-    ordered = tuple(points[step] for step in sorted(points))
+    ordered = tuple(points[step] for step in known_steps)
     return extended(ordered[:-1], ordered[-1]) if ordered else ()
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from ...protocol.limits.shared import MICRO
 from ...scheduler.buyer.log.job_log import JobLog
 from ...scheduler.contract.start_comparison import StartComparison
+from .curve_reader import CurveReader
 from .entries import RunLink
 from .store import RunRecord
 
@@ -23,18 +24,18 @@ def comparison_of(job_log: JobLog, record: RunRecord | None = None) -> StartComp
     link = "" if job_log.placed is None else job_log.placed.run
     if not link or RunLink.decode(link).round_index is None:
         return job_log.worked[1].metrics.start_comparison()
-    curve = None if record is None else record.curves().get("validation_loss")
-    if curve is None or curve.steps[0] != 0 or len(curve.steps) < 2:
+    losses = _validation_losses(record)
+    if 0 not in losses or len(losses) < 2:
         return None
-    return StartComparison.of_validation(curve.values[0], curve.values[-1])
+    return StartComparison.of_validation(losses[0], losses[max(losses)])
 
 
 def validation_loss_of(job_log: JobLog, record: RunRecord | None = None) -> float | None:
     """Return the validation loss of a job's result, or its latest one. For a round, it is that of the whole run."""
     link = "" if job_log.placed is None else job_log.placed.run
     if link and RunLink.decode(link).round_index is not None:
-        curve = None if record is None else record.curves().get("validation_loss")
-        return None if curve is None else curve.values[-1]
+        losses = _validation_losses(record)
+        return losses[max(losses)] if losses else None
     if (end := job_log.reported_end) is not None:
         return None if end.validation_micro is None else end.validation_micro / MICRO
     if job_log.worked is None:
@@ -44,3 +45,8 @@ def validation_loss_of(job_log: JobLog, record: RunRecord | None = None) -> floa
     if job_log.ended and (paid_micro := metrics.result_micro.get("loss", metrics.paid_validation_micro)) is not None:
         loss_micro = paid_micro
     return None if loss_micro is None else loss_micro / MICRO
+
+
+def _validation_losses(record: RunRecord | None) -> dict[int, float]:
+    validations = {} if record is None else CurveReader(record).validations()
+    return {step: metrics["loss"] for step, metrics in validations.items()}

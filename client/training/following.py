@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
+from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -140,7 +141,7 @@ class ProgressTracker:
             self._merge(self.rows[-1]["step"] if self.rows else step, metrics)
 
     def _merge(self, step: float, validation: Mapping[str, float]) -> None:
-        index = sum(row["step"] < step for row in self.rows)
+        index = bisect_left(self.rows, step, key=lambda row: row["step"])
         if index == len(self.rows) or self.rows[index]["step"] != step:
             self.rows.insert(index, {"step": step})
         row = self.rows[index] | {VALIDATION_PREFIX + name: value for name, value in validation.items()}

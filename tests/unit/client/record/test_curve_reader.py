@@ -1,13 +1,18 @@
 """Curves that are read in parts equal those that are read whole."""
 
 from io import StringIO
+from types import SimpleNamespace
+from unittest.mock import Mock, patch
 
 import pytest
 
+from cyxnode.client.record.comparison import comparison_of, validation_loss_of
 from cyxnode.client.record.curve_reader import CurveReader
-from cyxnode.client.record.entries import Curve
+from cyxnode.client.record.entries import Curve, RunLink
+from cyxnode.client.record.reader import decode_event
 from cyxnode.client.record.store import RunRecord
 from cyxnode.client.record.views import write_csv
+from cyxnode.scheduler.contract.start_comparison import StartComparison
 
 
 @pytest.mark.parametrize("stored_steps", [[], range(1, 8), range(5, 20), [1, 2, 9]])
@@ -41,3 +46,20 @@ def test_a_metric_name_is_no_spreadsheet_formula():
     text = StringIO()
     write_csv({"loss": Curve([1], [-2.0]), "=1+1": Curve([2], [3.0])}, text)
     assert text.getvalue() == "step,loss,'=1+1\n1,-2.0,\n2,,3.0\n"
+
+
+def test_the_summary_of_a_run_on_several_nodes_reads_only_its_evaluations(tmp_path):
+    record = RunRecord.create(tmp_path)
+    record.add_rows({"step": step, "loss": 2.0} for step in range(1, 301))
+    for step, loss in (0, 3.0), (100, 2.5), (200, 1.5):
+        record.add_validation(step, {"loss": loss})
+    placed = SimpleNamespace(run=RunLink(record.id, 100, round_index=2).encode())
+    job_log = SimpleNamespace(placed=placed, ended=True, worked=())
+    decode = Mock(wraps=decode_event)
+    with (
+        patch("cyxnode.client.record.reader.decode_event", decode),
+        patch("cyxnode.client.record.curve_reader.decode_event", decode),
+    ):
+        assert validation_loss_of(job_log, record) == 1.5
+        assert comparison_of(job_log, record) == StartComparison.of_validation(3.0, 1.5)
+    assert 0 < decode.call_count <= 6

@@ -117,3 +117,20 @@ def test_an_unverified_job_gets_one_note_and_no_warning(capsys):
     for _ in range(2):
         tracker.on_event(Stage("not verified", 0, "no capable juror is online"))
     assert capsys.readouterr().err == "note: this job is not verified: no capable juror is online\n"
+
+
+def test_the_evaluations_of_a_result_are_merged_without_reading_every_row():
+    reads = []
+
+    class Row(dict):
+        def __getitem__(self, name):
+            reads.append(name)
+            return super().__getitem__(name)
+
+    tracker = ProgressTracker(lambda share, text: None, lambda row: None)
+    tracker.rows = [Row(step=step) for step in range(2, 4_000, 2)]
+    losses = {1: 0.9, 1_000: 0.8, 2_001: 0.7, 4_000: 0.6}
+    tracker.conclude(Result("job", Outcome.COMPLETED, "", 0, b"", (), None, validation_loss=losses), 4_000)
+    assert len(reads) < 100
+    assert [row["step"] for row in tracker.rows] == sorted({*range(2, 4_000, 2), *losses})
+    assert {row["step"]: row["validation_loss"] for row in tracker.rows if "validation_loss" in row} == losses
