@@ -7,17 +7,19 @@ value, or has 0 in a workbook that asks to be recalculated, as XlsxWriter saves 
 from __future__ import annotations
 
 import re
+import tempfile
 import warnings
-from collections.abc import Generator, Hashable, Iterator, Mapping
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from collections.abc import Hashable, Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 from zipfile import ZipFile
 
 from ....common.hints import extra_command
+from ....executor.data import scratch
 from ....executor.limits import COLUMNS_MAX
 from ....protocol.errors import LocalError, LocatedError
 from ...datasets.notes import summarize_names
@@ -32,6 +34,7 @@ if TYPE_CHECKING:
     from .sheet_cells import SheetCells, SheetRow, WorkbookParts
 
 _ROWS_MAX = 1_048_576  # Excel's own limit
+_CHUNK_BYTES = 1 << 20
 _OLD_FORMAT = b"\xd0\xcf\x11\xe0"
 _AWAITS_CALCULATION = re.compile(rb"fullCalcOnLoad=[\"'](1|true)")
 
@@ -74,15 +77,14 @@ def open_sheet(source: DataFile, *, is_text: bool) -> Iterator[Sheet]:
         if others and source.options.sheet is None:
             choice = f"to read another, add {SHEET_QUERY}NAME to the file's name"
             notes.append(f"the sheet {title!r} is read; left out: {summarize_names(others, 12)}; {choice}")
-        merges = workbook.merges(title)
+        sheet_xml, merges = stack.enter_context(workbook.open_xml(title))
         if merges is None:
             notes.append(f"over {MERGES_MAX:,} cells are merged, so each value is read in its first row only")
         sheet_merges = deepcopy(merges) or {}
         cells = workbook.cells(as_shown=is_text)
-        all_rows = stack.enter_context(closing(workbook.rows(title, cells)))
 
         def rows() -> Iterator[Row]:
-            stored_rows = _checked_rows(all_rows, title, source)
+            stored_rows = _checked_rows(workbook.rows(sheet_xml, cells), title, source)
             if source.options.hidden == "exclude":
                 yield from _visible_rows(stored_rows, sheet_merges)
             else:
@@ -161,16 +163,34 @@ class _Workbook:
 
         return SheetCells(self.parts, as_shown=as_shown)
 
-    def merges(self, title: str) -> Merges | None:
-        """Return a sheet's merged cells. They are listed after its rows, so they are looked for only once."""
-        known = _known_merges(self.source.version(), title)
-        if not known:
-            with _reporting_damage(self.source), self.archive.open(self.entries[title]) as sheet_xml:
-                known.append(vertical_merges(sheet_xml))
-        return known[0]
+    @contextmanager
+    def open_xml(self, title: str) -> Iterator[tuple[IO[bytes], Merges | None]]:
+        """Yield a sheet's XML and its merged cells.
 
-    def rows(self, title: str, cells: SheetCells) -> Generator[SheetRow]:
-        with _reporting_damage(self.source), self.archive.open(self.entries[title]) as sheet_xml:
+        Those are listed after the rows, so the first reading of a file unpacks the whole sheet into a temporary file.
+        Later ones know them, and unpack only the rows that they need.
+        """
+        known = _known_merges(self.source.version(), title)
+        with _reporting_damage(self.source):
+            packed_xml = self.archive.open(self.entries[title])
+        with packed_xml, tempfile.TemporaryFile(dir=scratch.folder()) as file:
+            if known:
+                yield packed_xml, known[0]
+                return
+            with _reporting_damage(self.source):
+                while chunk := packed_xml.read(_CHUNK_BYTES):
+                    try:
+                        file.write(chunk)
+                        file.flush()
+                    except OSError as error:
+                        raise scratch.no_space_error(error, self.archive.getinfo(packed_xml.name).file_size) from None
+                file.seek(0)
+                known.append(vertical_merges(file))
+            file.seek(0)
+            yield file, known[0]
+
+    def rows(self, sheet_xml: IO[bytes], cells: SheetCells) -> Iterator[SheetRow]:
+        with _reporting_damage(self.source):
             yield from cells.rows(sheet_xml)
             self.parts.strings.check_rest()
 
