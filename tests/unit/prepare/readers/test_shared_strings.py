@@ -70,7 +70,7 @@ def test_a_changed_text_fails_the_checksum(tmp_path):
 
 def test_a_few_thousand_texts_are_not_read_from_disk(tmp_path, monkeypatch):
     path = questions(tmp_path, 2_500, words=1)
-    monkeypatch.delattr(tempfile, "TemporaryFile")
+    monkeypatch.delattr(tempfile.SpooledTemporaryFile, "rollover")
     assert sum(1 for _ in cells_of(path)) == 2_501
 
 
