@@ -131,7 +131,7 @@ def test_a_pipeline_prompts_as_training_did_with_the_arguments_that_are_named(ba
     tokenizer.save_pretrained(start)
     with pytest.warns(UserWarning, match="enable_thinking=False"):
         job, config = job_of(start)
-    assert "tokenizer=ADAPTER and generation_config=" in job.data.notes[-2]
+    assert "tokenizer=ADAPTER and generation_config=" in job.data.notes[-1]
     result = str(write_result(job, config, tmp_path))
     generation = GenerationConfig.from_pretrained(result, max_new_tokens=5)
     stop = tokenizer.convert_tokens_to_ids("<|im_end|>")
@@ -165,7 +165,7 @@ def test_a_trained_tensor_that_an_adapter_cannot_hold_is_named(tmp_path):
 def test_tokenized_answers_without_a_stop_token_are_counted(base):
     stop = AutoTokenizer.from_pretrained(base).eos_token_id
     rows = [{"input_ids": [5, 6, 7, last], "labels": [-100, -100, 7, last]} for last in (stop, 8, 9, 10)]
-    assert "in 3 of 4 examples the labels end without a stop token" in job_of(base, rows)[0].data.notes[-2]
+    assert "in 3 of 4 examples the labels end without a stop token" in job_of(base, rows)[0].data.notes[-1]
 
 
 def test_training_continues_from_an_adapter_of_a_four_bit_copy(base, tmp_path):
