@@ -22,8 +22,9 @@ from reporting.store import store_result
 
 PARTS = ("wall_clock", "reruns", "sweep", "whole_job", "real_steps", "claim_cost", "large_data", "roofline")
 LIMITS = {
-    "wall_of_trl": 0.9,
+    "wall_of_trl": 0.6,
     "unverified_wall_of_trl": 0.75,
+    "short_finetune_of_trl": 0.7,
     "rerun_wall_of_trl": 0.6,
     "rerun_preparation_of_first": 0.2,
     "sweep_of_trl": 0.65,

@@ -25,7 +25,7 @@ from reporting.store import ROOT, store_result
 CYXNODE = Path(sys.executable).with_name("cyxnode")
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 DATA = ROOT / "examples" / "chats.jsonl"
-FACTOR_MAX = 1.5
+FACTOR_MAX = 1.3
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""`rerun_wall_of_trl` and `rerun_preparation_of_first`: a rerun with another learning rate, by the clock.
+"""`short_finetune_of_trl`, `rerun_wall_of_trl` and `rerun_preparation_of_first`: a short run and its rerun.
 
 The README's fine-tuning runs for three steps, with a jury and an empty cache of captures. TRL then trains three steps
 as in `wall_clock.py`, and `job rerun --lr` repeats the first run. A preparation lasts from the command's start until
@@ -44,6 +44,7 @@ def _run(home: Path, name: str) -> dict[str, float]:
     trl_cpu_s = _children_cpu_s() - start_cpu_s
     rerun = _time_command(home, "job", "rerun", name, "--lr", "0.0001")
     figures = {
+        "short_finetune_of_trl": first["exit"] / trl_s,
         "rerun_wall_of_trl": rerun["exit"] / trl_s,
         "rerun_preparation_of_first": rerun["bid"] / first["bid"],
         "rerun_wall_s": rerun["exit"],

@@ -9,12 +9,16 @@ from collections.abc import Collection, Mapping
 from .store import store_result
 
 
-def parse_options(docstring: str, parts: Collection[str]) -> argparse.Namespace:
-    """Parse --json and --only, which defaults to all parts."""
+def option_parser(docstring: str, parts: Collection[str]) -> argparse.ArgumentParser:
+    """Return a parser for --json and --only, which defaults to all parts."""
     parser = argparse.ArgumentParser(description=docstring.partition("\n")[0])
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--only", nargs="+", choices=parts, default=list(parts))
-    return parser.parse_args()
+    return parser
+
+
+def parse_options(docstring: str, parts: Collection[str]) -> argparse.Namespace:
+    return option_parser(docstring, parts).parse_args()
 
 
 def report_figures(
