@@ -65,6 +65,7 @@ UPPER_LIMITS = {
     "batched_of_single": 0.65,
     "alternating_of_prefill": 0.1,
     "first_chat_of_load": 2,
+    "first_chat_of_server": 5,
     "eval_of_transformers": 0.4,
     "eval_of_server": 1.2,
     "honest_rejected": 0,

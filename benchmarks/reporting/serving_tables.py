@@ -37,7 +37,11 @@ TABLES = {
     "serving": [
         Figure("Time per token, against llama.cpp alone", "serving", "decode_of_server", TIMES, at_most=1.1),
         Figure(
-            "First chat after a fine-tuning, against starting llama.cpp alone", "serving", "first_chat_of_server", TIMES
+            "First chat after a fine-tuning, against starting llama.cpp alone",
+            "serving",
+            "first_chat_of_server",
+            TIMES,
+            at_most=5,
         ),
         Figure(
             "`eval` of 100 prompts, against transformers in batches",

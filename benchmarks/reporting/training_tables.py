@@ -6,7 +6,7 @@ from . import derived
 from .formats import GB, PERCENT, POINTS, SECONDS, TIMES
 from .markdown import Figure
 
-WALL_TIME = Figure("The README's job", "end_to_end", "wall_of_trl", TIMES, at_most=0.9)
+WALL_TIME = Figure("The README's job", "end_to_end", "wall_of_trl", TIMES, at_most=0.6)
 UNVERIFIED_WALL_TIME = Figure(
     "The README's job without a jury", "end_to_end", "unverified_wall_of_trl", TIMES, at_most=0.75
 )
@@ -36,7 +36,7 @@ TABLES = {
             TIMES,
             at_most=0.65,
         ),
-        Figure("Factor between the quoted and the real duration", "quote", "factor", at_most=1.5),
+        Figure("Factor between the quoted and the real duration", "quote", "factor", at_most=1.3),
         Figure(
             "An 8B QLoRA on an RTX 4090, **estimated** against PEFT",
             "end_to_end",
@@ -64,6 +64,16 @@ TABLES = {
         Figure("The same with amounts, decimal commas and dates", "tables", "displayed_of_pyarrow", TIMES, at_most=6),
         Figure("A workbook, against one pass of openpyxl", "tables", "workbook_of_openpyxl", TIMES, at_most=1.2),
         Figure("2,000 photos, against a loop with Pillow", "tables", "photos_of_pillow", TIMES, at_most=1),
+    ],
+    "command": [
+        Figure(
+            "A dry run on 50,000 chats, against `datasets.map`", "features", "chats_of_datasets", TIMES, at_most=0.8
+        ),
+        Figure("Training an MLP on 200,000 rows, against PyTorch", "features", "train_of_torch", TIMES, at_most=1.1),
+        Figure("Predicting 200,000 rows, against PyTorch", "features", "predict_of_torch", TIMES, at_most=1.3),
+        Figure("Exporting a 135M model, against PEFT's merge", "features", "export_of_peft", TIMES, at_most=0.7),
+        Figure("Simulating 200 peers, against real time", "features", "simulation_of_real_time", TIMES, at_most=0.3),
+        Figure("The slowest view, such as `market nodes`", "features", "slowest_view_s", SECONDS, at_most=1.5),
     ],
     "training": [
         Figure("A CNN", "training", "cnn float32/ratio", TIMES, at_most=1.05),
@@ -121,6 +131,7 @@ TABLES = {
 }
 
 OTHER_TARGETS = [
+    Figure("A fine-tuning of three steps, against TRL", "end_to_end", "short_finetune_of_trl", TIMES, at_most=0.7),
     Figure(
         "That rerun's time from the command to the worker's bid, against the first run's",
         "end_to_end",
