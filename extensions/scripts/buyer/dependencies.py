@@ -16,7 +16,7 @@ from packaging.requirements import InvalidRequirement, Requirement
 from ....common.text import plain
 from ....protocol.causes import cause_of
 from ....protocol.errors import LocalError
-from ..sandbox.inside.lookup import lookup_folders
+from ..sandbox.inside.lookup import lookup_folders, project_folders
 from .preflight import not_sent_error
 from .program import Program
 from .selection import IGNORED, Selection, exclude_option
@@ -66,9 +66,10 @@ def check_dependencies_are_sent(program: Program, arguments: Sequence[str], sele
 
 
 def _nearest_files(program: Program, arguments: Sequence[str], exists: Callable[[str], bool]) -> list[str]:
-    folders = lookup_folders(program.runs, (*program.words, *arguments), program.start)
     paths = []
     for name in (*_FILES, "poetry.lock", "setup.py"):
+        find_folders = lookup_folders if name == "requirements.txt" else project_folders
+        folders = find_folders(program.runs, (*program.words, *arguments), program.start)
         paths += [path for folder in folders if exists(path := (folder / name).as_posix())][:1]
     return paths
 

@@ -18,7 +18,7 @@ from .environment import (
 )
 from .imports import entry_scripts
 from .job_environment import Needs, set_up
-from .lookup import lookup_folders, script_path
+from .lookup import lookup_folders, project_folders, script_path
 
 _METADATA_START = "# /// script"
 _PROJECT_FILES = ("pyproject.toml", "setup.py")
@@ -45,7 +45,7 @@ def prepare_command(request: dict[str, Any]) -> list[str]:
     os.environ["PWD"] = os.getcwd()
     # uv's own commands choose the project and its extras themselves.
     has_no_project = metadata is not None or skips_project() or _is_uv_command(runs, command)
-    project_folder = None if has_no_project else next(filter(_is_project, folders), None)
+    project_folder = None if has_no_project else next(filter(_is_project, project_folders(runs, command, start)), None)
     if runs == "notebook":
         missing_names = [name for name in NOTEBOOK_PACKAGES if not _is_installed(name, node_folders)]
         packages = [*packages, *(NOTEBOOK_PACKAGES if missing_names or packages or file or project_folder else ())]

@@ -18,10 +18,26 @@ def script_path(runs: str, command: Sequence[str], start: str) -> Path | None:
 
 
 def lookup_folders(runs: str, command: Sequence[str], start: str) -> list[Path]:
-    """Return the folder of the script that a job runs or names, those above it, and then those of a command's start."""
+    """Return the folders in which requirements are looked for. Those of a script that a command names come last.
+
+    A README says `pip install -r requirements.txt` in the folder in which it then says `python examples/run.py`.
+    """
+    return list(dict.fromkeys([*_own_folders(runs, command, start), *_named_folders(runs, command, start)]))
+
+
+def project_folders(runs: str, command: Sequence[str], start: str) -> list[Path]:
+    """Return the folders in which a project is looked for. Those above a script that a command names come first."""
+    return list(dict.fromkeys([*_named_folders(runs, command, start), *_own_folders(runs, command, start)]))
+
+
+def _own_folders(runs: str, command: Sequence[str], start: str) -> list[Path]:
+    """Return the script's folder, or else the start folder, and those above it up to the top of the upload."""
     script = script_path(runs, command, start)
     folder = Path(start) if script is None or ".." in script.parts else script.parent
+    return [folder, *folder.parents]
+
+
+def _named_folders(runs: str, command: Sequence[str], start: str) -> list[Path]:
     paths = (Path(posixpath.normpath(posixpath.join(start, word))) for word in command if word.endswith(_SCRIPTS))
-    named = next((path for path in paths if not path.is_absolute() and ".." not in path.parts), Path())
-    named_folders = list(named.parents)[:-1] if runs == "command" else []
-    return list(dict.fromkeys([*named_folders, folder, *folder.parents]))
+    script = next((path for path in paths if not path.is_absolute() and ".." not in path.parts), Path())
+    return list(script.parents)[:-1] if runs == "command" else []
