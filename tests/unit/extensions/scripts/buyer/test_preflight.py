@@ -123,7 +123,7 @@ def test_a_job_that_may_fail_gets_a_warning(check, line, files, text):
         ("train.py --data .cache", {".cache/a": ""}),
         ("train.py", {"train.py": "import pkg._version", "pkg/_version.py": "", "pkg/.gitignore": "_version.py"}),
         ("train.py", {".gitignore": "*.toml\n*.lock", "pyproject.toml": "[tool.ruff]", "uv.lock": ""}),
-        ("python pkg/a.py", {"pkg/a.py": "", "pkg/requirements.txt": "", ".gitignore": "*.txt"}),
+        ("python a/b.py", {"a/b.py": "", "a/requirements.txt": "", "requirements.txt": "", ".gitignore": "a/*.txt"}),
         ("python -m pip list", {}),
         ("uv run https://github.com/a/b/raw/main/tool.py", {}),
         ("python -c pass trian.py", {}),
