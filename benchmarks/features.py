@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import json
 import random
+import runpy
 import shutil
 import statistics
 import subprocess
@@ -100,8 +101,11 @@ def measure_chats(stopwatch: Stopwatch) -> dict[str, float]:
 
 
 def measure_mlp(stopwatch: Stopwatch, action: str, *options: str) -> dict[str, float]:
+    from safetensors.torch import save_file
+
     generator = np.random.default_rng(0)
-    shutil.copy(SCRIPTS / "mlp.py", stopwatch.folder)
+    job = runpy.run_path(shutil.copy(SCRIPTS / "mlp.py", stopwatch.folder))
+    save_file(job["model"].state_dict(), stopwatch.folder / "weights.safetensors")
     figures = {}
     for feature, count in {f"small_{action}": 2_000, action: 200_000}.items():
         rows = generator.normal(size=(count, 64)).astype(np.float32)
@@ -136,7 +140,9 @@ def main() -> int:
         "export": measure_export,
         "simulation": measure_simulation,
         "train": lambda stopwatch: measure_mlp(stopwatch, "train", "--epochs=3", "--output=out/trained"),
-        "predict": lambda stopwatch: measure_mlp(stopwatch, "predict", "--output=out/predictions.npy"),
+        "predict": lambda stopwatch: measure_mlp(
+            stopwatch, "predict", "--weights=weights.safetensors", "--output=out/predictions.npy"
+        ),
         "views": measure_views,
     }
     parser = option_parser(__doc__, parts)

@@ -5,6 +5,7 @@ import sys
 
 import numpy as np
 import torch
+from safetensors.torch import load_file
 from torch.nn.functional import cross_entropy
 
 job = runpy.run_path("mlp.py")
@@ -12,6 +13,7 @@ model = job["model"]
 arrays = np.load(job["data"])
 inputs = torch.from_numpy(arrays["x"])
 if sys.argv[1] == "predict":
+    model.load_state_dict(load_file("weights.safetensors"))
     with torch.no_grad():
         np.save("out/predictions.npy", torch.cat([model(batch) for batch in inputs.split(job["batch_size"])]).numpy())
 else:
