@@ -55,10 +55,11 @@ class DataFile:
             return None
         return ".txt" if self.options.format == "text" else ".csv"
 
-    def version(self) -> Hashable:
-        """Return a key that changes with the file's content, for remembering what a reading has found."""
-        status = self.path.stat()
-        return self.path.absolute(), status.st_size, status.st_mtime_ns, status.st_ctime_ns
+
+def file_version(path: Path) -> Hashable:
+    """Return a key that changes with a file's content, for remembering what a reading has found. Raises OSError."""
+    status = path.stat()
+    return path.absolute(), status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
 
 
 def parse_file(source: str | Path) -> DataFile:

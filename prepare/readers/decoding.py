@@ -17,7 +17,7 @@ from typing import Any, TextIO
 
 from ...protocol.errors import LocalError, LocatedError
 from .compression import open_decompressed
-from .data_file import DataFile
+from .data_file import DataFile, file_version
 
 _UNICODE = ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32")
 _CODE_PAGES = (
@@ -54,7 +54,7 @@ def encoding_notes(source: DataFile) -> list[str]:
     """Return a list that gets a note as soon as `open_text` meets a code page that the file's user has not named."""
     if source.options.encoding or not source.path.is_file():
         return []
-    return _notes_of(source.version())
+    return _notes_of(file_version(source.path))
 
 
 @lru_cache(maxsize=64)

@@ -6,14 +6,14 @@ import hashlib
 import os
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
 from ...protocol.errors import LocalError
 from ..ipfs.uri import is_ipfs
-from .data_file import split_options
+from .data_file import file_version, split_options
 from .hub_datasets import HUB_PREFIX, HUB_SOURCE, HubDataset
 
 _FILE_ENDING = re.compile(r"\.([a-z]{2,8}|bz2|h5)\Z", re.IGNORECASE)
@@ -91,12 +91,11 @@ def forget_hashes() -> None:
 
 
 def _file_digest(path: Path) -> str:
-    status = path.stat()
-    return _version_digest(path.absolute(), (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
+    return _version_digest(path.absolute(), file_version(path))
 
 
 @lru_cache(maxsize=4_096)
-def _version_digest(path: Path, version: tuple[int, ...]) -> str:
+def _version_digest(path: Path, version: Hashable) -> str:
     with path.open("rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest()
 

@@ -24,7 +24,7 @@ from ....executor.limits import COLUMNS_MAX
 from ....protocol.errors import LocalError, LocatedError
 from ...datasets.notes import summarize_names
 from ..archives import open_archive
-from ..data_file import SHEET_QUERY, DataFile, reporting_read_errors
+from ..data_file import SHEET_QUERY, DataFile, file_version, reporting_read_errors
 from ..layout.cells import Row, cell_at
 from ..layout.sheets import SHEET_SAMPLE_ROWS, choose_sheet
 from .merged_cells import MERGES_MAX, Merges, vertical_merges
@@ -170,7 +170,7 @@ class _Workbook:
         Those are listed after the rows, so the first reading of a file unpacks the whole sheet into a temporary file.
         Later ones know them, and unpack only the rows that they need.
         """
-        known = _known_merges(self.source.version(), title)
+        known = _known_merges(file_version(self.source.path), title)
         with _reporting_damage(self.source):
             packed_xml = self.archive.open(self.entries[title])
         with packed_xml, tempfile.TemporaryFile(dir=scratch.folder()) as file:
