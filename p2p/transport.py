@@ -391,9 +391,20 @@ class Libp2pTransport:
             trim_peer_store(self._network)
 
     async def _disconnect_all(self) -> None:
+        """Close all connections, without waiting for the 0.2 s that the library sleeps after each."""
+        closed_events = [cast(Any, each.muxed_conn).event_closed for each in self._network.get_connections()]
         async with trio.open_nursery() as nursery:
-            for node in self.linked():
-                nursery.start_soon(self._close_peer, node)
+
+            async def stop_when_closed() -> None:
+                for event in closed_events:
+                    await event.wait()
+                nursery.cancel_scope.cancel()
+
+            nursery.start_soon(stop_when_closed)
+            async with trio.open_nursery() as closers:
+                for node in self.linked():
+                    closers.start_soon(self._close_peer, node)
+            nursery.cancel_scope.cancel()
 
 
 def _unwrap_error(error: BaseException) -> Exception:

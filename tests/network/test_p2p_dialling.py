@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
 from cyxnode.p2p.peer_id import peer_id_text
+from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.errors import LocalError, PeerUnreachable
 from support.harness.patience import HANG_S, until
 from support.network.transport_world import ECHO, World, echo, key, libp2p_world, pair
@@ -120,3 +122,16 @@ async def test_a_bootstrap_node_with_several_addresses_is_reached_at_the_one_tha
         await near.connect(far.addresses()[0])
         await near.disconnect(far.node_id)
         assert await near.connect(stale) == far.node_id and far.node_id in near.connected()
+
+
+async def test_a_stopping_transport_does_not_wait_for_the_librarys_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with Libp2pTransport(key(1)).run() as far:
+        with monkeypatch.context() as patch, trio.fail_after(HANG_S):
+            patch.setattr("cyxnode.p2p.transport.SHUTDOWN_TIMEOUT_S", 2 * HANG_S)
+            async with Libp2pTransport(key(2)).run() as near:
+                await near.connect(far.addresses()[0])
+                await until(far.connected)
+                (connection,) = near._network.get_connections()
+                patch.setattr(connection, "_cleanup", trio.sleep_forever)
+        assert connection.muxed_conn.is_closed
+        await until(lambda: not far.connected())
