@@ -21,7 +21,7 @@ from .. import __version__
 from ..common.extensions import declarations, load
 from ..common.frame_stack import reserves_frames
 from ..common.platforms import is_linux
-from ..common.postponed import enable_postponing
+from ..common.postponed import enable_postponing, postponed
 from ..common.text import plain, tolerate_encoding
 from ..protocol.errors import (
     ChainUnreachable,
@@ -107,6 +107,8 @@ class LazyGroup(click.Group):
             return None
         if not is_linux() and cmd_name in LINUX_COMMANDS:
             return LinuxOnlyCommand(cmd_name)
+        with postponed(("rich.console", "rich.pretty", "rich.traceback")):  # Our logs use none of them.
+            import structlog  # noqa: F401
         command = load(COMMANDS[cmd_name][0])
         assert isinstance(command, click.Command)
         extend_command(cmd_name, command)

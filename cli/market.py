@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterable, Set
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 import trio
@@ -15,6 +15,7 @@ import trio
 from ..client.network.display import MARKET, Display
 from ..client.profile import program_id
 from ..client.seeds import SeedSources, current_sources, no_peers_error, seeds
+from ..common.garbage import collecting_rarely
 from ..common.text import aligned, plain
 from ..protocol.limits.shared import MICRO
 from ..protocol.messages.presence import Capability, ModelOffer
@@ -24,13 +25,8 @@ from .options.paying import send_policy
 from .options.seeding import IN_HOME, seed_options
 from .options.settings import Command, chain_options, home_option
 
-if TYPE_CHECKING:
-    from ..scheduler.peers.service import PresenceService
-
 SHORT_CHARS = 16
 NO_NODES_HINT = "no node was found: try again, or use a longer --wait, or give --bootstrap a running node's address"
-QUIET_S = 1.5
-"""Once all registered nodes have been found, the list counts as complete after this long without a change."""
 
 
 @click.group()
@@ -203,6 +199,7 @@ def node_lines(live_nodes: list[tuple[NodeId, Capability]], display: Display = M
     return aligned(table)
 
 
+@collecting_rarely()
 def _discover_nodes(
     home: Path, rpc: str, program: str | None, bootstrap: SeedSources, wait: float
 ) -> dict[NodeId, Capability]:
@@ -219,45 +216,22 @@ def _discover_nodes(
 async def observe(
     home: Path, rpc: str, program: bytes, peers: tuple[str, ...], wait_s: float
 ) -> tuple[dict[NodeId, Capability], set[NodeId]]:
-    """Join the network with a temporary key, and return the nodes that announce themselves within `wait_s`, and those
-    that the chain lists as jurors."""
-    from ..client.network.admission import gate_of
-    from ..client.network.observer import sharing_peers
-    from ..client.network.survey import read_jurors
-    from ..client.world import SystemClock, SystemRandomness
+    """Join the network with a temporary key, and return the nodes that are found within `wait_s`, and those that the
+    chain lists as jurors."""
+    from ..client.network.observer import open_observer
+    from ..client.network.survey import find_providers, read_jurors
+    from ..client.world import SystemClock
     from ..ledger.client.http import open_http_rpc
     from ..ledger.client.ledger import LedgerClient
-    from ..p2p.transport import Libp2pTransport
     from ..protocol.envelope.identity import KeyPair
-    from ..scheduler.node import open_presence
-    from ..scheduler.wire.wire import Wire
 
-    key = KeyPair.generate()
     async with open_http_rpc(rpc, send_policy()) as client:
-        ledger = LedgerClient(client, key, program)
+        ledger = LedgerClient(client, KeyPair.generate(), program)
         config = await ledger.config()
         registered = set(await read_jurors(ledger, SystemClock().unix_ms()))
-    transport = Libp2pTransport(key, gate=gate_of(home, key.node_id, program, temporary=True))
-    wire = Wire(transport, key, config.genesis, SystemClock(), members=transport.members)
-    async with (
-        transport.run(),
-        open_presence(wire, SystemRandomness(), peers) as presence,
-        sharing_peers(home, program, presence),
-    ):
-        await wait_for_nodes(presence, registered, wait_s)
+    async with open_observer(home, config.genesis, program, peers) as presence:
+        await find_providers(presence, registered, wait_s)
         return dict(presence.alive()), registered
-
-
-async def wait_for_nodes(presence: PresenceService, registered: Set[NodeId], wait_s: float) -> None:
-    """Wait until the `registered` nodes, or any node, are known and no other has come for QUIET_S, or for `wait_s`."""
-    with trio.move_on_after(wait_s):
-        while True:
-            node_count = len(presence.alive())
-            with trio.move_on_after(QUIET_S) as quiet:
-                await presence.changed.wait()
-            alive = presence.alive()
-            if quiet.cancelled_caught and node_count == len(alive) > 0 and registered <= alive.keys():
-                return
 
 
 def _node_count_text(nodes: int) -> str:

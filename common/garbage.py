@@ -1,4 +1,4 @@
-"""Keeps the garbage collector from slowing down one of our own processes while it loads PyTorch."""
+"""Keeps the garbage collector from slowing down one of our own processes while it loads its libraries."""
 
 from __future__ import annotations
 

@@ -12,6 +12,7 @@ import click
 import trio
 
 from ...client.limits import CHAIN_SURVEY_TIMEOUT_S, ID_SHOWN
+from ...common.garbage import collecting_rarely
 from ...common.text import SILENCE_CAUSES, aligned, plain
 from ...protocol.errors import CyxError, LocalError, TransientError
 from ...protocol.job_kinds import traits
@@ -27,6 +28,7 @@ NO_QUEUE = "This network has no member list, and therefore no queue. `cyxnode jo
 
 @click.command()
 @job_options()
+@collecting_rarely()
 def queue(home: Path, name: str, as_json: bool) -> int:
     """Show whose job runs on each provider of your network, who is next, and when. Times are estimates, in local
     time. The exit code is 4 if the chain or all members cannot be reached."""

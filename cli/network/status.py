@@ -15,6 +15,7 @@ import trio
 from ...client.config import load_config
 from ...client.network.locating import follow_moves
 from ...client.seeds import SeedSources, current_sources
+from ...common.garbage import collecting_rarely
 from ...common.options import Heading, option
 from ...common.text import SILENCE_CAUSES, aligned, plain
 from ...protocol.errors import TransientError
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
 @program_option
 @seed_options(IN_HOME)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@collecting_rarely()
 def status(home: Path, rpc: str | None, program: str | None, bootstrap: SeedSources, as_json: bool) -> None:
     """Show the members with their GPUs, who is online, busy, paused or missing, and what your open jobs wait for. It
     needs no running node. The exit code is 4 if the chain or the bootstrap node cannot be reached."""

@@ -24,7 +24,9 @@ from .peer_file import store_providers
 
 
 @asynccontextmanager
-async def open_observer(home: Path, genesis: bytes, program: bytes) -> AsyncIterator[PresenceService]:
+async def open_observer(
+    home: Path, genesis: bytes, program: bytes, bootstrap: tuple[str, ...] = ()
+) -> AsyncIterator[PresenceService]:
     """Yield an empty view of the network, which `survey_peers` fills. Raises NotAMember if the home is refused."""
     from ...p2p.transport import Libp2pTransport
 
@@ -34,7 +36,7 @@ async def open_observer(home: Path, genesis: bytes, program: bytes) -> AsyncIter
         wire = Wire(transport, key, genesis, SystemClock(), members=transport.members)
         if (invite := invite_for(home, program)) is not None:
             wire.is_replaced = partial(is_replaced, current_view(home, invite).rpc)
-        presence = PresenceService(wire, SystemRandomness(), (), None)
+        presence = PresenceService(wire, SystemRandomness(), bootstrap, None)
         async with sharing_peers(home, program, presence):
             yield presence
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 
 import trio
@@ -108,6 +108,30 @@ async def survey_peers(
                 nursery.start_soon(ask_bootstrap_node, address)
             ask_the_rest()
     return PeerSurvey(bool(responders), errors, versions)
+
+
+async def find_providers(presence: PresenceService, jurors: Set[NodeId], wait_s: float) -> None:
+    """Fill an observer's `presence` with the live providers, within `wait_s`.
+
+    The list is complete once a survey has ended and has found all `jurors`. The survey also finds the providers that
+    are no jurors, since it asks each node that an answer names. While a juror is missing or no node is known, the
+    observer keeps looking as a node would. A second survey then asks those that came late.
+    """
+    slowness = max(1.0, wait_s / 3 / SURVEY_TIMEOUT_S)  # One peer may take a third of a long wait.
+
+    def has_expected_nodes() -> bool:
+        alive = presence.alive()
+        return bool(alive) and jurors <= alive.keys()
+
+    async with plain_nursery() as nursery:
+        nursery.cancel_scope.deadline = trio.current_time() + wait_s
+        await survey_peers(presence, presence.bootstrap, (), jurors, slowness)
+        if not has_expected_nodes():
+            await nursery.start(presence.run)
+            while not has_expected_nodes():
+                await presence.changed.wait()
+            await survey_peers(presence, presence.bootstrap, (), jurors, slowness)
+        nursery.cancel_scope.cancel()
 
 
 def heard_members(presence: PresenceService, jurors: Collection[NodeId]) -> Iterator[KnownMember]:

@@ -108,3 +108,8 @@ def test_a_node_loads_only_what_it_uses() -> None:
     assert found["loaded"] == []
     assert found["late"][0] == "libp2p" and found["late"][1] == "libp2p.kad_dht.kad_dht"
     assert "no_such_name" in found["missing"]
+
+
+def test_logging_does_not_load_rich() -> None:
+    program = COMMAND.replace('"--version"', '"queue", "--help"')
+    assert run(program + "print(int('rich.text' in sys.modules))") == 0

@@ -3,28 +3,22 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import pytest
-import trio
-from trio.testing import MockClock
 
 from cyxnode.cli.market import (
     NO_NODES_HINT,
-    QUIET_S,
     group_offers,
     model_lines,
     node_json,
     node_lines,
-    wait_for_nodes,
 )
 from cyxnode.executor.data.tensors import write_tensors
 from cyxnode.extensions.serving.models.record import read_registry, write_record
 from cyxnode.protocol.messages.presence import Capability, ModelOffer
 from cyxnode.protocol.units import NodeId, base58
-from cyxnode.scheduler.peers.service import PresenceService
 from support.harness.command_line import Command, refused
 from support.serving.model_registries import gguf_record
 
@@ -207,45 +201,3 @@ def test_an_empty_market_is_explained() -> None:
         "no node was found: try again, or use a longer --wait, or give --bootstrap a running node's address"
     ]
     assert model_lines([capability(), capability()]) == ["no node serves a model: 2 nodes were found"]
-
-
-@dataclass
-class FakePresence:
-    """What `wait_for_nodes` needs of a PresenceService."""
-
-    nodes: dict[NodeId, Capability] = field(default_factory=dict)
-    changed: trio.Event = field(default_factory=trio.Event)
-
-    def alive(self) -> dict[NodeId, Capability]:
-        return self.nodes
-
-    async def appear(self, *after_s: float) -> None:
-        for seconds in after_s:
-            await trio.sleep(seconds)
-            self.nodes[NodeId(bytes([len(self.nodes)]))] = capability()
-            self.changed.set()
-            self.changed = trio.Event()
-
-
-@pytest.mark.parametrize(
-    ("after_s", "registered_count", "until_s"),
-    [
-        ((), 0, 8.0),
-        ((1.0,), 1, 1.0 + QUIET_S),
-        ((3.0, 1.0, 1.0), 0, 5.0 + QUIET_S),
-        ((1.0,) * 20, 0, 8.0),
-        ((1.0, 2.0, 2.0), 3, 5.0 + QUIET_S),
-        ((1.0,), 2, 8.0),
-    ],
-)
-async def test_waiting_for_presence_includes_the_registered_nodes_and_is_bounded(
-    after_s: tuple[float, ...], registered_count: int, until_s: float, autojump_clock: MockClock
-) -> None:
-    registered = {NodeId(bytes([number])) for number in range(registered_count)}
-    presence = FakePresence()
-    started = trio.current_time()
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(presence.appear, *after_s)
-        await wait_for_nodes(cast(PresenceService, presence), registered, 8.0)
-        assert trio.current_time() - started == pytest.approx(until_s, abs=0.01)
-        nursery.cancel_scope.cancel()
