@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field
+from itertools import islice
 
 import trio
 
@@ -64,8 +65,8 @@ class FollowedJob:
         """
         while self.event_count <= cursor and not self.ended:
             await self._changed.wait()
-        new_count = min(self.event_count - cursor, len(self._events))
-        return self.event_count, list(self._events)[len(self._events) - new_count :]
+        newest_first = list(islice(reversed(self._events), max(0, self.event_count - cursor)))
+        return self.event_count, newest_first[::-1]
 
     async def wait_finished(self) -> None:
         """Wait until the job has ended. Raises the job's failure, if any."""
