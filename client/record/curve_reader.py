@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from collections import defaultdict
 
 from .database import HAS_VALIDATION_LOSS, RecordDatabase
 from .entries import Curve
 from .reader import DATABASE_FILE, NO_CURVES, RecordedRun, decode_event
+from .rewrites import current_revision, is_unchanged, last_loss_step
 
 LOSSES = ("loss", "validation_loss")
 _FROM_STEP = "WHERE node = :node AND step >= :step"
-_BEFORE_STEP = "WHERE node = :node AND step < :step"
+_CURSOR = re.compile(r"([0-9]{1,15}):([0-9]{1,15})")  # a step and a revision
 
 
 class CurveReader:
@@ -57,20 +59,15 @@ class CurveReader:
     def cursor(self) -> str:
         """Return a mark of the steps that are stored so far. Take it before reading them."""
         with self._database.transaction() as connection:
-            (step,) = connection.execute("SELECT max(step) FROM losses WHERE node = ?", (self._node,)).fetchone()
-        return self._cursor_at(step or 0)
+            return f"{last_loss_step(connection, self._node)}:{current_revision(connection, self._node)}"
 
     def first_unread_step(self, cursor: str) -> int:
         """Return the step of a cursor, or 0 if earlier steps have changed since, as when another worker takes over."""
-        digits = cursor.partition(":")[0][:15]
-        return int(digits) if digits.isdecimal() and cursor == self._cursor_at(int(digits)) else 0
-
-    def _cursor_at(self, step: int) -> str:
-        bounds = {"node": self._node, "step": step}
+        if (match := _CURSOR.fullmatch(cursor)) is None:
+            return 0
+        step, revision = map(int, match.groups())
         with self._database.transaction() as connection:
-            losses = connection.execute(f"SELECT count(*), total(loss) FROM losses {_BEFORE_STEP}", bounds).fetchone()
-            reports = connection.execute(f"SELECT total(length(entry)) FROM events {_BEFORE_STEP}", bounds).fetchone()
-        return ":".join(map(str, (step, *losses, *reports)))
+            return step if is_unchanged(connection, self._node, step, revision) else 0
 
 
 def _training_loss(connection: sqlite3.Connection, bounds: dict[str, int]) -> Curve:

@@ -20,6 +20,7 @@ from .entries import Level, RunEvent, RunLink, RunSettings, metrics_row, validat
 from .job_record import Ending
 from .job_records import JobRecords
 from .reader import DATABASE_FILE, DEAD_STEP_SETTING, RUNS_FOLDER, RecordedRun, decode_event
+from .rewrites import last_loss_step, note_rewrite
 
 CASES_DOCUMENT = "held_out_cases"
 T = TypeVar("T")
@@ -118,6 +119,7 @@ class RunRecord(RecordedRun):
         select = "SELECT entry FROM events WHERE node = ? AND step = ?"
         upsert = "INSERT INTO events VALUES (NULL, ?, ?, ?) ON CONFLICT (node, step) DO UPDATE SET entry=excluded.entry"
         with self._database.transaction(writes=True) as connection:
+            changed_steps = []
             for row in rows:
                 step = int(row["step"])
                 stored = connection.execute(select, (node, step)).fetchone()
@@ -125,18 +127,28 @@ class RunRecord(RecordedRun):
                 metrics = {**event.metrics, **row} if overwrite else {**row, **event.metrics}
                 if metrics != event.metrics:
                     connection.execute(upsert, (node, step, msgspec.msgpack.encode(replace(event, metrics=metrics))))
+                    changed_steps.append(step)
+            if changed_steps and min(changed_steps) <= last_loss_step(connection, node):
+                note_rewrite(connection, node, min(changed_steps))
 
     def add_losses(self, losses: Mapping[int, float], *, node: int = 0) -> None:
         """Store finite training losses by step."""
+        select = "SELECT step, loss FROM losses WHERE node = ? AND step BETWEEN ? AND ?"
         with self._database.transaction(writes=True) as connection:
-            rows = ((node, step, loss) for step, loss in losses.items())
+            bounds = node, min(losses, default=0), max(losses, default=0)
+            stored = dict(connection.execute(select, bounds))
+            changed = {step: loss for step, loss in losses.items() if stored.get(step) != loss}
+            if changed and min(changed) <= last_loss_step(connection, node):
+                note_rewrite(connection, node, min(changed))
+            rows = ((node, step, loss) for step, loss in changed.items())
             connection.executemany("INSERT OR REPLACE INTO losses VALUES (?, ?, ?)", rows)
 
     def discard_after(self, step: int, *, node: int = 0) -> None:
         """Delete the metrics of later steps, which another worker is about to compute again."""
         with self._database.transaction(writes=True) as connection:
             connection.execute("DELETE FROM events WHERE node = ? AND step > ?", (node, step))
-            connection.execute("DELETE FROM losses WHERE node = ? AND step > ?", (node, step))
+            if connection.execute("DELETE FROM losses WHERE node = ? AND step > ?", (node, step)).rowcount:
+                note_rewrite(connection, node, last_loss_step(connection, node) + 1)
 
     def finish(self, files: Mapping[str, str]) -> None:
         """Store the paths of the run's files, and write its settings beside its adapter."""

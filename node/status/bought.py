@@ -19,13 +19,12 @@ from ...client.requester.summary import JobSummary, summarise_record
 from ...ledger.identity_journal import read_journal
 from ...protocol.job_kinds import traits
 from ...protocol.limits.shared import MICRO
-from ...protocol.loss_curve import LossCurve
 from ...protocol.ports.machine import Journal
 from ...scheduler.buyer.log.costs import last_endpoint
 from ...scheduler.buyer.log.job_log import JobLog, numbers_kept, read_job_log
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.worker.bidding.throughput import THROUGHPUT_KEY
-from .curves import recorded_curve
+from .curves import LossOutline
 from .status import JobRow, Spending
 
 REREAD_PAUSE_FACTOR = 5  # the minimum pause between two reads of a journal, as a multiple of the last read's duration
@@ -80,7 +79,7 @@ class BoughtJobs:
     has_sold: bool = False  # whether the journal belongs to a node
     damaged_jobs: list[str] = field(default_factory=list)  # the names of those with unreadable records
     _costs: dict[int, _Cost] = field(default_factory=dict)
-    _curves: dict[int, tuple[int, LossCurve]] = field(default_factory=dict)  # by job, with its log's last time
+    _curves: dict[int, tuple[int, LossOutline]] = field(default_factory=dict)  # by job, with its log's last time
     _followed: set[int] = field(default_factory=set)
     _last_stamp: object = None
     _limit: int = 0
@@ -124,7 +123,7 @@ class BoughtJobs:
         shown = (*records.newest(Selection(), limit), *records.newest(Selection(is_open=True), -1))
         rows = list[JobRow]()
         followed = set[int]()
-        curves = dict[int, tuple[int, LossCurve]]()
+        curves = dict[int, tuple[int, LossOutline]]()
         for record in {record.id: record for record in shown}.values():
             job_logs = job_index.logs_of(record)
             summary = summarise_record(record, list(map(job_index.job_summary, job_logs)))
@@ -132,9 +131,9 @@ class BoughtJobs:
             followed |= {log.number for log in job_logs if not log.ended and programs.follows_elsewhere(log.number)}
             if (job_log := next((log for log in job_logs if log.number == summary.number), None)) is not None:
                 row = with_history(row, job_log, running=job_log.number in followed)
-                curve = self._recorded_curve(job_log)
-                curves[job_log.number] = job_log.last_ms, curve
-                row = replace(row, curve=curve or row.curve)
+                outline = self._outline(job_log)
+                curves[job_log.number] = job_log.last_ms, outline
+                row = replace(row, curve=outline.curve or row.curve)
             rows.append(row)
         self.rows = rows
         self._curves = curves
@@ -160,12 +159,11 @@ class BoughtJobs:
         self._costs = costs
         self.damaged_jobs = damaged_jobs
 
-    def _recorded_curve(self, job_log: JobLog) -> LossCurve:
-        last_ms, curve = self._curves.get(job_log.number, (None, ()))
-        if last_ms == job_log.last_ms:
-            return curve
-        record = JobIndex(self.folder, None).record(job_log)
-        return () if record is None else recorded_curve(record)
+    def _outline(self, job_log: JobLog) -> LossOutline:
+        last_ms, outline = self._curves.get(job_log.number, (None, LossOutline()))
+        if last_ms != job_log.last_ms and (record := JobIndex(self.folder, None).record(job_log)) is not None:
+            outline.update(record)
+        return outline
 
 
 def with_history(row: JobRow, job_log: JobLog, *, running: bool) -> JobRow:

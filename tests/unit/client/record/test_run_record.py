@@ -12,7 +12,7 @@ from cyxnode.client.record.entries import RunLink, RunSettings
 from cyxnode.client.record.reader import DATABASE_FILE
 from cyxnode.client.record.store import RunRecord
 from cyxnode.client.record.writer import JobWriter
-from cyxnode.node.status.curves import recorded_curve
+from cyxnode.node.status.curves import LossOutline
 from cyxnode.protocol.errors import LocalError
 from cyxnode.scheduler.buyer.request import Measured, Stage
 
@@ -31,7 +31,9 @@ def test_a_spike_of_ten_steps_stays_in_a_long_curve(record):
     record.add_losses(losses)
     record.add(report(500, 1.0))
     assert record.curves()["loss"] == (list(losses), list(losses.values()))
-    chart = recorded_curve(record)
+    outline = LossOutline()
+    outline.update(record)
+    chart = outline.curve
     assert len(chart) <= 128 and (61_231, 9_000_000, None) in chart
 
 
