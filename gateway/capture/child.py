@@ -23,6 +23,7 @@ from ...client.record.describing import spec_settings
 from ...client.requester.adapter import AdapterPlan
 from ...common.frame_stack import reserves_frames
 from ...common.garbage import collecting_rarely
+from ...common.message_files import read_message, write_message
 from ...common.phases import begin_phase, reporting_phases
 from ...common.platforms import is_linux
 from ...common.postponed import enable_postponing
@@ -34,7 +35,7 @@ from ...protocol.errors import CyxError, ExecutionFailed, LocalError, TransientE
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.terms import terms_of
 from ..limits import FILE_MAX_BYTES
-from .messages import CapturedRun, CaptureTask, Reply, read_message, write_message
+from .messages import CapturedRun, CaptureTask, Reply
 from .progress import IMPORTING, LOADING_TOKENIZER, ProgressWriter
 
 if TYPE_CHECKING:

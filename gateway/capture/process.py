@@ -14,12 +14,13 @@ from typing import Any, cast
 import trio
 
 from ...client.requester.result import Result
+from ...common.message_files import read_message, write_message
 from ...prepare.spec import GraphSpec, JobSpec
 from ...protocol.causes import cause_of, cause_of_exit
 from ...protocol.errors import ExecutionFailed, LocalError
 from ...scheduler.buyer.request import JobRequest
 from ..limits import FINETUNING_CAPTURE_TIMEOUT_S, GRAPH_CAPTURE_TIMEOUT_S, PREVIEW_STOP_TIMEOUT_S
-from .messages import CapturedRun, CaptureTask, Reply, read_message, write_message
+from .messages import CapturedRun, CaptureTask, Reply
 from .progress import IMPORTING, INTERRUPT_FILE, LOADING_TOKENIZER, PROGRESS_FILE, read_progress
 
 _LOG_FILE = "stderr"

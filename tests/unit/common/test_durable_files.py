@@ -77,7 +77,7 @@ EXEMPT = {
     "prepare/readers/archives:_extract": "the copy is deleted at exit",
     "prepare/readers/ipfs:_fetch": "the copy is deleted at exit",
     "simulation/sweep/study:_open_table": "the table grows in place, and its runs can be repeated",
-    "gateway/capture/messages:write_message": "it is a message between two running processes",
+    "common/message_files:write_message": "it is a message between two running processes",
     "gateway/capture/process:_start": "a child's log grows in place",
     "gateway/capture/progress:_write": "it is a message between two running processes",
     "ledger/client/budget_store:locked": "running processes share their RPC rate limit through it",

@@ -1,4 +1,4 @@
-"""Tests the messages of the capture process, its end, and its use of the operator's hub token."""
+"""Tests the end of the capture process, and its use of the operator's hub token."""
 
 import json
 import sys
@@ -7,26 +7,13 @@ import pytest
 import trio
 
 from cyxnode.gateway.capture.child import ModelService
-from cyxnode.gateway.capture.messages import CaptureTask, read_message, write_message
+from cyxnode.gateway.capture.messages import CaptureTask
 from cyxnode.gateway.capture.process import CaptureProcess
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.units import base58
-from cyxnode.scheduler.buyer.capacity import NoNodeFits
 from support.hubs.hub_server import COMMIT, serving, use_hub
 from support.models.tiny_model import conversations, save_tiny_model
-
-
-def test_a_message_keeps_errors_and_maps_a_large_buffer_once(tmp_path):
-    weights = bytes(range(256)) * 5_000
-    refusal = NoNodeFits("is too large", field="memory_mb", fix="quantize it")
-    refusal.offered = 7
-    write_message([weights, weights, memoryview(b"small"), refusal], tmp_path)
-    first, second, small, error = read_message(tmp_path)
-    assert isinstance(first, memoryview)
-    assert first is second
-    assert (first, small) == (weights, b"small")
-    assert (str(error), vars(error)) == (str(refusal), vars(refusal))
 
 
 @pytest.mark.parametrize(
