@@ -114,7 +114,7 @@ class JobSession:
     _reports: Cache[int, JobActivity] = field(default_factory=lambda: Cache(JOBS_LISTED_MAX, QUEUE_CACHE_TTL_S))
 
     async def estimate(self, request: JobRequest) -> Estimate:
-        """Estimate a job once no new node has appeared for a moment. Nothing is ordered or paid."""
+        """Estimate a job once no further node is expected. Nothing is ordered or paid."""
         service = self.service
         try:
             request = await service.resolved(request)
@@ -129,7 +129,7 @@ class JobSession:
             # After joining, a buyer gets only occasional updates about nodes, so its view may be stale.
             if trio.current_time() > self.opened_s + ESTIMATE_WAIT_S and not exchange.is_fresh(execution_class):
                 await exchange.survey(execution_class)
-            while True:
+            while not (service.providers.are_all_online() and service.offers(request)):
                 with trio.move_on_after(ESTIMATE_QUIET_S) as quiet:
                     await service.presence.changed.wait()
                 if not quiet.cancelled_caught:

@@ -27,6 +27,10 @@ PREFIX = b"provider/"  # The journal keeps each member's latest offer, for the t
 class MemberProviders(Providers):
     """The providers on a member list, which a buyer knows all, also while they are switched off."""
 
+    def are_all_online(self) -> bool:
+        registered_nodes = self.presence.state.staked
+        return bool(registered_nodes) and registered_nodes <= self.presence.alive().keys()
+
     async def silent_members(self, nodes: Iterable[NodeId]) -> set[NodeId]:
         silent_nodes = set[NodeId]()
 

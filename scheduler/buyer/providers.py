@@ -63,6 +63,10 @@ class Providers:
         """Return the live nodes that may take a job and can hold it."""
         return {node: offer for node, offer in self.candidates(request).items() if not offer.judge_only}
 
+    def are_all_online(self) -> bool:
+        """Return whether no further provider can appear, which is never known here."""
+        return False
+
     async def any_responds(self, request: JobRequest, declined_nodes: Container[NodeId]) -> bool:
         """Return whether a suitable node answers. One that has just lost power still looks alive."""
         for node in sorted(self.online(request)):

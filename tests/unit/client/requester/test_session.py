@@ -38,6 +38,23 @@ async def test_an_estimate_pays_nothing_and_foretells_price_and_time(autojump_cl
     assert updates[0].name == "submitted"
 
 
+async def test_a_groups_estimate_waits_for_nobody_once_all_providers_are_heard(autojump_clock, tmp_path, monkeypatch):
+    monkeypatch.setattr("cyxnode.client.requester.session.ESTIMATE_QUIET_S", ESTIMATE_WAIT_S)
+
+    async def estimate(service, run):
+        async with plain_nursery() as nursery:
+            session = JobSession(service, nursery, tmp_path)
+            await trio.sleep(3)
+            start_s = trio.current_time()
+            return await session.estimate(sample_request(400)), trio.current_time() - start_s
+
+    async with open_laptop(2, private=True) as laptop:
+        laptop._start(estimate)
+        found, duration_s = await laptop.result()
+    assert found.price_low_micro_cyx > 0
+    assert duration_s < ESTIMATE_WAIT_S
+
+
 async def test_an_estimate_asks_for_providers_if_joining_found_none(autojump_clock, tmp_path, monkeypatch):
     async with open_world(PLAN) as world, plain_nursery() as nursery:
         await add_nodes(world, 4)
