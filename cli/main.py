@@ -282,7 +282,7 @@ def main() -> None:
     tolerate_encoding(sys.stdout)
     tolerate_encoding(sys.stderr)
     warnings.formatwarning = _warning_line
-    invocation = dict[str, Any]()
+    invocation: dict[str, Any] = {"owns_process": True}
     try:
         code = cli.main(standalone_mode=False, obj=invocation)
     except click.exceptions.Abort:

@@ -223,6 +223,9 @@ class TrainOrder(_Order, frozen=True, kw_only=True, tag="train"):
         )
 
 
+OUTPUTS = "outputs"  # the name of a prediction graph's output, and of the only tensor in its result
+
+
 class PredictOrder(_Order, frozen=True, kw_only=True, tag="predict"):
     """A prediction job, or its remaining batches."""
 

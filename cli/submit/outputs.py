@@ -13,10 +13,10 @@ import numpy as np
 from ...client.requester.delivery import has_content, keep_previous
 from ...common.files import output_file
 from ...executor.data.tensors import read_tensors
-from ...executor.steps.predictions import OUTPUTS
 from ...prepare.datasets.export import escape_formula, number_text
 from ...prepare.jobs.row_ids import RowIds
 from ...protocol.errors import file_errors
+from ...protocol.order import OUTPUTS
 
 
 def write_outputs(result: Path, target: Path, ids: RowIds | None = None) -> None:

@@ -17,6 +17,7 @@ from ...common.text import plain_lines
 from ..options.display import current_display
 from .options import SubmitOptions
 from .prices import estimate_json, show_estimate
+from .startup import pausing_collector
 
 if TYPE_CHECKING:
     from ...client.requester.estimate import Estimate
@@ -47,6 +48,14 @@ def submit_job(
     view = JobView()
     result = show_run(options, job, view)
     return conclude(result, view, as_json=options.as_json, file=file, ids=ids)
+
+
+def import_submission() -> None:
+    """Import what `submit_job` needs, for a caller that is still waiting for its job."""
+    with pausing_collector():
+        from ...client.requester import session  # noqa: F401
+        from ...client.runs import driver, hosts  # noqa: F401
+        from . import cancelling, outputs, render  # noqa: F401
 
 
 def _begin_asking() -> None:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -16,10 +18,15 @@ from ...protocol.units import Precision
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, faucet_option, profile_options
 from ..options.spec import split_stored_limits
+from .child_process import start_in_child
 from .options import PROGRAM_TERMS, SubmitOptions, job_control_options, term_options
-from .placing import submit_job
+from .placing import import_submission, submit_job
 from .prices import parse_budget
-from .startup import importing, show_phases
+from .startup import import_tracer, pausing_collector, show_phases
+
+if TYPE_CHECKING:
+    from ...prepare.jobs.row_ids import RowIds
+    from ...scheduler.buyer.request import JobRequest
 
 FORMATS = (".csv", ".npy", ".safetensors")
 
@@ -94,11 +101,7 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     Flags override the job file. The worker and its jurors can read the model, inputs and outputs, and so can their
     replacements after a failover.
     """
-    from ...client.requester.job_index import open_job_index
-    from ...client.requester.results import check_free_space, ensure_writable
     from ...client.requester.run_files import path_or_run
-    from ...client.requester.stored_limits import under_stored_limits
-    from ...client.training.last_result import last_result
 
     if options.detach and options.output is not None and options.output.suffix in FORMATS:
         fix = "name a folder: `job result` puts the outputs there, as safetensors"
@@ -114,30 +117,55 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     check_data(options.data)
     file = options.output if options.output is not None and options.output.suffix in FORMATS else None
     show_phases()
-    if file is not None and not options.dry_run:
-        ensure_writable(file.parent)
-        options = replace(options, output=None)
-    if not options.dry_run:
-        options = options.check_network()
-    with importing("PyTorch"):
-        from ...prepare.jobs.predictions import read_predictions
-        from ...prepare.jobs.row_ids import RowIds
-    begin_phase(f"reading {job} and its data, and capturing the model")
-    earlier = None
-    if weights is None:
-        with open_job_index(options.profile.home, options.profile.name) as job_index:
-            earlier = last_result(job_index, job)
-    given, stored = split_stored_limits(options.terms)
-    ids: list[RowIds] = []
-    on_ids = ids.append if file is not None and file.suffix == ".csv" else None
-    request = read_predictions(job, weights, options.data, options.size, given, options.precision, earlier, on_ids)
-    request = replace(request, terms=under_stored_limits(request.terms, stored))
+    read_job = partial(_read_job, job, weights, options, with_ids=file is not None and file.suffix == ".csv")
     if options.dry_run:
+        begin_phase("loading PyTorch")
+        _import_capture()
         from .capturing import dry_run_job
 
-        return dry_run_job(request, as_json=options.as_json)
+        return dry_run_job(read_job(_last_result(job, options))[0], as_json=options.as_json)
+    capture = start_in_child(_import_capture, read_job)
+    from ...client.requester.results import check_free_space, ensure_writable
 
     if file is not None:
+        ensure_writable(file.parent)
+        options = replace(options, output=None)
+    options = options.check_network()
+    begin_phase("loading PyTorch")
+    request, ids = capture(_last_result(job, options), meanwhile=import_submission)
+    if file is not None:
         check_free_space(file.parent, request.size.state_bytes)
-    request = request.with_terms(**options.waiting_terms)
-    return submit_job(options, request, file=file, ids=next(iter(ids), None))
+    return submit_job(options, request.with_terms(**options.waiting_terms), file=file, ids=ids)
+
+
+def _last_result(job: Path, options: PredictOptions) -> str | None:
+    """Return the weights to suggest if the command names none."""
+    if options.weights is not None:
+        return None
+    from ...client.requester.job_index import open_job_index
+    from ...client.training.last_result import last_result
+
+    with open_job_index(options.profile.home, options.profile.name) as job_index:
+        return last_result(job_index, job)
+
+
+def _import_capture() -> None:
+    with pausing_collector():
+        from ...prepare.jobs import predictions  # noqa: F401
+
+        import_tracer()
+
+
+def _read_job(
+    job: Path, weights: Path | None, options: PredictOptions, last_result: str | None, *, with_ids: bool
+) -> tuple[JobRequest, RowIds | None]:
+    """Run the job file and capture its model. Raises LocalError."""
+    from ...client.requester.stored_limits import under_stored_limits
+    from ...prepare.jobs.predictions import read_predictions
+
+    begin_phase(f"reading {job} and its data, and capturing the model")
+    given, stored = split_stored_limits(options.terms)
+    ids: list[RowIds] = []
+    on_ids = ids.append if with_ids else None
+    request = read_predictions(job, weights, options.data, options.size, given, options.precision, last_result, on_ids)
+    return replace(request, terms=under_stored_limits(request.terms, stored)), next(iter(ids), None)

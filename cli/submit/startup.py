@@ -102,6 +102,11 @@ def let_idle_threads_sleep() -> None:
         os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
 
 
+def import_tracer() -> None:
+    """Import the part of PyTorch that tracing imports on first use, so that `pausing_collector` covers it too."""
+    import_module("torch._dynamo")
+
+
 def import_transformers() -> None:
     """Import transformers, if it is installed, and let it read the source files of its models only once.
 

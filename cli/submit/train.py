@@ -18,7 +18,7 @@ from ...prepare.spec import TrainSpec
 from ..options.spec import spec_options, split_stored_limits
 from .placing import conclude, estimate_job, show_run
 from .predict import submit_predict
-from .startup import importing, show_phases
+from .startup import import_tracer, importing, show_phases
 from .sweep import Grid, submit_sweep
 from .train_options import TrainOptions, training_options
 
@@ -90,6 +90,8 @@ def submit_job_file(spec: TrainSpec, options: TrainOptions) -> int:
     with importing("PyTorch"):
         from ...prepare.jobs import job_file  # noqa: F401 -- `read_training` imports it only when it is called
         from ...prepare.request import read_training
+
+        import_tracer()
     begin_phase(f"reading {job}")
     _, stored_limits = split_stored_limits(spec.given())
     script_continues = not (options.detach or options.pack)

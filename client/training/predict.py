@@ -12,7 +12,6 @@ from torch import Tensor, nn
 
 from ...executor.data.tensors import read_tensors
 from ...executor.steps.layout import aligned_copy
-from ...executor.steps.predictions import OUTPUTS
 from ...prepare.capture.untouched import preserve_state
 from ...prepare.datasets.homes import datasets_in
 from ...prepare.jobs.data import load_named
@@ -21,6 +20,7 @@ from ...prepare.jobs.module import mixing_types, on_model_device
 from ...prepare.jobs.predictions import BATCH, ModelInputs, model_inputs, prediction_request
 from ...prepare.jobs.untrained import check_module_is_trained
 from ...protocol.errors import LocalError
+from ...protocol.order import OUTPUTS
 from ...protocol.units import Precision
 from ...scheduler.buyer.request import JobRequest, JobUpdate
 from ...scheduler.buyer.terms import TermKeywords, terms_of

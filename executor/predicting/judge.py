@@ -12,12 +12,12 @@ import torch
 
 from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import RemoteError
-from ...protocol.order import PredictOrder, decode_order
+from ...protocol.order import OUTPUTS, PredictOrder, decode_order
 from ...protocol.ports.compute import ClaimStatus, Finding, Order
 from ..data.examples import FetchChunks
 from ..data.tensors import Array, write_tensors
 from ..device.description import CPU
-from ..steps.predictions import OUTPUTS, BatchPredictor
+from ..steps.predictions import BatchPredictor
 from ..training.case import ClaimUnderReview
 from ..training.judge import Judging
 from .juror import BatchJuror

@@ -14,7 +14,7 @@ import torch
 
 from ...protocol.errors import DeviceFailed, LocalError, OrderAtFault
 from ...protocol.limits.verification import PERTURBED_RUNS_MAX
-from ...protocol.order import PredictOrder, as_judged, decode_order
+from ...protocol.order import OUTPUTS, PredictOrder, as_judged, decode_order
 from ...protocol.ports.compute import BatchDone, Order, TrialResult, WorkDone
 from ...protocol.tree import Part, ShownState, Tree, part_hash, single
 from ..data.examples import FetchChunks
@@ -29,7 +29,7 @@ from ..judging.outputs import batch_can_be_judged
 from ..judging.rule import why_unverifiable
 from ..program.interruption import INTERRUPTION, REASON, Interrupted
 from ..steps.layout import array_of
-from ..steps.predictions import OUTPUTS, BatchPredictor, check_predictions, empty_outputs
+from ..steps.predictions import BatchPredictor, check_predictions, empty_outputs
 from ..steps.trainer import ReportTimer
 from ..training.plain_comparison import compare_with_plain, has_plainer_kernels
 from ..training.trial import fault_on_cpu, time_unit

@@ -16,7 +16,7 @@ from torch import Tensor
 from ...protocol.errors import LocalError, RemoteError
 from ...protocol.limits.data import STORED_MAX_BYTES
 from ...protocol.limits.trade import UNITS_COMPUTED
-from ...protocol.order import PredictOrder
+from ...protocol.order import OUTPUTS, PredictOrder
 from ...protocol.tree import Tree, leaf_hash, single
 from ...protocol.units import Precision
 from ..data.examples import Examples, FetchChunks, read_examples
@@ -39,7 +39,6 @@ from .model import TORCH_ERRORS
 from .order import check_blobs
 from .projection import project
 
-OUTPUTS = "outputs"  # the name of the graph's output, and of the only tensor in the result
 _HALF_DTYPES = ("bfloat16", "float16")
 _UNVERIFIABLE_DTYPES = (*_HALF_DTYPES, "complex64")
 

@@ -18,9 +18,9 @@ from torch import Tensor, nn
 
 from ...executor.data.columns import Columns, blob, check_finite
 from ...executor.program.document import decode_document
-from ...executor.steps.predictions import OUTPUTS, check_predictions
+from ...executor.steps.predictions import check_predictions
 from ...protocol.errors import LocalError
-from ...protocol.order import PredictOrder, mixed_precision_of
+from ...protocol.order import OUTPUTS, PredictOrder, mixed_precision_of
 from ...protocol.units import Precision
 from ...scheduler.buyer.request import JobRequest, OrderSize
 from ...scheduler.buyer.terms import TERMS, JobTerms

@@ -14,13 +14,13 @@ from torch import Tensor, nn
 from cyxnode.executor.data.tensors import read_tensors
 from cyxnode.executor.predicting.judge import judge
 from cyxnode.executor.predicting.work import PredictionWork
-from cyxnode.executor.steps.predictions import OUTPUTS, BatchPredictor
+from cyxnode.executor.steps.predictions import BatchPredictor
 from cyxnode.executor.training.case import case_of
 from cyxnode.prepare.jobs.job import load_named
 from cyxnode.prepare.jobs.predictions import model_inputs, prediction_request
 from cyxnode.protocol.contract.statements import FLOAT32
 from cyxnode.protocol.messages.presence import ModelOffer
-from cyxnode.protocol.order import encode_order
+from cyxnode.protocol.order import OUTPUTS, encode_order
 from cyxnode.protocol.ports.compute import BatchDone, Finding, JudgingTask, Order, RevealState, TrialResult, WorkDone
 from cyxnode.protocol.tree import Part, ShownState
 from cyxnode.scheduler.buyer.request import JobRequest

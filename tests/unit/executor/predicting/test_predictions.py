@@ -14,13 +14,12 @@ from torch import Tensor, nn
 from cyxnode.executor.data.tensors import read_tensors, write_tensors
 from cyxnode.executor.predicting.judge import judge
 from cyxnode.executor.predicting.work import PredictionWork
-from cyxnode.executor.steps.predictions import OUTPUTS
 from cyxnode.executor.training.case import case_of
 from cyxnode.prepare.jobs.predictions import PredictJob
 from cyxnode.prepare.request import prepare_request
 from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError
-from cyxnode.protocol.order import PredictOrder
+from cyxnode.protocol.order import OUTPUTS, PredictOrder
 from cyxnode.protocol.ports.compute import ClaimStatus, Finding, Order, WorkDone
 from cyxnode.protocol.tree import Part
 from support.training.predict_orders import BATCH, ROWS, Spoil, Spoiled, assert_outputs, posted, sample_prediction

@@ -1,0 +1,89 @@
+"""A capture in a forked child gives its result to the command, and otherwise ends as the command itself would."""
+
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from cyxnode.common.platforms import is_linux
+from support.harness.patience import HANG_S
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not is_linux(), reason="only Linux forks")]
+PROGRAM = """
+import atexit, os, signal, sys
+import click
+from cyxnode.cli import main
+from cyxnode.cli.submit.child_process import start_in_child
+from cyxnode.protocol.errors import LocalError
+
+def compute(argument):
+    exec(sys.argv[1], globals())
+    return os.getpid(), memoryview(argument * 2_000_000)
+
+@click.command()
+@click.argument("code", nargs=2)
+def command(code):
+    call = start_in_child(lambda: sys.modules.update(torch=None), compute)  # Without torch, `main` collects nothing.
+    exec(sys.argv[2])
+    pid, blob = call(b"x", meanwhile=lambda: None)
+    print("child" if pid != os.getpid() else "command", blob == b"x" * 2_000_000)
+
+main.cli = command
+main.main()
+"""
+WAITS = "atexit.register(print, 'cleaned up'); print('waiting', flush=True); sys.stdin.read()"
+
+
+def start(tmp_path, in_child, in_command=""):
+    return subprocess.Popen(
+        [sys.executable, "-c", PROGRAM, in_child, in_command],
+        cwd=tmp_path,
+        env=os.environ | {"TMPDIR": str(tmp_path)},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
+    )
+
+
+def run(tmp_path, in_child, in_command=""):
+    with start(tmp_path, in_child, in_command) as process:
+        output, errors = process.communicate(timeout=HANG_S)
+    return process.returncode, output, errors
+
+
+def test_the_result_arrives_and_the_child_flushes_its_files(tmp_path):
+    assert run(tmp_path, "file = open('log', 'w'); file.write('kept')") == (0, "child True\n", "")
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"log": "kept"}
+
+
+def test_an_error_is_printed_once_and_keeps_its_exit_code(tmp_path):
+    assert run(tmp_path, "raise LocalError('is wrong', field='model')") == (2, "", "error: model: is wrong\n")
+
+
+def test_a_killed_child_is_reported(tmp_path):
+    exit_code, _, errors = run(tmp_path, "os.kill(os.getpid(), signal.SIGKILL)")
+    assert exit_code == 6
+    assert "free some memory" in errors
+
+
+def test_nothing_is_computed_if_the_command_fails_first(tmp_path):
+    assert run(tmp_path, "print('ran')", "raise LocalError('no network')") == (2, "", "error: no network\n")
+
+
+def test_an_interrupted_command_lets_the_child_clean_up(tmp_path):
+    with start(tmp_path, WAITS) as process:
+        process.stdout.readline()
+        process.send_signal(signal.SIGINT)
+        assert process.wait(HANG_S) == 130
+        assert (process.stdout.read(), process.stderr.read()) == ("cleaned up\n", "\n")
+
+
+def test_the_child_dies_with_the_command(tmp_path):
+    with start(tmp_path, WAITS) as process:
+        process.stdout.readline()
+        process.kill()
+        assert process.stdout.read() == "", "the output ends only when the child has closed it too"
