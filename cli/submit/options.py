@@ -16,6 +16,7 @@ from click.core import ParameterSource
 from ...client.account import Account
 from ...client.profile import Profile
 from ...client.seeds import SeedSources
+from ...common.garbage import collecting_rarely
 from ...common.options import Heading, option
 from ...common.phases import begin_phase
 from ...prepare.spec import JobSpec
@@ -176,6 +177,7 @@ class SubmitOptions(AccountOptions):
             name = str(self.terms.get("run_name") or "")
             click.get_current_context().with_resource(open_draft(self.account.folder, self.kind, name))
 
+    @collecting_rarely()
     def check_network(self) -> Self:
         """Raise for a wrong key, an unwritable folder or a missing or too small network, before the job is prepared.
 

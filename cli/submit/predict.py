@@ -18,7 +18,7 @@ from ...protocol.units import Precision
 from ..options.seeding import IN_HOME, seed_options
 from ..options.settings import bundled, faucet_option, profile_options
 from ..options.spec import split_stored_limits
-from .child_process import start_in_child
+from .child_process import LocalCall, start_in_child
 from .options import PROGRAM_TERMS, SubmitOptions, job_control_options, term_options
 from .placing import import_submission, submit_job
 from .prices import parse_budget
@@ -101,52 +101,57 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     Flags override the job file. The worker and its jurors can read the model, inputs and outputs, and so can their
     replacements after a failover.
     """
-    from ...client.requester.run_files import path_or_run
-
     if options.detach and options.output is not None and options.output.suffix in FORMATS:
         fix = "name a folder: `job result` puts the outputs there, as safetensors"
         raise LocalError("a detached job cannot write this file", field="output", fix=fix)
     parse_budget(options.terms.get("budget"))
     check_path(job, "job", "give the path of a Python file")
-    weights = None
-    if options.weights is not None:
-        weights = path_or_run(options.weights, "weights", options.account.folder, field="weights")
-        if weights.is_dir():
-            raise LocalError(f"{weights} is a folder", field="weights", fix="give a weights file, or a run's name")
-        check_path(weights, "weights", "correct the path, or give a run name of `cyxnode job list`")
-    check_data(options.data)
     file = options.output if options.output is not None and options.output.suffix in FORMATS else None
     show_phases()
-    read_job = partial(_read_job, job, weights, options, with_ids=file is not None and file.suffix == ".csv")
-    if options.dry_run:
-        begin_phase("loading PyTorch")
-        _import_capture()
-        from .capturing import dry_run_job
-
-        return dry_run_job(read_job(_last_result(job, options))[0], as_json=options.as_json)
-    capture = start_in_child(_import_capture, read_job)
+    read_job = partial(_read_job, job, options, with_ids=file is not None and file.suffix == ".csv")
+    capture = (LocalCall if options.dry_run else start_in_child)(_import_capture, read_job)
     from ...client.requester.results import check_free_space, ensure_writable
 
-    if file is not None:
-        ensure_writable(file.parent)
-        options = replace(options, output=None)
-    options = options.check_network()
+    weights = _find_weights(job, options)
+    check_data(options.data)
+    if not options.dry_run:
+        if file is not None:
+            ensure_writable(file.parent)
+            options = replace(options, output=None)
+        options = options.check_network()
     begin_phase("loading PyTorch")
-    request, ids = capture(_last_result(job, options), meanwhile=import_submission)
+    request, ids = capture(weights, meanwhile=import_submission)
+    if options.dry_run:
+        from .capturing import dry_run_job
+
+        return dry_run_job(request, as_json=options.as_json)
+
     if file is not None:
         check_free_space(file.parent, request.size.state_bytes)
     return submit_job(options, request.with_terms(**options.waiting_terms), file=file, ids=ids)
 
 
-def _last_result(job: Path, options: PredictOptions) -> str | None:
-    """Return the weights to suggest if the command names none."""
-    if options.weights is not None:
-        return None
+@dataclass(frozen=True, slots=True)
+class _Weights:
+    """The file that --weights names, or else the job file's latest result, which an error may suggest."""
+
+    given: Path | None = None
+    last_result: str | None = None
+
+
+def _find_weights(job: Path, options: PredictOptions) -> _Weights:
     from ...client.requester.job_index import open_job_index
+    from ...client.requester.run_files import path_or_run
     from ...client.training.last_result import last_result
 
-    with open_job_index(options.profile.home, options.profile.name) as job_index:
-        return last_result(job_index, job)
+    if options.weights is None:
+        with open_job_index(options.profile.home, options.profile.name) as job_index:
+            return _Weights(last_result=last_result(job_index, job))
+    path = path_or_run(options.weights, "weights", options.account.folder, field="weights")
+    if path.is_dir():
+        raise LocalError(f"{path} is a folder", field="weights", fix="give a weights file, or a run's name")
+    check_path(path, "weights", "correct the path, or give a run name of `cyxnode job list`")
+    return _Weights(path)
 
 
 def _import_capture() -> None:
@@ -157,7 +162,7 @@ def _import_capture() -> None:
 
 
 def _read_job(
-    job: Path, weights: Path | None, options: PredictOptions, last_result: str | None, *, with_ids: bool
+    job: Path, options: PredictOptions, weights: _Weights, *, with_ids: bool
 ) -> tuple[JobRequest, RowIds | None]:
     """Run the job file and capture its model. Raises LocalError."""
     from ...client.requester.stored_limits import under_stored_limits
@@ -167,5 +172,7 @@ def _read_job(
     given, stored = split_stored_limits(options.terms)
     ids: list[RowIds] = []
     on_ids = ids.append if with_ids else None
-    request = read_predictions(job, weights, options.data, options.size, given, options.precision, last_result, on_ids)
+    request = read_predictions(
+        job, weights.given, options.data, options.size, given, options.precision, weights.last_result, on_ids
+    )
     return replace(request, terms=under_stored_limits(request.terms, stored)), next(iter(ids), None)

@@ -188,6 +188,8 @@ def check_finite(
         array = columns[name]
         if not array.size or as_numeric(array[:1]).dtype.kind not in "fc":
             continue
+        if all(_is_surely_within(as_numeric(array[piece]), largest) for piece in in_pieces(array)):
+            continue
         pieces = (np.abs(as_numeric(array[piece])) <= largest for piece in in_pieces(array))  # false for NaN
         bad_rows = np.flatnonzero(~np.concatenate([piece.reshape(len(piece), -1).all(axis=1) for piece in pieces]))
         if not len(bad_rows):
@@ -199,6 +201,11 @@ def check_finite(
             raise columns.refusal(f"column {name!r} has a missing value in {location}", fix)
         message = f"column {name!r} has a number that is infinite or too large for float32 in {location}"
         raise columns.refusal(message, "scale the column down, or remove the example")
+
+
+def _is_surely_within(values: Array, largest: np.floating[Any]) -> bool:
+    """Return whether real numbers are all within `largest`. The extremes propagate NaN, and need no copy."""
+    return values.dtype.kind == "f" and bool(-largest <= values.min() and values.max() <= largest)
 
 
 def blob(columns: Columns, **extra_tensors: Array) -> bytes | memoryview:

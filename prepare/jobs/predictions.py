@@ -31,6 +31,7 @@ from ..datasets.input_record import INPUTS, recorded_encoding
 from ..datasets.preprocessing import ColumnEncoding, Preprocessing, recorded_preprocessing
 from ..datasets.table_columns import TableColumns
 from ..datasets.targets import select_columns, stack_columns
+from ..legacy.unrecorded_inputs import former_encoding
 from ..readers.data_file import CSV_SUFFIXES, EXCEL_SUFFIXES, parse_file
 from ..spec.graph_request import SUFFIXES
 from .data import load_job_data, load_like, load_named, text_options, training_data, training_encoding
@@ -126,8 +127,6 @@ def _trained_encoding(job: Job, weights: Path | None) -> Columns | None:
         return training_encoding(job)
     if record := read_weights_file(weights)[1].get(INPUTS):
         return recorded_encoding(record)
-    from ..legacy.unrecorded_inputs import former_encoding  # It imports pyarrow.
-
     return former_encoding(job.data, lambda data, adjust: training_encoding(replace(job, data=data), adjust))
 
 
