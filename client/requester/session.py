@@ -129,7 +129,7 @@ class JobSession:
             # After joining, a buyer gets only occasional updates about nodes, so its view may be stale.
             if trio.current_time() > self.opened_s + ESTIMATE_WAIT_S and not exchange.is_fresh(execution_class):
                 await exchange.survey(execution_class)
-            while not (service.providers.are_all_online() and service.offers(request)):
+            while not (service.offers(request) and await service.providers.are_all_online()):
                 with trio.move_on_after(ESTIMATE_QUIET_S) as quiet:
                     await service.presence.changed.wait()
                 if not quiet.cancelled_caught:

@@ -16,6 +16,7 @@ from ...protocol.limits.job import QUEUE_ASKED_S
 from ...protocol.messages.presence import Capability
 from ...protocol.order import SlotOrder
 from ...protocol.units import NodeId, base58
+from ..contract.ports import registered_nodes
 from .capacity import misplacement, shortfall
 from .named_nodes import IDS_SHOWN_MAX
 from .providers import NOBODY_ONLINE, Absence, Providers
@@ -27,9 +28,10 @@ PREFIX = b"provider/"  # The journal keeps each member's latest offer, for the t
 class MemberProviders(Providers):
     """The providers on a member list, which a buyer knows all, also while they are switched off."""
 
-    def are_all_online(self) -> bool:
-        registered_nodes = self.presence.state.staked
-        return bool(registered_nodes) and registered_nodes <= self.presence.alive().keys()
+    async def are_all_online(self) -> bool:
+        # A buyer that has just joined hears of the providers before its presence has read the registry.
+        nodes = self.presence.state.staked or (await registered_nodes(self.party.ledger, FLOAT32))[0]
+        return bool(nodes) and nodes <= self.presence.alive().keys()
 
     async def silent_members(self, nodes: Iterable[NodeId]) -> set[NodeId]:
         silent_nodes = set[NodeId]()

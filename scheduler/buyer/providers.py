@@ -63,7 +63,7 @@ class Providers:
         """Return the live nodes that may take a job and can hold it."""
         return {node: offer for node, offer in self.candidates(request).items() if not offer.judge_only}
 
-    def are_all_online(self) -> bool:
+    async def are_all_online(self) -> bool:
         """Return whether no further provider can appear, which is never known here."""
         return False
 

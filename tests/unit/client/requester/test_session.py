@@ -45,6 +45,7 @@ async def test_a_groups_estimate_waits_for_nobody_once_all_providers_are_heard(a
         async with plain_nursery() as nursery:
             session = JobSession(service, nursery, tmp_path)
             await trio.sleep(3)
+            service.presence.state.staked = frozenset()  # as before its first read of the registry
             start_s = trio.current_time()
             return await session.estimate(sample_request(400)), trio.current_time() - start_s
 
