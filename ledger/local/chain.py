@@ -190,9 +190,10 @@ class LocalChain:
         return account if account is not None and account.lamports else None
 
     def program_accounts(self, program: bytes) -> list[tuple[Pubkey, Account]]:
-        """Return all accounts that `program` owns."""
+        """Return all accounts that `program` owns, by address. LiteSVM's own order differs between processes."""
         accounts = self._svm.get_program_accounts(Pubkey.from_bytes(program))
-        return [(address, account) for address, account in accounts if account.lamports]
+        funded_accounts = ((address, account) for address, account in accounts if account.lamports)
+        return sorted(funded_accounts, key=lambda entry: bytes(entry[0]))
 
     def migrate_account(self, address: Pubkey, data: bytes, *, backup: bytes) -> None:
         """Replace an account's data without a transaction. The store keeps the old record under the prefix `backup`."""
