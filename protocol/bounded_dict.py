@@ -2,14 +2,58 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
-from cachetools import FIFOCache
+from collections import OrderedDict
+from collections.abc import MutableMapping
+from typing import Any, Self, TypeVar
 
 K = TypeVar("K")
+V = TypeVar("V")
 
-BoundedDict = FIFOCache
-"""A mapping that evicts its least recently written entry when it is full."""
+
+class BoundedDict(dict[K, V]):
+    """A dictionary that evicts its least recently written entry when it is full.
+
+    It is read for every message, so reading is left to `dict`, which is several times faster than a cache class.
+    """
+
+    def __init__(self, max_size: int) -> None:
+        super().__init__()
+        self._max_size = max_size
+        self._write_order = OrderedDict[K, None]()
+
+    def __setitem__(self, key: K, value: V) -> None:
+        if key in self:
+            self._write_order.move_to_end(key)
+        else:
+            if len(self) >= self._max_size:
+                self.popitem()
+            self._write_order[key] = None
+        dict.__setitem__(self, key, value)
+
+    def __delitem__(self, key: K) -> None:
+        dict.__delitem__(self, key)
+        del self._write_order[key]
+
+    def pop(self, key: K, /, *default: Any) -> Any:
+        self._write_order.pop(key, None)
+        return dict.pop(self, key, *default)
+
+    def popitem(self) -> tuple[K, V]:
+        """Remove and return the least recently written entry."""
+        key, _ = self._write_order.popitem(last=False)
+        return key, dict.pop(self, key)
+
+    def clear(self) -> None:
+        dict.clear(self)
+        self._write_order.clear()
+
+    # Those of `dict` would bypass `__setitem__`.
+    setdefault = MutableMapping.setdefault  # type: ignore[assignment]
+    update = MutableMapping.update  # type: ignore[assignment]
+
+    def __ior__(self, other: Any) -> Self:  # type: ignore[override,misc]
+        MutableMapping.update(self, other)
+        return self
 
 
 def count_down(counts: dict[K, int], key: K) -> None:
