@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import gc
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from functools import partial
 from random import Random
-from typing import TypeVar
 
 import trio
-import trio._core._run as trio_run
-import trio.testing
 
 from ..executor.price_rule import RuleFile
 from ..protocol.contract.accounts import Contract
@@ -37,18 +34,15 @@ from .world.devices import add_planned_flaws
 from .world.faults import run_schedule
 from .world.market_job import MarketJob
 from .world.trace import Trace
+from .world.virtual_time import run_in_virtual_time
 from .world.world import BALANCE, REAL_BALANCE, World, open_world, stake_of, waits_of
 
-T = TypeVar("T")
 ProgressCallback = Callable[[float, int], None]
 Prepare = Callable[[World], None]
 DRAIN_JUDGING_PERIODS = 40
 """How long a run waits for its last jobs and contracts after the planned duration, in verification periods."""
 POLL_INTERVAL_S = 5.0
 PROGRESS_INTERVAL_S = 1.0
-CLOCK_CHECK_PASSES = 64
-GC_THRESHOLDS = (20_000, 20, 50)
-"""A run has many long-lived objects and few cycles, so collecting less often saves a tenth of its time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -263,13 +257,11 @@ class _ProgressReporter(trio.abc.Instrument):
     def __init__(self, on_progress: ProgressCallback, jobs: list[MarketJob]) -> None:
         self._on_progress = on_progress
         self._jobs = jobs
-        self._passes = 0
         self._reported_at = time.monotonic()
 
-    def before_io_wait(self, timeout: float) -> None:
-        """Report progress if it is due. The wall clock is read only once in CLOCK_CHECK_PASSES loop iterations."""
-        self._passes += 1
-        if self._passes % CLOCK_CHECK_PASSES == 0 and time.monotonic() - self._reported_at >= PROGRESS_INTERVAL_S:
+    def task_exited(self, task: trio.lowlevel.Task) -> None:
+        """Report progress if it is due. Every request ends a task, so this is called often enough."""
+        if time.monotonic() - self._reported_at >= PROGRESS_INTERVAL_S:
             self._reported_at = time.monotonic()
             finished_jobs = sum(1 for job in self._jobs if job.result is not None or job.error)
             self._on_progress(trio.current_time(), finished_jobs)
@@ -295,20 +287,3 @@ def run_plan(
         run = run_in_virtual_time(plan.seed, partial(_main, plan, jobs, prepare, rule_file), instruments)
     run.cpu_seconds = time.process_time() - cpu_start_s
     return run
-
-
-def run_in_virtual_time(
-    seed: int, main: Callable[[], Awaitable[T]], instruments: Sequence[trio.abc.Instrument] = ()
-) -> T:
-    """Run `main` on a clock that jumps to the next deadline, with an order of tasks that follows from `seed`."""
-    trio_run._ALLOW_DETERMINISTIC_SCHEDULING = True  # type: ignore[misc]
-    trio_run._r.seed(seed)
-    clock = trio.testing.MockClock(autojump_threshold=0)
-    # Virtual time changes only when it jumps. Reading it directly avoids millions of calls to the real clock.
-    clock.current_time = partial(getattr, clock, "_virtual_base")  # type: ignore[method-assign]
-    thresholds = gc.get_threshold()
-    gc.set_threshold(*GC_THRESHOLDS)
-    try:
-        return trio.run(main, clock=clock, instruments=instruments)
-    finally:
-        gc.set_threshold(*thresholds)

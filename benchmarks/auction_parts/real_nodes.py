@@ -20,7 +20,8 @@ from cyxnode.protocol.ports.compute import Order
 from cyxnode.protocol.units import JobId, NodeId
 from cyxnode.scheduler.node import Node
 from cyxnode.scheduler.worker.training.session import SessionHandle
-from cyxnode.simulation.run import register_in_advance, run_in_virtual_time
+from cyxnode.simulation.run import register_in_advance
+from cyxnode.simulation.world.virtual_time import run_in_virtual_time
 from cyxnode.simulation.world.world import REAL_BALANCE, STAKE, Peer, World, open_world
 
 from .liars import add_liars

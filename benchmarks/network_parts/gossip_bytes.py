@@ -23,8 +23,8 @@ from cyxnode.p2p.transport import Libp2pTransport
 from cyxnode.protocol.envelope.identity import KeyPair
 from cyxnode.protocol.limits.presence import PEERS_WANTED
 from cyxnode.protocol.ports.transport import GossipMessage, GossipVerdict
-from cyxnode.simulation.run import run_in_virtual_time
 from cyxnode.simulation.world.trace import Trace
+from cyxnode.simulation.world.virtual_time import run_in_virtual_time
 
 from .spreading import AUCTION, TOPIC
 

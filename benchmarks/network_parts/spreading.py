@@ -25,8 +25,8 @@ from cyxnode.protocol.envelope.gossip import trade_topic
 from cyxnode.protocol.ports.transport import GossipMessage, GossipVerdict
 from cyxnode.protocol.units import NodeId
 from cyxnode.simulation.geography import REGIONS, Geography
-from cyxnode.simulation.run import run_in_virtual_time
 from cyxnode.simulation.world.trace import Trace
+from cyxnode.simulation.world.virtual_time import run_in_virtual_time
 from cyxnode.simulation.world.world import GRAIN_S
 
 TOPIC = trade_topic(bytes(32))

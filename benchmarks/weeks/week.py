@@ -17,9 +17,9 @@ from cyxnode.protocol.limits.shared import SLOT_MS
 from cyxnode.simulation.cancellations import CancelledJob
 from cyxnode.simulation.invariants import Auditor
 from cyxnode.simulation.plan import Plan
-from cyxnode.simulation.run import run_in_virtual_time
 from cyxnode.simulation.truth import TruthWitness
 from cyxnode.simulation.world.devices import add_flaws
+from cyxnode.simulation.world.virtual_time import run_in_virtual_time
 from cyxnode.simulation.world.world import REAL_BALANCE, World, open_world
 
 from .calendar import DAY_S, FOUNDER_PC, Absence, Submission, machine_faults

@@ -8,10 +8,11 @@ MockClock.
 from __future__ import annotations
 
 import heapq
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
 from itertools import count
-from math import ceil
+from math import ceil, inf
 from random import Random
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -25,7 +26,7 @@ from ..limits.reach import DIAL_TIMEOUT_S
 from .stream import MemoryStream
 
 _log = structlog.get_logger()
-Latency = Callable[[NodeId, NodeId, Random], float]  # One-way delay in seconds between two nodes
+Latency = Callable[[NodeId, NodeId, Random], float]  # One-way delay in seconds between two nodes, at least 0
 Traffic = Callable[[str, NodeId, NodeId, str, bytes], None]
 """Called for each frame with its kind, sender, receiver, gossip topic and data.
 
@@ -132,9 +133,10 @@ class MemoryNetwork(Generic[N]):
         self._sent_at: dict[NodeId, float] = {}
         self._rng = rng
         self._latency = latency or constant_latency(0.001)
-        self._queue: list[tuple[float, int, Callable[[], None]]] = []
-        self._sequence = count()
-        self._sleep = trio.CancelScope()  # Its deadline is when the delivering task wakes up.
+        self._actions: dict[float, deque[Callable[[], None]]] = {}  # by the time at which they are due
+        self._due_times: list[float] = []  # a heap of those times
+        self._wake_at_s = -inf  # When the delivering task wakes up, if it is asleep.
+        self._early_wake = trio.CancelScope()  # Its deadline ends that sleep for an action that is posted later.
         self._numbers: dict[NodeId, int] = {}
         self._nodes: dict[NodeId, N] = {}
         self._groups: dict[NodeId, int] = {}
@@ -205,12 +207,13 @@ class MemoryNetwork(Generic[N]):
 
     def delay_s(self, sender: NodeId, receiver: NodeId) -> float:
         """Draw the one-way delay of stream data, including a retransmission if it is lost."""
-        delay = max(0.0, self._latency(sender, receiver, self._rng))
+        delay = self._latency(sender, receiver, self._rng)
         return delay + _RESEND_S if self.lost() else delay
 
     def gossip_delay_s(self, sender: NodeId, receiver: NodeId) -> float:
         """Draw the one-way delay of a gossip message."""
-        return max(0.0, self._latency(sender, receiver, self._rng)) + self.stalled_s(sender, receiver)
+        delay_s = self._latency(sender, receiver, self._rng)
+        return delay_s + self.stalled_s(sender, receiver) if self._stalled else delay_s
 
     def lost(self) -> bool:
         """Draw whether the next transmission is lost."""
@@ -262,20 +265,39 @@ class MemoryNetwork(Generic[N]):
         """Run `action` at trio time `due_s`; actions of one moment run in the order in which they were posted."""
         if self._grain_s:
             due_s = ceil(due_s / self._grain_s) * self._grain_s
-        heapq.heappush(self._queue, (due_s, next(self._sequence), action))
-        if due_s < self._sleep.deadline:
-            self._sleep.deadline = due_s
+        actions = self._actions.get(due_s)
+        if actions is None:
+            actions = self._actions[due_s] = deque()
+            heapq.heappush(self._due_times, due_s)
+            if due_s < self._wake_at_s:
+                self._wake_at_s = self._early_wake.deadline = due_s
+        actions.append(action)
 
     async def _deliver(self) -> None:
+        due_times = self._due_times
+        turns = count()
         now = trio.current_time()
-        for turn in count():
-            if turn % _BATCH == 0:
-                await trio.lowlevel.checkpoint()
-            if self._queue and self._queue[0][0] <= now:
-                heapq.heappop(self._queue)[2]()
-                continue
-            now = trio.current_time()
-            if self._queue and self._queue[0][0] <= now:
-                continue
-            with trio.move_on_at(self._queue[0][0] if self._queue else float("inf")) as self._sleep:
-                await trio.sleep_forever()
+        while True:
+            with trio.CancelScope() as self._early_wake:  # Most sleeps run to their end, and so share one scope.
+                for turn in turns:
+                    if turn % _BATCH == 0:
+                        await trio.lowlevel.checkpoint()
+                    if due_times and due_times[0] <= now:
+                        self._take_next_action()()
+                        continue
+                    now = trio.current_time()
+                    if not due_times or due_times[0] > now:
+                        await self._sleep_until(due_times[0] if due_times else inf)
+
+    def _take_next_action(self) -> Callable[[], None]:
+        actions = self._actions[self._due_times[0]]
+        if len(actions) == 1:
+            del self._actions[heapq.heappop(self._due_times)]
+        return actions.popleft()
+
+    async def _sleep_until(self, wake_at_s: float) -> None:
+        self._wake_at_s = wake_at_s
+        try:
+            await trio.sleep_until(wake_at_s)
+        finally:
+            self._wake_at_s = -inf

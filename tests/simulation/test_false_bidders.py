@@ -14,8 +14,8 @@ from cyxnode.simulation.cheaters.bidders import FALSE_BIDDERS, bid_last
 from cyxnode.simulation.cheaters.ports import CheatingTransport, Obstruction
 from cyxnode.simulation.invariants import Auditor
 from cyxnode.simulation.plan import Machine, Plan
-from cyxnode.simulation.run import run_in_virtual_time
 from cyxnode.simulation.world.buyers import simulated_request
+from cyxnode.simulation.world.virtual_time import run_in_virtual_time
 from cyxnode.simulation.world.world import REAL_BALANCE, STAKE, open_world
 
 pytestmark = pytest.mark.slow
