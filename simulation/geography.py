@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from functools import lru_cache
+from math import log
 from random import Random
 
 from ..protocol.units import NodeId
@@ -50,4 +51,4 @@ class Geography:
             base = one_way_s(self.region.get(sender, REGIONS[0]), self.region.get(receiver, REGIONS[0]))
             base *= max(self.slow.get(sender, 1.0), self.slow.get(receiver, 1.0))
             self._base_latency_s[sender, receiver] = base
-        return base * (1.0 + rng.expovariate(1.0) * self.jitter) if self.jitter else base
+        return base * (1.0 - log(1.0 - rng.random()) * self.jitter) if self.jitter else base

@@ -82,7 +82,7 @@ def weight(data: bytes) -> int:
     """Return a message's cost in tokens, from the record count in its first byte or, if more, from its size."""
     count = 1
     if data and data[0] & 0xF0 == 0x90:
-        count = data[0] & 0x0F
+        count = data[0] & 0x0F or 1
     elif data and data[0] in (0xDC, 0xDD):
         count = GOSSIP_RECORDS_MAX
-    return max(1, count, -(-len(data) // GOSSIP_RECORD_BYTES))
+    return count if len(data) <= count * GOSSIP_RECORD_BYTES else -(-len(data) // GOSSIP_RECORD_BYTES)

@@ -11,7 +11,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any
 
 import trio
@@ -282,7 +282,12 @@ class MemoryRouter:
                 self._count_control(node, "", size)
 
     def _count_control(self, node: NodeId, topic: str, rpc_size: int) -> None:
-        self._network.traffic("control", self._node_id, node, topic, _padded(b"", rpc_size))
+        self._network.traffic("control", self._node_id, node, topic, _control_frame(rpc_size))
+
+
+@lru_cache(maxsize=1024)
+def _control_frame(rpc_size: int) -> bytes:
+    return _padded(b"", rpc_size)
 
 
 def _padded(data: bytes, rpc_size: int) -> bytes:

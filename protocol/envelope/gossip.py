@@ -10,6 +10,7 @@ versions never receive, and never reject, each other's gossip.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from hashlib import sha256
 from typing import Annotated
 
 import msgspec
@@ -98,46 +99,71 @@ def claimed_sender(data: bytes) -> NodeId | None:
         return None
 
 
-def check_gossip(
-    data: bytes,
-    genesis: bytes,
-    kinds: tuple[type[Message], ...],
-    now_ms: int,
-    opener: Opener = open_any,
-    on_timestamp: Callable[[NodeId, int], None] = lambda author, sent_at_ms: None,
-) -> tuple[GossipVerdict, tuple[Signed[msgspec.Struct], ...], str]:
-    """Validate a message on a topic that carries `kinds`.
+class Bundle(msgspec.Struct, frozen=True):
+    """The verified records of one gossip message.
 
-    Returns the verdict, the opened envelopes if it is ACCEPT, and the reason if it is not. A message is accepted only
-    if all of its records are. `on_timestamp` is called for each verified record that has one, even a late one.
+    `digests` has the SHA-256 of each record, and `timestamps_ms` the sending times of those that state one.
     """
-    ignore_reason = ""
-    envelopes = list[Signed[msgspec.Struct]]()
-    try:
-        for record in unpack(data):
-            signed = opener(record, genesis)
-            ignore_reason = _check_record(signed.message, kinds, now_ms) or ignore_reason
-            envelopes.append(signed)
-            if isinstance(signed.message, TIMED_KINDS):
-                on_timestamp(signed.sender, signed.message.sent_at_ms)
-    except RemoteError as error:
-        # [REJECT] any invalid record: one author wrote them all, and the forwarder could have checked them
-        return GossipVerdict.REJECT, (), str(error)
+
+    author: NodeId
+    records: tuple[Signed[msgspec.Struct], ...]
+    digests: tuple[bytes, ...]
+    timestamps_ms: tuple[int, ...]
+
+    def ignore_reason(self, now_ms: int) -> str:
+        """Return why the message must be ignored at this time, or ""."""
+        for sent_at_ms in self.timestamps_ms:
+            # [IGNORE] any record sent by a clock more than CLOCK_SKEW_MS away, or held back that long
+            if abs(sent_at_ms - now_ms) > CLOCK_SKEW_MS:
+                return f"its clock differs from this node's by {(sent_at_ms - now_ms) / 1000:+.0f} s"
+        return ""
+
+
+BundleOpener = Callable[[bytes, bytes, tuple[type[Message], ...]], Bundle]  # opens a message as `open_bundle` does
+
+
+def open_bundle(data: bytes, genesis: bytes, kinds: tuple[type[Message], ...], opener: Opener = open_any) -> Bundle:
+    """Apply all rules that do not depend on the time to a message on a topic that carries `kinds`.
+
+    Raises RemoteError if it must be rejected.
+    """
+    # [REJECT] any invalid record: one author wrote them all, and the forwarder could have checked them
+    records = tuple(_check_kind(opener(record, genesis), kinds) for record in unpack(data))
     # [REJECT] records of several authors, which would evade the rate limit per author
-    if len({signed.sender for signed in envelopes}) > 1:
-        return GossipVerdict.REJECT, (), "its records have different authors"
-    # [IGNORE] any record that must be ignored
-    return (GossipVerdict.IGNORE, (), ignore_reason) if ignore_reason else (GossipVerdict.ACCEPT, tuple(envelopes), "")
+    if len({signed.sender for signed in records}) > 1:
+        raise RemoteError("its records have different authors")
+    timestamps_ms = tuple(signed.message.sent_at_ms for signed in records if isinstance(signed.message, TIMED_KINDS))
+    digests = tuple(sha256(signed.raw).digest() for signed in records)
+    return Bundle(records[0].sender, records, digests, timestamps_ms)
 
 
-def _check_record(message: msgspec.Struct, kinds: tuple[type[Message], ...], now_ms: int) -> str:
-    """Return why a record must be ignored, or "". Raises RemoteError if it must be rejected."""
+def _check_kind(signed: Signed[msgspec.Struct], kinds: tuple[type[Message], ...]) -> Signed[msgspec.Struct]:
+    """Return a record, or raise RemoteError if it must be rejected."""
+    message = signed.message
     # [REJECT] a kind that does not belong on this topic
     if not isinstance(message, kinds):
         raise RemoteError(f"{type(message).__name__} does not belong on this topic")
     # [REJECT] an announcement without an address from which to fetch the order
     if isinstance(message, Announce) and not message.addresses:
         raise RemoteError("the job announcement has no address to fetch the order from")
-    # [IGNORE] sent by a clock more than CLOCK_SKEW_MS away, or held back that long
-    skew_ms = getattr(message, "sent_at_ms", now_ms) - now_ms
-    return f"its clock differs from this node's by {skew_ms / 1000:+.0f} s" if abs(skew_ms) > CLOCK_SKEW_MS else ""
+    return signed
+
+
+def check_gossip(
+    data: bytes,
+    genesis: bytes,
+    kinds: tuple[type[Message], ...],
+    now_ms: int,
+    opener: BundleOpener = open_bundle,
+) -> tuple[GossipVerdict, tuple[Signed[msgspec.Struct], ...], str]:
+    """Validate a message on a topic that carries `kinds`.
+
+    Returns the verdict, the opened envelopes if it is ACCEPT, and the reason if it is not. A message is accepted only
+    if all of its records are.
+    """
+    try:
+        bundle = opener(data, genesis, kinds)
+    except RemoteError as error:
+        return GossipVerdict.REJECT, (), str(error)
+    ignore_reason = bundle.ignore_reason(now_ms)
+    return (GossipVerdict.IGNORE, (), ignore_reason) if ignore_reason else (GossipVerdict.ACCEPT, bundle.records, "")

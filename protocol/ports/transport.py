@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
+
+from msgspec import Struct
 
 from ..units import NodeId
 
@@ -19,8 +20,7 @@ class GossipVerdict(Enum):
     REJECT = "reject"
 
 
-@dataclass(frozen=True, slots=True)
-class GossipMessage:
+class GossipMessage(Struct, frozen=True):
     """A message that `author` signed and `forwarder` sent to this node. A node does not receive its own messages."""
 
     topic: str

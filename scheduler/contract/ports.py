@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 import trio
 
 from ...protocol.envelope.envelope import Opener, open_any
+from ...protocol.envelope.gossip import BundleOpener, open_bundle
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.limits.presence import CELL_LINGER_S
 from ...protocol.ports.hub import WeightHub
@@ -40,6 +41,7 @@ class Ports:
     opener: Opener = open_any  # Verifies envelopes. Simulated nodes share a cache here.
     hubs: tuple[WeightHub, ...] = ()  # The allowed sources of frozen weights, in order of preference.
     programs: Programs = field(default_factory=SingleProgram)
+    bundle_opener: BundleOpener = field(default=open_bundle, kw_only=True)  # As `opener`, for gossip messages.
     faucet: Faucet | None = field(default=None, kw_only=True)  # Only on a network with test money.
     members: Members = field(default=PUBLIC, kw_only=True)
     is_replaced: Callable[[], bool] = field(default=lambda: False, kw_only=True)  # see `NetworkPolicy`
@@ -52,6 +54,7 @@ class Ports:
         wire = Wire(
             self.transport, self.key, genesis, self.clock, self.opener, members=self.members, has_faucet=has_faucet
         )
+        wire.bundle_opener = self.bundle_opener
         wire.is_replaced = self.is_replaced
         wire.read_chain_time = self.ledger.unix_ms
         party = Party(wire, self.ledger, self.journal, self.randomness, nursery, programs=self.programs)

@@ -63,7 +63,8 @@ class NetworkTime:
 
     @property
     def correction_ms(self) -> int:
-        self._forget_after_jump()
+        if self._is_corrected:
+            self._forget_after_jump()
         return self._chain_ahead_ms if self._is_corrected else 0
 
     def unix_ms(self) -> int:
@@ -71,9 +72,11 @@ class NetworkTime:
 
     def observe(self, peer: NodeId, peer_time_ms: int) -> None:
         """Record a time that `peer` itself has just delivered. A forwarded one may have been held back."""
-        if abs(peer_time_ms - self.unix_ms()) > CLOCK_SKEW_MS or (self._chain_ahead_ms and not self._is_corrected):
+        self._forget_after_jump()
+        ahead_ms = peer_time_ms - self._clock.unix_ms()
+        if abs(ahead_ms - self.correction_ms) > CLOCK_SKEW_MS or (self._chain_ahead_ms and not self._is_corrected):
             self.disputed.set()
-        self._samples[peer] = _Sample(peer_time_ms - self._clock.unix_ms(), self._clock.monotonic_ms())
+        self._samples[peer] = _Sample(ahead_ms, self._clock.monotonic_ms())
 
     def compare(self, chain_time_ms: int, *, may_correct: bool) -> None:
         """Decide by the chain's present time whether this machine's clock is wrong."""

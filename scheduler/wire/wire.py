@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
-from hashlib import sha256
 from typing import TypeVar
 
 import msgspec
@@ -22,7 +21,7 @@ import trio
 
 from ...protocol.bounded_dict import BoundedDict
 from ...protocol.envelope.envelope import Opener, Signed, open_any, open_as, seal
-from ...protocol.envelope.gossip import TIMED_KINDS, bundles, check_gossip
+from ...protocol.envelope.gossip import TIMED_KINDS, BundleOpener, bundles, open_bundle
 from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import NotReady, PeerUnreachable, Refusal, RemoteError
 from ...protocol.limits.shared import (
@@ -63,6 +62,7 @@ class Wire:
     opener: Opener = open_any
     locate: Callable[[NodeId], Awaitable[None]] | None = None
     """Looks up a node's addresses. None if there is no peer exchange to query."""
+    bundle_opener: BundleOpener = field(default=open_bundle, kw_only=True)
     members: Members = field(default=PUBLIC, kw_only=True)
     has_faucet: bool = field(default=False, kw_only=True)
     is_replaced: Callable[[], bool] = field(default=lambda: False, kw_only=True)  # see `NetworkPolicy`
@@ -200,20 +200,25 @@ class Wire:
         """
         seen_digests = BoundedDict[bytes, None](GOSSIP_RECORDS_KNOWN_MAX)
 
-        def validate(message: GossipMessage) -> GossipVerdict:
-            def observe(author: NodeId, sent_at_ms: int) -> None:
-                if author == message.forwarder != self.me:
-                    self.time.observe(author, sent_at_ms)
-
-            now_ms = self.time.unix_ms()
-            verdict, records, reason = check_gossip(message.data, self.genesis, kinds, now_ms, self.opener, observe)
-            if reason:
-                log.info("gossip dropped", topic=topic, peer=base58(message.forwarder), cause=reason)
-            for signed in records:
-                if (digest := sha256(signed.raw).digest()) not in seen_digests:
-                    seen_digests[digest] = None
-                    contained(on_message, signed)
+        def drop(message: GossipMessage, verdict: GossipVerdict, cause: str) -> GossipVerdict:
+            log.info("gossip dropped", topic=topic, peer=base58(message.forwarder), cause=cause)
             return verdict
+
+        def validate(message: GossipMessage) -> GossipVerdict:
+            try:
+                bundle = self.bundle_opener(message.data, self.genesis, kinds)
+            except RemoteError as error:
+                return drop(message, GossipVerdict.REJECT, str(error))
+            if bundle.author == message.forwarder != self.me:
+                for sent_at_ms in bundle.timestamps_ms:
+                    self.time.observe(bundle.author, sent_at_ms)
+            if bundle.timestamps_ms and (reason := bundle.ignore_reason(self.time.unix_ms())):
+                return drop(message, GossipVerdict.IGNORE, reason)
+            for index, digest in enumerate(bundle.digests):
+                if digest not in seen_digests:
+                    seen_digests[digest] = None
+                    contained(on_message, bundle.records[index])
+            return GossipVerdict.ACCEPT
 
         return self.transport.subscribe(topic, validate)
 

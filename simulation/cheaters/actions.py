@@ -199,7 +199,7 @@ def flood_bids(world: World, peer: Peer) -> Callable[[GossipMessage], None]:
     def on_gossip(message: GossipMessage) -> None:
         if message.topic != trade_topic(POOL):
             return
-        _, records, _ = check_gossip(message.data, genesis, TRADE_KINDS, peer.clock.unix_ms(), world.opened)
+        _, records, _ = check_gossip(message.data, genesis, TRADE_KINDS, peer.clock.unix_ms(), world.opened.open_bundle)
         for signed in records:
             payload: msgspec.Struct = signed.message
             if isinstance(payload, Announce) and (job := job_id(signed.sender, payload.number)) not in seen:

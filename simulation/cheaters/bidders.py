@@ -227,7 +227,7 @@ def bid_last(world: World, peer: Peer, saving: float = 0.0) -> Callable[[GossipM
         if message.topic != trade_topic(POOL) or peer.node is None:
             return
         genesis = world.cluster.genesis_hash
-        _, records, _ = check_gossip(message.data, genesis, TRADE_KINDS, peer.clock.unix_ms(), world.opened)
+        _, records, _ = check_gossip(message.data, genesis, TRADE_KINDS, peer.clock.unix_ms(), world.opened.open_bundle)
         for signed in records:
             match signed.message:
                 case Announce() as announce if (job := job_id(signed.sender, announce.number)) not in heard_bids:

@@ -18,7 +18,7 @@ class VirtualClock:
 
     def unix_ms(self) -> int:
         """Return this node's wall time, including its skew."""
-        return START_S * 1000 + self.monotonic_ms() + self.skew_ms
+        return START_S * 1000 + round(trio.current_time() * 1000) + self.skew_ms
 
     def monotonic_ms(self) -> int:
         """Return the virtual milliseconds since the start of the run."""

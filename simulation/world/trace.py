@@ -41,17 +41,14 @@ class Trace:
         self.by_topic[label[0]] += 1
         if kind in ("duplicate", "control"):
             return  # These follow from the frames that are hashed.
-        self._hash_line(
-            b"%b%b%b%b" % (label[1], sender[:8], receiver[:8], self._cached_digest(data) if topic else _digest(data))
-        )
+        digest = (self._digests.get(data) or self._cache_digest(data)) if topic else _digest(data)
+        self._hash_line(b"".join((label[1], sender[:8], receiver[:8], digest)))
 
-    def _cached_digest(self, data: bytes) -> bytes:
-        """Return a short digest of a gossip message. It is cached because the message is forwarded many times."""
-        digest = self._digests.get(data)
-        if digest is None:
-            if len(self._digests) >= CACHED_DIGESTS_MAX:
-                self._digests.clear()
-            digest = self._digests[data] = _digest(data)
+    def _cache_digest(self, data: bytes) -> bytes:
+        """Return a short digest of a gossip message, and cache it because the message is forwarded many times."""
+        if len(self._digests) >= CACHED_DIGESTS_MAX:
+            self._digests.clear()
+        digest = self._digests[data] = _digest(data)
         return digest
 
     def event(self, kind: str, detail: str) -> None:

@@ -184,6 +184,7 @@ class World:
             clock=peer.clock,
             randomness=SeededRandomness(Random(f"{self.plan.seed}/{peer.name}/{peer.lives}")),
             opener=self.opened,
+            bundle_opener=self.opened.open_bundle,
             hub=peer.hub,
         )
         if self.founder is None:
