@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, cast
 
 from .pool_ids import SCRIPT_POOL
 from .units import JobKind
@@ -95,7 +95,7 @@ def traits(kind: str) -> KindTraits:
     """Return a kind's properties. A job whose submission cannot be read has the kind "", and none of them."""
     if kind == EVALUATION:
         return _EVALUATION
-    return next((declared for name, declared in KINDS.items() if name == kind), _UNKNOWN)
+    return KINDS.get(cast(JobKind, kind), _UNKNOWN)
 
 
 def kind_of_pool(pool: bytes) -> JobKind | None:

@@ -255,7 +255,7 @@ class Node:
 
         Heartbeats arrive only from our own gossip shard, so registered nodes of other shards are assumed to be online.
         """
-        if (capability := self.presence.alive().get(node)) is not None:
+        if (capability := self.presence.offer_of(node)) is not None:
             return capability.disk_mb >= disk_mb
         return not self.presence.is_tracked(node, self.compute.pools[0])
 

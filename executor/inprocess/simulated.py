@@ -367,12 +367,16 @@ class SimulatedCompute:
     device: Device = field(default_factory=Device)
     plain_checkpoints: set[bytes] = field(default_factory=set)  # the jobs whose checkpoints the plain mode wrote
     corrupt_units: dict[bytes, int] = field(default_factory=dict)  # a wrong unit in the checkpoints, by job
+    _unmeasured_slot: tuple[Hardware, int, DeviceSlot] | None = field(default=None, init=False)
 
     pools = (POOL,)
 
     @property
     def slots(self) -> tuple[DeviceSlot, ...]:
-        return (self.device.measure(self.hardware.slot(self.memory_mb)),)
+        # A node reads this ten times a second during an auction.
+        if self._unmeasured_slot is None or self._unmeasured_slot[:2] != (self.hardware, self.memory_mb):
+            self._unmeasured_slot = self.hardware, self.memory_mb, self.hardware.slot(self.memory_mb)
+        return (self.device.measure(self._unmeasured_slot[2]),)
 
     @property
     def description(self) -> dict[str, str]:

@@ -8,7 +8,7 @@ nodes, a node of an open network disconnects from them as soon as it has another
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 import trio
@@ -63,7 +63,7 @@ class Connections:
                 last_round_s = trio.current_time()
                 await self._run_round(due)
             # Newly found peers may report more addresses, so query again soon and then back off.
-            delay_s = min(limits.EXCHANGE_SHORT_S, 2 * delay_s) if self.pool_peers() else MIN_EXCHANGE_INTERVAL_S
+            delay_s = min(limits.EXCHANGE_SHORT_S, 2 * delay_s) if self._knows_pool_peer() else MIN_EXCHANGE_INTERVAL_S
             with trio.move_on_after(self.presence.jittered(delay_s)):
                 await self.wake.wait()
                 alone_since_s = math.inf
@@ -87,9 +87,18 @@ class Connections:
 
     def pool_peers(self) -> set[NodeId]:
         """Return the known nodes of this node's pool, or of all pools if this node sells nothing."""
+        return set(self._each_pool_peer())
+
+    def _each_pool_peer(self) -> Iterator[NodeId]:
+        """Yield the nodes of `pool_peers`, some of them twice. Most callers need only the first few."""
         own_pool = self.presence.cell.execution_class
-        candidates = {node for node, pool in self.exchange.candidates.items() if own_pool in (b"", pool)}
-        return candidates | self.presence.alive(own_pool).keys()
+        for node, pool in self.exchange.candidates.items():
+            if own_pool in (b"", pool):
+                yield node
+        yield from self.presence.alive(own_pool)
+
+    def _knows_pool_peer(self) -> bool:
+        return next(self._each_pool_peer(), None) is not None
 
     def _peers_to_dial(self) -> list[NodeId]:
         wire = self.presence.wire
@@ -98,12 +107,12 @@ class Connections:
     def _needs_peers(self) -> bool:
         """Return whether this node dials peers, and either lacks connections or knows no peer in its gossip shard."""
         return self._should_dial() and (
-            not any(map(self.presence.cell.holds, self.pool_peers())) or bool(self._peers_to_dial())
+            not any(map(self.presence.cell.holds, self._each_pool_peer())) or bool(self._peers_to_dial())
         )
 
     def _is_only_provider(self) -> bool:
         """Return whether this provider reaches a bootstrap node and knows no other provider. Newcomers will dial it."""
-        if self.presence.offer is None or self.pool_peers():
+        if self.presence.offer is None or self._knows_pool_peer():
             return False
         return not self.exchange.bootstrap_nodes.isdisjoint(self.presence.wire.transport.connected())
 

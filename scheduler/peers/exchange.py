@@ -196,7 +196,7 @@ class PeerExchange:
 
     def knows(self, node: NodeId) -> bool:
         """Return whether an address of `node` is known."""
-        return node in self.candidates or node in self.presence.alive()
+        return node in self.candidates or self.presence.offer_of(node) is not None
 
     def _open_new_records(self, peer: NodeId, answer: PeersAnswer) -> dict[NodeId, AgedRecords]:
         """Verify the records of a response and group them by author, skipping those that are already stored."""

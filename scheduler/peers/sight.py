@@ -123,6 +123,14 @@ class PeerView:
         members = self.wire.members
         return {node: offer for node, offer in nodes.items() if members.admits(node)} if members.has_list else nodes
 
+    def offer_of(self, node: NodeId) -> Capability | None:
+        """Return the capability of `node` if it is among those that `alive` returns."""
+        member = self.state.members.get(node)
+        members = self.wire.members
+        if member is None or member.dead or (members.has_list and not members.admits(node)):
+            return None
+        return member.capability
+
     def is_tracked(self, node: NodeId, execution_class: bytes) -> bool:
         """Return whether we track the liveness of `node`. Providers track their own shard, and observers all nodes."""
         return self.offer is None or (self.cell.execution_class == execution_class and self.cell.holds(node))

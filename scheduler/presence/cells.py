@@ -76,11 +76,11 @@ def coarser(cell: Cell, registered_before: int = 0) -> list[Cell]:
 
 def missing(me: NodeId, pool_peers: Set[NodeId], connected: Set[NodeId], cell: Cell) -> list[NodeId]:
     """Return the nodes to dial in order to have enough connections inside and outside our shard."""
-    shard_peers = {node for node in pool_peers if cell.holds(node)}
     targets = list[NodeId]()
     shard_quota = PEERS_OF_CELL if cell.shards > 1 else PEERS_WANTED
-    for nodes, quota in ((shard_peers, shard_quota), (pool_peers - shard_peers, PEERS_WANTED - PEERS_OF_CELL)):
-        shortfall = min(quota, len(nodes)) - len(nodes & connected)
+    for is_in_shard, quota in ((True, shard_quota), (False, PEERS_WANTED - PEERS_OF_CELL)):
+        shortfall = quota - sum(cell.holds(node) == is_in_shard for node in connected if node in pool_peers)
         if shortfall > 0:  # Each node uses a different order, so that they do not all dial the same peers.
-            targets += sorted(nodes - connected, key=lambda node: sha256(me + node).digest())[:shortfall]
+            nodes = (node for node in pool_peers - connected if cell.holds(node) == is_in_shard)
+            targets += sorted(nodes, key=lambda node: sha256(me + node).digest())[:shortfall]
     return targets

@@ -66,10 +66,12 @@ class Presence:
 
     def alive(self, execution_class: bytes = b"") -> dict[NodeId, Capability]:
         """Return the capabilities of the live nodes of one pool, or of all pools by default."""
-        offers = {
-            node: member.capability for node, member in self.members.items() if member.capability and not member.dead
+        return {
+            node: member.capability
+            for node, member in self.members.items()
+            if member.capability is not None and not member.dead
+            if not execution_class or member.capability.execution_class == execution_class
         }
-        return {node: offer for node, offer in offers.items() if execution_class in (b"", offer.execution_class)}
 
     def next_wake_ms(self) -> int | None:
         """Return the earliest time at which a member dies or is forgotten, or None if there are no members."""

@@ -85,7 +85,7 @@ class PartitionDetector:
         times that the pool has grown.
         """
         is_in_view = node in self.last_gossip_ms
-        if not is_in_view and len(self.last_gossip_ms.keys() | self.reports.keys()) >= PEERS_KNOWN_MAX:
+        if not is_in_view and self._is_full():
             return
         if not is_forwarded:
             self.last_gossip_ms[node] = now_ms
@@ -97,6 +97,11 @@ class PartitionDetector:
             since = now_ms if previous is None or previous.differs_since_ms is None else previous.differs_since_ms
             agrees = now_ms - matched_at_ms < limits.SPLIT_MEMORY_MS
             self.reports[node] = PresenceReport(digest, now_ms, None if agrees else since, is_forwarded)
+
+    def _is_full(self) -> bool:
+        if len(self.last_gossip_ms) + len(self.reports) < PEERS_KNOWN_MAX:
+            return False
+        return len(self.last_gossip_ms.keys() | self.reports.keys()) >= PEERS_KNOWN_MAX
 
     def lose(self, nodes: Iterable[NodeId], now_ms: int, *, was_suspended: bool = False) -> None:
         """Remove silent nodes from our view.

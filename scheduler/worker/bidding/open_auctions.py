@@ -24,6 +24,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 from ....protocol.bounded_dict import BoundedDict
 from ....protocol.envelope.envelope import Signed
@@ -33,8 +34,15 @@ from ....protocol.limits import trade as limits
 from ....protocol.messages.trade import Announce, Bid
 from ....protocol.units import JobId, NodeId
 
+COSTS_CACHED_MAX = 512
 IsCredible = Callable[[bytes, NodeId], bool]
 """Returns whether a node's bids in a pool are a reason to stay silent."""
+
+
+@lru_cache(maxsize=COSTS_CACHED_MAX)
+def _counted_cost(announce: Announce, bid: Bid) -> int | None:
+    """Return a bid's effective cost if it is acceptable. All nodes of a simulation ask this about the same bids."""
+    return cost(announce, bid) if is_acceptable(announce, bid) else None
 
 
 @dataclass(slots=True)
@@ -55,8 +63,7 @@ class OpenAuction:
     def cost_of(self, node: NodeId) -> int | None:
         """Return the effective cost of a node's bid, or None if the buyer would not count it."""
         if node not in self._costs:
-            announce = self.announce.message
-            self._costs[node] = cost(announce, self.bids[node]) if is_acceptable(announce, self.bids[node]) else None
+            self._costs[node] = _counted_cost(self.announce.message, self.bids[node])
         return self._costs[node]
 
     def heard_costs(self) -> dict[NodeId, int]:
