@@ -87,3 +87,14 @@ def test_the_child_dies_with_the_command(tmp_path):
         process.stdout.readline()
         process.kill()
         assert process.stdout.read() == "", "the output ends only when the child has closed it too"
+
+
+@pytest.mark.parametrize(
+    ("imports", "library"),
+    [
+        ("import cyxnode.cli.submit.placing as placing; placing.import_submission()", "torch"),
+        ("import cyxnode.cli.submit.train, cyxnode.prepare.jobs.predictions", "libp2p"),
+    ],
+)
+def test_command_and_child_do_without_each_others_library(imports, library):
+    subprocess.run([sys.executable, "-c", f"import sys; sys.modules[{library!r}] = None; {imports}"], check=True)
