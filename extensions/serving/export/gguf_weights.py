@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 
 import numpy as np
 import torch
-from gguf import GGMLQuantizationType, quant_shape_to_byte_shape, quants
+from gguf import GGMLQuantizationType, quants
 from torch import Tensor
 
-from ....common.phases import advance_phase, begin_phase
+from ....common.phases import advance_phase
 from ....protocol.errors import LocalError
 from ..gguf.architecture import Array
 from ..gguf.configuration import read_architecture
@@ -20,7 +20,8 @@ from ..gguf.vocabulary import ChatTokens
 from ..gguf.weights import StoredTensor, Weights
 from ..gguf.writing import write_gguf
 from .merging import MergedModel
-from .rounding import FloatFormat, NumberFormat, UpdateMeasurement, values_to_write
+from .rounding import FloatFormat, NumberFormat, UpdateMeasurement, chunks_to_write
+from .threads import without_torch_threads
 
 _FLOAT_TYPES = {"F32": torch.float32, "F16": torch.float16, "BF16": torch.bfloat16}
 _TYPES_WITH_OFFSET = ("Q4_1", "Q5_1", "Q4_K", "Q5_K")
@@ -30,12 +31,11 @@ _K_QUANT_STEPS = {"Q4_K": 15, "Q5_K": 31, "Q6_K": 64}  # across the range of a b
 def write_merged_gguf(
     model: MergedModel, folder: Path, target: Path, chat: ChatTokens, quantisation: str
 ) -> UpdateMeasurement:
-    """Write `model` with the configuration and tokenizer in `folder`, and measure the update in the written file."""
+    """Write `model` with the configuration and tokenizer in `folder`, and measure the update that the file holds."""
     weights = _MergedWeights(model, folder, quantisation)
-    with np.errstate(over="ignore", invalid="ignore"):  # `measure` refuses a file with an overflow.
-        offsets = write_gguf(folder, target, quantisation, chat, weights)
-        begin_phase("measuring the update in the written file")
-        return weights.measure(target, offsets)
+    with without_torch_threads(), np.errstate(over="ignore", invalid="ignore"):  # An overflow is refused.
+        write_gguf(folder, target, quantisation, chat, weights)
+    return weights.measurement
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,38 +71,32 @@ class _MergedWeights(Weights):
 
     def __init__(self, model: MergedModel, folder: Path, quantisation: str) -> None:
         architecture = read_architecture(folder)
-        before = {name: change.before for name, change in model.changes.items()}
-        after = {name: change.after for name, change in model.changes.items()}
-        super().__init__(_stored(model.base.tensors | after), architecture)
-        self._before = Weights(_stored(model.base.tensors | before), architecture)
+        stored = {name: _stored(name, tensor) for name, tensor in model.base.tensors.items()}
+        before = {name: _stored(name, change.before) for name, change in model.changes.items()}
+        after = {name: _stored(name, change.before, change.after) for name, change in model.changes.items()}
+        super().__init__((stored | after).values(), architecture)
+        self._before = Weights((stored | before).values(), architecture)
+        self.measurement = UpdateMeasurement()
         self._changed_types = {
             name: tensor_type
             for name, tensor_type in tensor_types(self.shapes, quantisation).items()
             if model.changes.keys() & self.stored_names(name)
         }
 
-    def read(self, name: str) -> Array:
+    def read_in_parts(self, name: str) -> Iterator[Array]:
         advance_phase(name)
         if name not in self._changed_types:
-            return super().read(name)
-        return values_to_write(*self._exact(name), _number_format(self._changed_types[name]), name).numpy()
-
-    def measure(self, path: Path, offsets: dict[str, int]) -> UpdateMeasurement:
-        """Read the changed tensors back from the file, and compare them with the exact merge."""
-        measurement = UpdateMeasurement()
-        for name, tensor_type in self._changed_types.items():
-            shape = quant_shape_to_byte_shape(self.shapes[name], tensor_type)
-            encoded = np.fromfile(path, np.uint8, int(np.prod(shape)), offset=offsets[name]).reshape(shape)
-            written = quants.dequantize(encoded, tensor_type)
-            if not np.isfinite(written).all():
-                raise LocalError(
-                    f"the merged weights do not fit {tensor_type.name}", field="quantize", fix="choose f32"
-                )
-            measurement.add(*self._exact(name), torch.from_numpy(written), _number_format(tensor_type))
-        return measurement
-
-    def _exact(self, name: str) -> tuple[Tensor, Tensor]:
-        return torch.from_numpy(self._before.read(name)), torch.from_numpy(super().read(name))
+            yield self.read(name)
+            return
+        tensor_type = self._changed_types[name]
+        before = torch.from_numpy(self._before.read(name))
+        after = torch.from_numpy(self.read(name))
+        try:
+            for values in chunks_to_write(before, after, _number_format(tensor_type), name, self.measurement):
+                yield values.numpy()
+        except OverflowError:
+            problem = f"the merged weights do not fit {tensor_type.name}"
+            raise LocalError(problem, field="quantize", fix="choose f32") from None
 
 
 def _number_format(tensor_type: GGMLQuantizationType) -> NumberFormat:
@@ -110,9 +104,6 @@ def _number_format(tensor_type: GGMLQuantizationType) -> NumberFormat:
     return _BlockFormat(tensor_type) if dtype is None else FloatFormat(dtype)
 
 
-def _stored(tensors: dict[str, Tensor]) -> list[StoredTensor]:
-    return [StoredTensor(name, tuple(tensor.shape), partial(_as_array, tensor)) for name, tensor in tensors.items()]
-
-
-def _as_array(tensor: Tensor) -> Array:
-    return tensor.float().numpy()
+def _stored(name: str, tensor: Tensor, compute: Callable[[], Tensor] | None = None) -> StoredTensor:
+    """Describe `tensor`, or else the result of `compute`, which has the same shape."""
+    return StoredTensor(name, tuple(tensor.shape), lambda: (compute() if compute else tensor).float().numpy())

@@ -6,10 +6,11 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import torch
 from torch import Tensor
@@ -17,14 +18,16 @@ from torch import Tensor
 from ....protocol.errors import LocalError
 from .base_files import INDEX_FILE, Shard, read_settings, update_settings
 from .merging import MergedModel
-from .rounding import FloatFormat, UpdateMeasurement, values_to_write
+from .rounding import FloatFormat, UpdateMeasurement, chunks, chunks_to_write
+from .threads import tensor_threads
 
 _TYPE_NAMES = {torch.float64: "F64", torch.float32: "F32", torch.bfloat16: "BF16", torch.float16: "F16"}
 _DTYPE_KEYS = {"dtype", "torch_dtype"}
+_UNSYNCED_MAX_BYTES = 1 << 27  # The disk then works while further tensors are computed, and not only at the end.
 
 
 def write_weights(model: MergedModel, folder: Path, dtype_name: str) -> UpdateMeasurement:
-    """Write the weights under the base model's file and tensor names, and measure the update in the written files."""
+    """Write the weights under the base model's file and tensor names, and measure the update that they hold."""
     base = model.base
     base_dtype = base.dtype
     target_dtype: torch.dtype = getattr(torch, dtype_name)
@@ -36,17 +39,12 @@ def write_weights(model: MergedModel, folder: Path, dtype_name: str) -> UpdateMe
         return target_dtype if dtype == base_dtype or is_widened else dtype
 
     measurement = UpdateMeasurement()
-    written_shards = []
     for shard in base.shards:
         new_names = sorted(model.changes.keys() - base.tensors.keys()) if shard is base.shards[-1] else []
         dtypes = {name: output_dtype(name) for name in [*shard.tensors, *new_names]}
-        _write_shard(model, shard, dtypes, folder / shard.path.name)
-        written_shards.append(Shard.open(folder / shard.path.name))
-        for name, tensor in written_shards[-1].tensors.items():
-            if change := model.changes.get(name):
-                measurement.add(change.before, change.after, tensor, FloatFormat(tensor.dtype))
+        _write_shard(model, shard, dtypes, folder / shard.path.name, measurement)
     if base.is_sharded:
-        _write_index(model, written_shards, folder / INDEX_FILE)
+        _write_index(model, [Shard.open(folder / shard.path.name) for shard in base.shards], folder / INDEX_FILE)
     return measurement
 
 
@@ -79,8 +77,10 @@ def add_stop_tokens(folder: Path, text_config: Any, token_ids: Sequence[int]) ->
         update_settings(path, settings | {"eos_token_id": stops + new_stops})
 
 
-def _write_shard(model: MergedModel, shard: Shard, dtypes: dict[str, torch.dtype], path: Path) -> None:
-    """Write a safetensors file one tensor at a time. The library's writer needs all of a file's tensors at once."""
+def _write_shard(
+    model: MergedModel, shard: Shard, dtypes: dict[str, torch.dtype], path: Path, measurement: UpdateMeasurement
+) -> None:
+    """Write a safetensors file a few tensors at a time. The library's writer needs all of a file's tensors at once."""
     if all(name not in model.changes and shard.tensors[name].dtype == dtype for name, dtype in dtypes.items()):
         shutil.copyfile(shard.path, path)
         return
@@ -88,29 +88,50 @@ def _write_shard(model: MergedModel, shard: Shard, dtypes: dict[str, torch.dtype
     header: dict[str, Any] = {"__metadata__": shard.metadata} if shard.metadata else {}
     offset = 0
     for name in names:
-        shape = (model.changes[name].after if name in model.changes else shard.tensors[name]).shape
+        shape = (model.changes[name].before if name in model.changes else shard.tensors[name]).shape
         end = offset + shape.numel() * dtypes[name].itemsize
         type_name = _TYPE_NAMES.get(dtypes[name]) or shard.type_names[name]
         header[name] = {"dtype": type_name, "shape": list(shape), "data_offsets": [offset, end]}
         offset = end
     encoded = json.dumps(header, separators=(",", ":")).encode()
     encoded += b" " * (-len(encoded) % 8)
-    with path.open("wb") as file:
-        file.write(len(encoded).to_bytes(8, "little") + encoded)
-        for name in names:
-            file.write(_rounded(model, name, dtypes[name]).reshape(-1).view(torch.uint8).numpy().data)
+    encoded = len(encoded).to_bytes(8, "little") + encoded
+
+    def write(name: str) -> UpdateMeasurement:
+        with path.open("r+b") as file:
+            file.seek(len(encoded) + header[name]["data_offsets"][0])
+            return _write_tensor(model, name, dtypes[name], file)
+
+    with path.open("wb") as file, tensor_threads() as threads:
+        file.write(encoded)
+        synced_bytes = 0
+        for name, tensor_measurement in zip(names, threads.map(write, names), strict=True):
+            measurement.include(tensor_measurement)
+            if (end := header[name]["data_offsets"][1]) > synced_bytes + _UNSYNCED_MAX_BYTES:
+                os.fsync(file.fileno())
+                synced_bytes = end
 
 
-def _rounded(model: MergedModel, name: str, dtype: torch.dtype) -> Tensor:
+def _write_tensor(model: MergedModel, name: str, dtype: torch.dtype, file: BinaryIO) -> UpdateMeasurement:
+    measurement = UpdateMeasurement()
     if change := model.changes.get(name):
-        values = values_to_write(change.before, change.after, FloatFormat(dtype), change.name).to(dtype)
-    elif model.base.tensors[name].dtype == dtype:
-        return model.base.tensors[name]
+        parts = chunks_to_write(change.before, change.after(), FloatFormat(dtype), change.name, measurement)
     else:
-        values = model.base.tensors[name].to(dtype)
-    if not values.isfinite().all():
-        raise LocalError(f"the merged weights do not fit {dtype}", field="dtype", fix="choose float32")
-    return values
+        parts = _converted_chunks(model.base.tensors[name], dtype)
+    try:
+        for values in parts:
+            file.write(values.to(dtype).view(torch.uint8).numpy().data)
+    except OverflowError:
+        raise LocalError(f"the merged weights do not fit {dtype}", field="dtype", fix="choose float32") from None
+    return measurement
+
+
+def _converted_chunks(tensor: Tensor, dtype: torch.dtype) -> Iterator[Tensor]:
+    for values in chunks(tensor):
+        converted = values.to(dtype)
+        if dtype != tensor.dtype and not converted.isfinite().all():
+            raise OverflowError
+        yield converted
 
 
 def _write_index(model: MergedModel, shards: list[Shard], path: Path) -> None:

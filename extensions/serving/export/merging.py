@@ -1,7 +1,8 @@
 """Merges an adapter into its base model with PEFT, one layer at a time.
 
-The base model's weights stay mapped from their files, in their stored type. A layer is merged in float32, written to a
-scratch file and mapped from there, so only one layer at a time needs memory that the operating system cannot reclaim.
+The base model's weights stay mapped from their files, in their stored type, and a layer is merged in float32. A linear
+layer with a plain LoRA is merged only when its weight is asked for. Any other is merged at once, written to a scratch
+file and mapped from there. So only the layers in use need memory that the operating system cannot reclaim.
 """
 
 from __future__ import annotations
@@ -9,8 +10,9 @@ from __future__ import annotations
 import ctypes
 import re
 import warnings
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +28,7 @@ from ....prepare.jobs.quantization import nf4_experts, nf4_layers
 from ....protocol.errors import LocalError
 from .adapter import Adapter, adapter_error
 from .base_files import BaseFiles
+from .rounding import PIECE_WEIGHTS
 
 _WRONG_BASE_FIX = "give the model that it was trained on with `cyxnode export --base`"
 
@@ -36,7 +39,11 @@ class WeightChange:
 
     name: str  # Tied weights share it, so that they are rounded alike.
     before: Tensor
-    after: Tensor
+    source: Tensor | Callable[[], Tensor]
+
+    def after(self) -> Tensor:
+        """Return the merged values, which have the shape of `before`. Each call may compute them anew."""
+        return self.source if isinstance(self.source, Tensor) else self.source()
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,13 +78,16 @@ def merge(adapter: Adapter, folder: Path) -> MergedModel:
         config_changes["vocab_size"] = rows
     was_tied = model.get_input_embeddings().weight is model.get_output_embeddings().weight
     begin_phase("merging the adapter")
-    dequantized = _merge_layers(model, adapter, scratch)
+    dequantized, deferred = _merge_layers(model, adapter, scratch)
     after = model.state_dict()
+    embedding, head = _embedding_names(model)
+    for name in list(deferred):
+        if name in (embedding, head) or name not in stored_names:  # These are compared or rearranged below.
+            after[name] = scratch.mapped(deferred.pop(name)())
     changed = {name for name in after if name not in before or not _is_same(before[name], after[name])}
     if new_names := sorted(after.keys() - before.keys()):
         raise LocalError(f"{adapter.base.name} has no {new_names[0]}", field="adapter", fix="load it with PEFT")
     if was_tied:
-        embedding, head = _embedding_names(model)
         if _is_same(after[embedding], after[head]):
             stored_names[embedding] = stored_names.get(embedding, []) + stored_names.pop(head, [])
             changed.discard(head)
@@ -88,13 +98,13 @@ def merge(adapter: Adapter, folder: Path) -> MergedModel:
                 changed.add(name)
     before |= dequantized
     changes: dict[str, WeightChange] = {}
-    for name in sorted(changed & stored_names.keys()):
-        change = WeightChange(name, _with_rows_of(after[name], before[name], scratch), after[name])
+    for name in sorted((changed | deferred.keys()) & stored_names.keys()):
+        change = WeightChange(name, _with_rows_of(after[name], before[name], scratch), deferred.get(name, after[name]))
         changes |= dict.fromkeys(stored_names[name], change)
     for change in _rearranged_changes(model, base, changed - stored_names.keys(), before, after):
         if change.name not in changes:
             changes[change.name] = WeightChange(
-                change.name, scratch.mapped(change.before), scratch.mapped(change.after)
+                change.name, scratch.mapped(change.before), scratch.mapped(change.after())
             )
     return MergedModel(base, changes, config_changes)
 
@@ -177,8 +187,13 @@ def _in_stored_form(model: Any, weights: dict[str, Tensor]) -> dict[str, Tensor]
     return dict(revert_weight_conversion(model, weights))
 
 
-def _merge_layers(model: Any, adapter: Adapter, scratch: _Scratch) -> dict[str, Tensor]:
-    """Merge the adapter into `model`. Returns the NF4 values that training used in place of the stored weights."""
+def _merge_layers(
+    model: Any, adapter: Adapter, scratch: _Scratch
+) -> tuple[dict[str, Tensor], dict[str, Callable[[], Tensor]]]:
+    """Merge the adapter into `model`, except for plain LoRA layers.
+
+    Returns the NF4 values that training used in place of the stored weights, and the functions that merge those layers.
+    """
     from peft.tuners.tuners_utils import BaseTunerLayer
 
     quantized = set[tuple[nn.Module, str]]()
@@ -193,9 +208,15 @@ def _merge_layers(model: Any, adapter: Adapter, scratch: _Scratch) -> dict[str, 
         if isinstance(module, BaseTunerLayer):
             tuners.setdefault(module.get_base_layer(), []).append(module)
     dequantized = {}
+    deferred: dict[nn.Module, Callable[[], Tensor]] = {}
     layers = [module for module in model.modules() if module in tuners or module in quantized_layers]
     for number, layer in enumerate(layers, 1):
         advance_phase(f"layer {number} of {len(layers)}")
+        if layer not in quantized_layers and all(map(_is_plain_update, tuners[layer])):
+            (tuner,) = tuners[layer]
+            deferred[layer] = partial(_merged_weight, layer.get_parameter("weight").data, tuner)
+            tuner.merged_adapters.append("default")  # This keeps `merge_and_unload` from merging it.
+            continue
         for name, weight in list(layer.named_parameters(recurse=False)):
             values = weight.data
             if adapter.quantization and (layer, name) in quantized:
@@ -211,7 +232,27 @@ def _merge_layers(model: Any, adapter: Adapter, scratch: _Scratch) -> dict[str, 
             weight.data = scratch.mapped(weight.data)
     with warnings.catch_warnings(action="ignore"):  # PEFT warns that the layers are already merged.
         peft_model.merge_and_unload()
-    return dequantized
+    modules = model.named_modules(remove_duplicate=False)
+    return dequantized, {f"{path}.weight": deferred[module] for path, module in modules if module in deferred}
+
+
+def _is_plain_update(tuner: Any) -> bool:
+    """Return whether merging only adds a float32 matrix other than zero to a layer's weight."""
+    from peft.tuners.lora import Linear
+
+    if type(tuner) is not Linear or tuner.lora_variant or not tuner.scaling.get("default"):
+        return False
+    factors = tuner.lora_A["default"], tuner.lora_B["default"]
+    return all(part.bias is None and part.weight.dtype == torch.float32 and part.weight.any() for part in factors)
+
+
+@torch.no_grad()
+def _merged_weight(weight: Tensor, tuner: Any) -> Tensor:
+    merged: Tensor = tuner.get_delta_weight("default").contiguous()
+    pieces = (tensor.reshape(-1).split(PIECE_WEIGHTS) for tensor in (merged, weight))
+    for update, base in zip(*pieces, strict=True):  # Adding all at once would make a float32 copy of the weight.
+        update.add_(base.float())
+    return merged
 
 
 def _with_adapter(model: Any, adapter: Adapter) -> Any:

@@ -87,8 +87,8 @@ def check_convertible(folder: Path, chat: ChatTokens | None = None) -> None:
 
 def write_gguf(
     folder: Path, target: Path, quantisation: str, chat: ChatTokens | None = None, weights: Weights | None = None
-) -> dict[str, int]:
-    """Write a folder's model to `target`, and return each tensor's offset in the file.
+) -> None:
+    """Write a folder's model to `target`.
 
     `weights` replaces the folder's own. Raises LocalError if the model is unsupported, and OSError if writing fails.
     """
@@ -97,8 +97,7 @@ def write_gguf(
     header = gguf_header(folder, weights, quantisation, chat)
     with target.open("wb") as file:
         file.write(header)
-        offsets = write_tensors(file, weights, quantisation)
-    return {name: len(header) + offset for name, offset in offsets.items()}
+        write_tensors(file, weights, quantisation)
 
 
 def gguf_header(
@@ -141,17 +140,14 @@ def encode_header(writer: GGUFWriter) -> bytes:
     return buffer.getvalue() + padding(buffer.tell())
 
 
-def write_tensors(output: BinaryIO, weights: Weights, quantisation: str) -> dict[str, int]:
-    """Write the tensors that follow `gguf_header`, and return each one's offset from the first."""
-    offsets = {}
+def write_tensors(output: BinaryIO, weights: Weights, quantisation: str) -> None:
+    """Write the tensors that follow `gguf_header`."""
     offset = 0
     with translate_writer_errors():
         for name, tensor_type in _tensor_types(weights, quantisation).items():
-            offsets[name] = offset
             for rows in weights.read_in_parts(name):
                 offset += output.write(encode(rows, tensor_type).data)
             offset += output.write(padding(offset))
-    return offsets
 
 
 def tensor_bytes(weights: Weights, quantisation: str) -> int:

@@ -7,6 +7,7 @@ import torch
 from safetensors.torch import load_file
 
 import cyxnode
+from cyxnode.extensions.serving.export.rounding import FloatFormat, UpdateMeasurement, chunks_to_write
 from cyxnode.protocol.errors import LocalError
 from support.models.random_adapters import save_adapter
 from support.models.tiny_model import save_tiny_model
@@ -49,6 +50,27 @@ def quantized(weight, name):
 def gguf_weight(path):
     (tensor,) = (tensor for tensor in gguf.GGUFReader(path).tensors if tensor.name == "blk.0.ffn_up.weight")
     return torch.tensor(gguf.dequantize(tensor.data, tensor.tensor_type))
+
+
+@pytest.mark.parametrize("dtype", [torch.bfloat16, torch.float16])
+def test_dithering_chooses_between_the_two_neighbours(dtype):
+    numbers = torch.arange(-(2**15), 2**15, dtype=torch.int16).view(dtype)
+    near = numbers[numbers.abs() < torch.finfo(dtype).max]
+    for direction in (-torch.inf, torch.inf):
+        far = torch.nextafter(near, torch.full_like(near, direction)).float()
+        values = near.float() + (far - near.float()) / 4
+        assert torch.equal(FloatFormat(dtype).dithered(values, torch.full_like(values, 0.24)), far)
+        assert torch.equal(FloatFormat(dtype).dithered(values, torch.full_like(values, 0.25)), near.float())
+
+
+def test_the_last_digits_of_a_quick_sum_do_not_choose_the_rounding(monkeypatch):
+    """Rounding to nearest loses the whole update of 16 weights, which is just within four standard errors."""
+    before = torch.ones(16, dtype=torch.bfloat16)
+    after = before.float() + 2**-9
+    monkeypatch.setattr("cyxnode.extensions.serving.export.rounding._BIAS_MAX", 0)
+    monkeypatch.setattr(torch.Tensor, "dot", lambda left, right: 0.9999 * torch.dot(left, right))
+    (values,) = chunks_to_write(before, after, FloatFormat(torch.bfloat16), "seed", UpdateMeasurement())
+    assert torch.equal(values, after)
 
 
 @pytest.mark.parametrize("dtype", [None, "float16", "float32"])
