@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import json
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Literal
 
 import click
 
 from ....cli.options.settings import buyer_options
+from ....cli.submit.startup import import_transformers, importing, let_idle_threads_sleep, without_unused_libraries
 from ....common.screen import showing_phases
 from ....common.text import plain
 from ....protocol.errors import LocalError
@@ -81,7 +86,8 @@ def export(
         raise LocalError("is only for --push", field="public", fix="add --push REPOSITORY, or leave it out")
     if output is None:
         raise LocalError("is missing", field="output", fix="give --output PATH, or --push REPOSITORY")
-    with showing_phases():
+    exporting.check_options(output.expanduser(), kind, quantize, dtype)
+    with showing_phases(), _libraries_for(adapter.expanduser()):
         model = exporting.export(adapter, output, format=kind, quantize=quantize, dtype=dtype, base=base)
     if as_json:
         files = {"path": str(model.path), "modelfile": model.modelfile and str(model.modelfile)}
@@ -93,3 +99,20 @@ def export(
     click.echo(exporting.measurement_text(model))
     if model.ollama_command:
         click.echo(f"add it to Ollama with: {model.ollama_command}")
+
+
+@contextmanager
+def _libraries_for(adapter: Path) -> Iterator[None]:
+    """Import what merging needs, with the settings that only the command's own process may choose."""
+    from ....prepare.finetuning.saved_adapter import SavedAdapter
+
+    let_idle_threads_sleep()
+    if "torch" not in sys.modules:  # Without huge pages, allocating a merged layer takes longer than computing it.
+        os.environ.setdefault("THP_MEM_ALLOC_ENABLE", "1")
+    with ExitStack() as stack:
+        if SavedAdapter(adapter).peft_settings.get("init_lora_weights") != "loftq":  # It needs SciPy and bitsandbytes.
+            stack.enter_context(without_unused_libraries())
+        with importing("PyTorch and transformers"):
+            import_transformers()
+            from ..export import formats  # noqa: F401 -- `export` would import it while the collector runs
+        yield

@@ -69,22 +69,8 @@ def export(
     `q8_0`), and `dtype` that of a folder's (default: the base model's). A default type that would keep less than 95 %
     of the adapter's update is replaced by a wider one. `base` replaces the base model that the adapter names. Nothing
     is overwritten, and a failure leaves nothing behind. Raises LocalError."""
-    _check_choice("format", format, FORMATS)
-    for name, value, required_format in (("quantize", quantize, "gguf"), ("dtype", dtype, "merged")):
-        if value is not None and format != required_format:
-            raise LocalError(f"applies only to the format {required_format}", field=name, fix="leave it out")
-    _check_choice("quantize", str(quantize or GGUF_TYPES[0]).lower(), GGUF_TYPES)
-    _check_choice("dtype", dtype or DTYPES[0], DTYPES)
     target = Path(output).expanduser()
-    if format == "gguf" and not (target.suffix == ".gguf" and is_plain(target.name)):
-        fix = "give a file name that ends in .gguf, without quotes or control characters"
-        raise LocalError(f"{target.name!r} cannot name a GGUF file", field="output", fix=fix)
-    extra_files = [target.with_suffix(".Modelfile")] if format == "gguf" else []
-    for path in (target, *extra_files):
-        if os.path.lexists(path):
-            raise _exists_error(path)
-    if format == "gguf":
-        _require_gguf("format")
+    check_options(target, format, quantize, dtype)
     from ....client.requester.run_files import path_or_run
 
     folder = path_or_run(adapter, "adapter", None, field="adapter")
@@ -113,8 +99,27 @@ def export(
             _publish({staging / target.name: target})
             return _exported(target, written)
         (staging / "Modelfile").write_text(text, encoding="utf-8")
-        _publish({staging / target.name: target, staging / "Modelfile": extra_files[0]})
-        return _exported(target, written, extra_files[0])
+        _publish({staging / target.name: target, staging / "Modelfile": _modelfile_of(target)})
+        return _exported(target, written, _modelfile_of(target))
+
+
+def check_options(target: Path, format: str, quantize: str | None, dtype: str | None) -> None:
+    """Raise LocalError for the mistakes in the options of `export` that can be found without importing PyTorch."""
+    _check_choice("format", format, FORMATS)
+    for name, value, required_format in (("quantize", quantize, "gguf"), ("dtype", dtype, "merged")):
+        if value is not None and format != required_format:
+            raise LocalError(f"applies only to the format {required_format}", field=name, fix="leave it out")
+    _check_choice("quantize", str(quantize or GGUF_TYPES[0]).lower(), GGUF_TYPES)
+    _check_choice("dtype", dtype or DTYPES[0], DTYPES)
+    if format == "gguf" and not (target.suffix == ".gguf" and is_plain(target.name)):
+        fix = "give a file name that ends in .gguf, without quotes or control characters"
+        raise LocalError(f"{target.name!r} cannot name a GGUF file", field="output", fix=fix)
+    extra_files = [_modelfile_of(target)] if format == "gguf" else []
+    for path in (target, *extra_files):
+        if os.path.lexists(path):
+            raise _exists_error(path)
+    if format == "gguf":
+        _require_gguf("format")
 
 
 def servable_model(
@@ -161,6 +166,10 @@ def measurement_json(model: ExportedModel) -> dict[str, object]:
     """Return the JSON keys that describe a merged adapter's weights, or none for another model."""
     keys = () if model.update_kept is None else ("weight_type", "update_kept", "rounding_noise", "notes")
     return {key: getattr(model, key) for key in keys}
+
+
+def _modelfile_of(gguf_path: Path) -> Path:
+    return gguf_path.with_suffix(".Modelfile")
 
 
 def _exported(path: Path, written: WrittenWeights, modelfile: Path | None = None) -> ExportedModel:

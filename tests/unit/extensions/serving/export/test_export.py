@@ -1,6 +1,7 @@
 """An exported model is the model that PEFT loads, and a refused or failed export leaves nothing behind."""
 
 import json
+import subprocess
 import sys
 from pathlib import Path
 
@@ -93,6 +94,47 @@ def test_a_merged_model_keeps_the_type_of_its_base(base, adapter, tmp_path):
     exact = peft.PeftModel.from_pretrained(load(base, dtype=torch.float32), adapter).merge_and_unload().state_dict()
     assert merged.dtype == torch.bfloat16 and merged.config.tie_word_embeddings
     assert all(torch.equal(weight, exact[name].bfloat16()) for name, weight in merged.state_dict().items())
+
+
+@pytest.mark.parametrize("use_dora", [False, True])
+def test_only_a_plain_lora_is_merged_without_scratch_files(base, tmp_path, use_dora):
+    from cyxnode.extensions.serving.export.adapter import Adapter
+    from cyxnode.extensions.serving.export.merging import merge
+
+    save_adapter(load(base, dtype=torch.float32), tmp_path / "adapter", use_dora=use_dora)
+    exact = peft.PeftModel.from_pretrained(load(base, dtype=torch.float32), tmp_path / "adapter").merge_and_unload()
+    changes = merge(Adapter(tmp_path / "adapter"), tmp_path / "scratch").changes
+    assert changes and all(torch.equal(change.after(), exact.get_parameter(name)) for name, change in changes.items())
+    assert any((tmp_path / "scratch").iterdir()) == use_dora
+
+
+@pytest.mark.parametrize("options", [{}, {"format": "gguf"}])
+def test_an_export_restores_the_threads_of_torch(adapter, tmp_path, options):
+    thread_count = torch.get_num_threads()
+    torch.set_num_threads(3)
+    try:
+        cyxnode.export(adapter, tmp_path / "a.gguf", **options)
+        assert torch.get_num_threads() == 3
+    finally:
+        torch.set_num_threads(thread_count)
+
+
+def test_the_command_imports_only_what_it_needs(adapter, tmp_path):
+    script = """
+import sys
+from cyxnode.cli.main import cli
+from cyxnode.protocol.errors import LocalError
+
+adapter, output, home = sys.argv[1:]
+try:
+    cli.main(["export", adapter, "--output", adapter, "--home", home], standalone_mode=False)
+except LocalError as error:
+    assert "already exists" in error.message and "torch" not in sys.modules
+cli.main(["export", adapter, "--output", output, "--home", home], standalone_mode=False)
+assert not {"bitsandbytes", "scipy", "sklearn"} & sys.modules.keys()
+"""
+    subprocess.run([sys.executable, "-c", script, adapter, tmp_path / "merged", tmp_path / "home"], check=True)
+    assert (tmp_path / "merged/model.safetensors").exists()
 
 
 def test_new_tokens_and_their_template_reach_both_formats(base, tmp_path):
