@@ -9,7 +9,8 @@ chats: `finetune --dry-run` on 50,000 and on 60 conversations, against `datasets
 train, predict: `submit train` for three epochs, and `submit predict`, with an MLP of 300,000 weights on 200,000 and on
 2,000 rows, against a loop in PyTorch.
 
-export: `export` of a LoRA of SmolLM2-135M to a folder, against PEFT's `merge_and_unload`.
+export: `export` of a LoRA to a folder, against PEFT's `merge_and_unload`. The models are SmolLM2-135M and one with the
+shape of Llama-3.2-1B and random weights, and `export_of_peft` is the worse ratio.
 
 views: The slowest of the commands that only show something, in seconds.
 
@@ -115,9 +116,13 @@ def measure_mlp(stopwatch: Stopwatch, action: str, *options: str) -> dict[str, f
 
 
 def measure_export(stopwatch: Stopwatch) -> dict[str, float]:
-    stopwatch.seconds([sys.executable, "-P", SCRIPTS / "random_adapter.py", MODEL, "adapter"])
-    ours = ["export", "adapter", "--output", "out/merged"]
-    return stopwatch.compare("export", "peft", ours, ["merge_adapter.py", MODEL, "adapter"])
+    stopwatch.seconds([sys.executable, "-P", SCRIPTS / "random_llama.py", MODEL, "llama"])
+    figures = {}
+    for feature, model in {"small_export": MODEL, "large_export": str(stopwatch.folder / "llama")}.items():
+        stopwatch.seconds([sys.executable, "-P", SCRIPTS / "random_adapter.py", model, "adapter"])
+        ours = ["export", "adapter", "--output", "out/merged"]
+        figures |= stopwatch.compare(feature, "peft", ours, ["merge_adapter.py", model, "adapter"])
+    return figures | {"export_of_peft": max(figures["small_export_of_peft"], figures["large_export_of_peft"])}
 
 
 def measure_views(stopwatch: Stopwatch) -> dict[str, float]:
