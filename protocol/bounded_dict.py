@@ -47,6 +47,10 @@ class BoundedDict(dict[K, V]):
         dict.clear(self)
         self._write_order.clear()
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Rebuild a copy by writing the entries, oldest first. The default would share or lack `_write_order`."""
+        return BoundedDict, (self._max_size,), None, None, ((key, self[key]) for key in self._write_order)
+
     # Those of `dict` would bypass `__setitem__`.
     setdefault = MutableMapping.setdefault  # type: ignore[assignment]
     update = MutableMapping.update  # type: ignore[assignment]

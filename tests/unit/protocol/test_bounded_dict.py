@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from copy import deepcopy
+import pickle
+from copy import copy, deepcopy
 from random import Random
 
+import pytest
 from cachetools import FIFOCache
 
 from cyxnode.protocol.bounded_dict import BoundedDict
@@ -30,9 +32,12 @@ def test_it_has_the_entries_and_the_order_of_a_fifo_cache() -> None:
         assert list(ours.items()) == list(reference.items()), name
 
 
-def test_a_merge_keeps_the_limit_also_in_a_copy() -> None:
+@pytest.mark.parametrize("clone", [copy, deepcopy, lambda mapping: pickle.loads(pickle.dumps(mapping))])
+def test_a_merge_keeps_the_limit_also_in_a_copy(clone) -> None:
     original = BoundedDict[str, int](2)
     original |= {"a": 1, "b": 2}
-    duplicate = deepcopy(original)
+    duplicate = clone(original)
     duplicate |= {"c": 3}
     assert (original, duplicate) == ({"a": 1, "b": 2}, {"b": 2, "c": 3})
+    original |= {"d": 4}
+    assert original == {"b": 2, "d": 4}
