@@ -24,8 +24,8 @@ _DISK_TMP = Path("/var/tmp")  # stays on disk on the many systems where /tmp is 
 
 
 def folder() -> Path:
-    """Return the folder for scratch files: TMPDIR if it is set, and otherwise /var/tmp if that exists."""
-    return _DISK_TMP if "TMPDIR" not in os.environ and _DISK_TMP.is_dir() else Path(tempfile.gettempdir())
+    """Return the folder for scratch files: TMPDIR if it is set, and otherwise /var/tmp if that is writable."""
+    return _DISK_TMP if "TMPDIR" not in os.environ and os.access(_DISK_TMP, os.W_OK) else Path(tempfile.gettempdir())
 
 
 def scratch(size: int) -> NDArray[np.uint8]:

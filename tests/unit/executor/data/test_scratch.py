@@ -50,3 +50,11 @@ def test_many_small_columns_spill_to_disk_by_their_total_size(monkeypatch: pytes
     some = wide.take(np.array([10, 0, 3]).repeat(3))
     assert all(isinstance(column, np.memmap) for column in some.values())
     assert some["c99"].tolist() == [109] * 3 + [99] * 3 + [102] * 3
+
+
+def test_a_read_only_var_tmp_is_not_used(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.delenv("TMPDIR", raising=False)
+    monkeypatch.setattr(scratch, "_DISK_TMP", tmp_path)
+    assert scratch.folder() == tmp_path
+    monkeypatch.setattr(os, "access", lambda path, mode: path != tmp_path)  # Root may write whatever the mode says.
+    assert scratch.folder() == Path(tempfile.gettempdir())
