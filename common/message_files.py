@@ -33,6 +33,8 @@ def write_message(message: object, folder: Path) -> None:
         def reducer_override(self, value: object) -> Any:
             if isinstance(value, memoryview):
                 return bytes, (value.tobytes(),)
+            if isinstance(value, str) and not type(value).__module__.startswith("cyxnode."):
+                return str, (str.__str__(value),)  # The reader cannot import a class that a job file defines.
             return NotImplemented
 
     with (folder / _MESSAGE_FILE).open("wb") as file:

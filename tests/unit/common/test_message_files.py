@@ -1,5 +1,7 @@
 """Objects that one process writes into a folder for another."""
 
+from enum import StrEnum
+
 from cyxnode.common.message_files import read_message, write_message
 from cyxnode.scheduler.buyer.capacity import NoNodeFits
 
@@ -14,3 +16,11 @@ def test_a_message_keeps_errors_and_maps_a_large_buffer_once(tmp_path):
     assert first is second
     assert (first, small) == (weights, b"small")
     assert (str(error), vars(error)) == (str(refusal), vars(refusal))
+
+
+def test_a_text_of_a_job_files_own_class_arrives_as_plain_text(tmp_path):
+    class Region(StrEnum):
+        EUROPE = "eu"
+
+    write_message({"region": Region.EUROPE}, tmp_path)
+    assert read_message(tmp_path) == {"region": "eu"}
