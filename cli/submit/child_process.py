@@ -11,10 +11,10 @@ process may close.
 from __future__ import annotations
 
 import os
+import secrets
 import shutil
 import signal
 import sys
-import tempfile
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -50,7 +50,7 @@ class ChildCall(Generic[A, R]):
 
     def __init__(self, load: Callable[[], None], compute: Callable[[A], R]) -> None:
         self._connection, child_connection = Pipe()
-        self._has_argument = False
+        self._folder: Path | None = None  # For the result. It is chosen when the child gets its argument.
         self._has_ended = False
         parent = os.getpid()
         sys.stdout.flush()
@@ -66,12 +66,14 @@ class ChildCall(Generic[A, R]):
 
     def __call__(self, argument: A, *, meanwhile: Callable[[], None]) -> R:
         """Return the result for `argument`. If the child fails, it has said why, and this exits with its code."""
+        from ...executor.data import scratch
+
+        folder = self._folder = scratch.folder() / f"cyxnode-job-{secrets.token_hex(8)}"
         try:
-            self._has_argument = True
             with suppress(ConnectionError):
-                self._connection.send(argument)
+                self._connection.send((argument, folder))
             meanwhile()
-            folder = self._connection.recv()
+            self._connection.recv()
         except (EOFError, ConnectionError):
             self._exit_like_child()
         except BaseException:
@@ -84,11 +86,13 @@ class ChildCall(Generic[A, R]):
 
     def close(self) -> None:
         """Wait for the child's exit, which deletes its temporary files. One that has only loaded is killed."""
+        if self._folder is None:
+            os.kill(self._pid, signal.SIGKILL)
         self._connection.close()
         if not self._has_ended:
-            if not self._has_argument:
-                os.kill(self._pid, signal.SIGKILL)
             os.waitpid(self._pid, 0)
+        if self._folder is not None:
+            shutil.rmtree(self._folder, ignore_errors=True)
 
     def _exit_like_child(self) -> NoReturn:
         exit_code = os.waitstatus_to_exitcode(os.waitpid(self._pid, 0)[1])
@@ -102,11 +106,13 @@ class ChildCall(Generic[A, R]):
 def start_in_child(load: Callable[[], None], compute: Callable[[A], R]) -> LocalCall[A, R] | ChildCall[A, R]:
     """Return a call that runs in a child of the current command, or in the command itself where it cannot fork.
 
-    Forking is safe only on Linux and without threads, and gains nothing once PyTorch is loaded.
+    Forking is safe only on Linux and without threads, and gains nothing once PyTorch is loaded. A command that has
+    inherited an ignored SIGCHLD would never learn the child's exit code.
     """
     context = click.get_current_context()
     owns_process = context.ensure_object(dict).get("owns_process", False)
-    if owns_process and is_linux() and threading.active_count() == 1 and "torch" not in sys.modules:
+    can_fork = is_linux() and threading.active_count() == 1 and signal.getsignal(signal.SIGCHLD) != signal.SIG_IGN
+    if owns_process and can_fork and "torch" not in sys.modules:
         call = ChildCall(load, compute)
         context.call_on_close(call.close)
         return call
@@ -122,17 +128,13 @@ def _serve(parent: int, connection: Connection, load: Callable[[], None], comput
     # A process that the job file forks must not keep the parent waiting after this one has ended.
     os.register_at_fork(after_in_child=connection.close)
     load()
-    result = compute(connection.recv())
-    from ...executor.data import scratch
-
-    with file_errors(scratch.folder(), field="TMPDIR", fix="free some disk space there, or set TMPDIR"):
-        folder = Path(tempfile.mkdtemp(prefix="cyxnode-job-", dir=scratch.folder()))
-        try:
-            write_message(result, folder)
-            connection.send(folder)
-        except BaseException:
-            shutil.rmtree(folder)
-            raise
+    argument, folder = connection.recv()
+    result = compute(argument)
+    sys.stdout.flush()  # What the job file has printed belongs before the command's result.
+    with file_errors(folder.parent, field="TMPDIR", fix="free some disk space there, or set TMPDIR"):
+        folder.mkdir(mode=0o700)
+        write_message(result, folder)
+        connection.send(None)
     sys.exit(0)
 
 

@@ -25,9 +25,12 @@ def compute(argument):
 @click.command()
 @click.argument("code", nargs=2)
 def command(code):
+    if os.environ.get("IGNORES_SIGCHLD"):
+        signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     call = start_in_child(lambda: sys.modules.update(torch=None), compute)  # Without torch, `main` collects nothing.
-    exec(sys.argv[2])
-    pid, blob = call(b"x", meanwhile=lambda: None)
+    names = {"meanwhile": lambda: None}
+    exec(sys.argv[2], globals(), names)
+    pid, blob = call(b"x", meanwhile=names["meanwhile"])
     print("child" if pid != os.getpid() else "command", blob == b"x" * 2_000_000)
 
 main.cli = command
@@ -58,6 +61,31 @@ def run(tmp_path, in_child, in_command=""):
 def test_the_result_arrives_and_the_child_flushes_its_files(tmp_path):
     assert run(tmp_path, "file = open('log', 'w'); file.write('kept')") == (0, "child True\n", "")
     assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"log": "kept"}
+
+
+def test_what_the_child_prints_comes_before_the_commands_result(tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+    with start(
+        tmp_path, "print('job file'); atexit.register(sys.stdin.read)", "sys.stdout.reconfigure(line_buffering=True)"
+    ) as process:
+        assert process.stdout.readline() == "job file\n"
+
+
+def test_a_command_that_cannot_wait_for_children_does_not_fork(tmp_path, monkeypatch):
+    monkeypatch.setenv("IGNORES_SIGCHLD", "1")
+    assert run(tmp_path, "") == (0, "command True\n", "")
+
+
+@pytest.mark.parametrize(
+    ("in_child", "in_command", "exit_code"),
+    [
+        ("", "meanwhile = lambda: os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT) and signal.raise_signal(2)", 130),
+        ("import pathlib; pathlib.Path.write_bytes = lambda *_: os.kill(os.getpid(), signal.SIGKILL)", "", 6),
+    ],
+)
+def test_a_result_that_is_never_read_is_deleted(tmp_path, in_child, in_command, exit_code):
+    assert run(tmp_path, in_child, in_command)[0] == exit_code
+    assert not list(tmp_path.iterdir())
 
 
 def test_an_error_is_printed_once_and_keeps_its_exit_code(tmp_path):
