@@ -14,7 +14,8 @@ shape of Llama-3.2-1B and random weights, and `export_of_peft` is the worse rati
 
 views: The slowest of the commands that only show something, in seconds.
 
-simulation: `sim run` with 200 peers and 40 jobs, and with 20 peers and 4 jobs, against the time that it simulates.
+simulation: `sim run` with 200 peers and 40 jobs, and with 20 peers and 4 jobs, against the five minutes in which jobs
+are submitted. The run goes on until all have settled.
 
 Fine-tuning is timed in `end_to_end.py`, tables in `tables.py`, scripts in `scripts.py`, and chats in `serving.py`.
 All parts need an otherwise idle machine, and a round of all takes about a quarter of an hour.

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import MutableMapping
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypeVar, overload
 
 K = TypeVar("K")
 V = TypeVar("V")
+T = TypeVar("T")
 
 
 class BoundedDict(dict[K, V]):
@@ -34,6 +35,10 @@ class BoundedDict(dict[K, V]):
         dict.__delitem__(self, key)
         del self._write_order[key]
 
+    @overload
+    def pop(self, key: K, /) -> V: ...
+    @overload
+    def pop(self, key: K, default: V | T, /) -> V | T: ...
     def pop(self, key: K, /, *default: Any) -> Any:
         self._write_order.pop(key, None)
         return dict.pop(self, key, *default)
@@ -52,8 +57,8 @@ class BoundedDict(dict[K, V]):
         return BoundedDict, (self._max_size,), None, None, ((key, self[key]) for key in self._write_order)
 
     # Those of `dict` would bypass `__setitem__`.
-    setdefault = MutableMapping.setdefault  # type: ignore[assignment]
-    update = MutableMapping.update  # type: ignore[assignment]
+    setdefault = MutableMapping.setdefault
+    update = MutableMapping.update
 
     def __ior__(self, other: Any) -> Self:  # type: ignore[override,misc]
         MutableMapping.update(self, other)

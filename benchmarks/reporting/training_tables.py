@@ -71,7 +71,7 @@ TABLES = {
         ),
         Figure("Training an MLP on 200,000 rows, against PyTorch", "features", "train_of_torch", TIMES, at_most=1.1),
         Figure("Predicting 200,000 rows, against PyTorch", "features", "predict_of_torch", TIMES, at_most=1.3),
-        Figure("Exporting a 135M model, against PEFT's merge", "features", "export_of_peft", TIMES, at_most=0.7),
+        Figure("Exporting a 135M or 1B model, against PEFT", "features", "export_of_peft", TIMES, at_most=0.7),
         Figure("Simulating 200 peers, against real time", "features", "simulation_of_real_time", TIMES, at_most=0.3),
         Figure("The slowest view, such as `market nodes`", "features", "slowest_view_s", SECONDS, at_most=1.5),
     ],

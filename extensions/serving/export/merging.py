@@ -249,7 +249,7 @@ def _is_plain_update(tuner: Any) -> bool:
 @torch.no_grad()
 def _merged_weight(weight: Tensor, tuner: Any) -> Tensor:
     merged: Tensor = tuner.get_delta_weight("default").contiguous()
-    pieces = (tensor.reshape(-1).split(PIECE_WEIGHTS) for tensor in (merged, weight))
+    pieces = (torch.split(tensor.reshape(-1), PIECE_WEIGHTS) for tensor in (merged, weight))
     for update, base in zip(*pieces, strict=True):  # Adding all at once would make a float32 copy of the weight.
         update.add_(base.float())
     return merged

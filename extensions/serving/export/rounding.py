@@ -104,7 +104,7 @@ class UpdateMeasurement:
 
 def chunks(tensor: Tensor) -> tuple[Tensor, ...]:
     """Split a tensor into the flat parts that are rounded together."""
-    return tensor.reshape(-1).split(_CHUNK_WEIGHTS)
+    return torch.split(tensor.reshape(-1), _CHUNK_WEIGHTS)
 
 
 def chunks_to_write(
@@ -181,7 +181,7 @@ def _chunk_to_write(
 def _rounded(chunk: Tensor, number_format: NumberFormat) -> Tensor:
     if isinstance(number_format, FloatFormat):
         return chunk if chunk.dtype == number_format.dtype else chunk.float().to(number_format.dtype)
-    return torch.cat([number_format.nearest(piece.float()) for piece in chunk.split(PIECE_WEIGHTS)])
+    return torch.cat([number_format.nearest(piece.float()) for piece in torch.split(chunk, PIECE_WEIGHTS)])
 
 
 def _pieces(*tensors: Tensor) -> Iterator[list[Tensor]]:
