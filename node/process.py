@@ -22,7 +22,7 @@ from ..ledger.locks import PROBE_WAIT_S, FileLock
 from ..protocol.errors import LocalError, file_errors
 from .status.process_record import LOCK_FILE, RECORD_FILE, Phase, ProcessRecord, read_record
 
-__all__ = ["DRAIN_MAX_S", "NodeIsRunning", "NodeProcess", "ProcessRecord"]
+__all__ = ["DRAIN_MAX_S", "NodeIsRunning", "NodeProcess", "ProcessRecord", "holds_lock"]
 
 DRAIN_MAX_S = 5 * 86_400  # longer than any claim stays open
 
@@ -86,7 +86,7 @@ class NodeProcess:
         record = self.find()
         if record is None or record.phase == "stopping" or self._drain_path.exists():
             return
-        if not self._holds_lock(record.pid):
+        if not holds_lock(record.pid, self._lock.path):
             if self.find() is None:
                 return
             fix = "stop it where it was started: it runs as another user, or in another container"
@@ -96,15 +96,14 @@ class NodeProcess:
         with suppress(ProcessLookupError):
             os.kill(record.pid, signal.SIGTERM)
 
-    def _holds_lock(self, pid: int) -> bool:
-        """Return whether `pid` has the lock file open. A stored PID may be reused or from another namespace."""
-        try:
-            return pid > 0 and str(self._lock.path.resolve()) in {
-                file.path for file in psutil.Process(pid).open_files()
-            }
-        except psutil.Error:
-            return False
-
     def _write(self, record: ProcessRecord) -> None:
         with file_errors(self._record_path, field="home", fix="free some disk space"):
             write_atomically(self._record_path, msgspec.json.encode(record), mode=0o600)
+
+
+def holds_lock(pid: int, lock_path: Path) -> bool:
+    """Return whether `pid` has the lock file open. A stored PID may be reused or from another namespace."""
+    try:
+        return pid > 0 and str(lock_path.resolve()) in {file.path for file in psutil.Process(pid).open_files()}
+    except psutil.Error:
+        return False

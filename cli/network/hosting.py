@@ -79,6 +79,7 @@ def _open(
 
 
 async def _serve(folder: NetworkFolder, state: NetworkState, options: NetworkOptions, stop: trio.Event) -> None:
+    folder.write_pid()
     async with _open(folder, state, options) as report:
         show_report(report, as_json=options.as_json)
         await stop.wait()

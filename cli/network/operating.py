@@ -51,14 +51,17 @@ def run(options: NetworkOptions) -> None:
 @click.command()
 @home_option
 def stop(home: Path) -> None:
-    """Stop the network's systemd service and remove it. Its chain and keys are kept."""
+    """Stop the network, and remove its systemd service if it has one. Its chain and keys are kept."""
     from ...node.network.service import NetworkService
+    from ...node.network.stopping import stop_network
 
-    NetworkFolder.of(home).require()
-    if NetworkService(home).remove():
-        click.echo("stopped the network; `cyxnode network run --service` starts it again")
+    folder = NetworkFolder.of(home)
+    folder.require()
+    had_service = NetworkService(home).remove()
+    if stop_network(folder) or had_service:
+        click.echo(f"stopped the network; `cyxnode network run{' --service' * had_service}` starts it again")
     else:
-        click.echo("the network has no service; if it runs in a terminal, press Ctrl-C there")
+        click.echo("the network is not running")
 
 
 @click.command()

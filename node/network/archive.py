@@ -21,7 +21,7 @@ from ...protocol.stored import refuse_newer
 FORMAT_VERSION = 1
 MANIFEST = "cyxnode-backup.json"
 _MANIFEST_MAX_BYTES = 16 * 1024**2
-_TRANSIENT_SUFFIXES = (".lock", ".open", ".tmp")
+_TRANSIENT_SUFFIXES = (".lock", ".open", ".pid", ".tmp")
 _UNREADABLE = (
     BadZipFile,
     KeyError,

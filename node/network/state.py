@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -22,6 +22,7 @@ from ...protocol.stored import refuse_newer
 
 FORMAT_VERSION = 4  # Version 2 added TLS and allows an empty `host`, 3 the member list, and 4 open networks.
 _LOCK_FILE = "network.lock"
+_PID_FILE = "network.pid"
 CURRENT_INVITE = "signed-invite.toml"  # The newest invite. Members get a copy of this file.
 
 
@@ -137,8 +138,24 @@ class NetworkFolder:
             raise LocalError(f"{file} is missing", field="home", fix="put it back, or restore it from a backup")
         return make_key(file)
 
+    @property
+    def lock_path(self) -> Path:
+        return self.path / _LOCK_FILE
+
     def is_running(self) -> bool:
-        return FileLock(self.path / _LOCK_FILE).held_by_another()
+        return FileLock(self.lock_path).held_by_another()
+
+    def write_pid(self) -> None:
+        """Name this process as the one that `network stop` signals. A full disk does not keep it from running."""
+        with suppress(LocalError):
+            write_private(self.path / _PID_FILE, str(os.getpid()).encode(), "home")
+
+    def read_pid(self) -> int:
+        """Return the process that last ran the network, or 0 if that is unknown."""
+        try:
+            return int((self.path / _PID_FILE).read_text())
+        except (OSError, ValueError):
+            return 0
 
     @contextmanager
     def locked(self) -> Iterator[None]:
@@ -146,9 +163,9 @@ class NetworkFolder:
         with file_errors(self.path, field="home", fix="choose a writable --home"):
             make_home(self.path.parent)
             self.path.mkdir(exist_ok=True, mode=0o700)
-        lock = FileLock(self.path / _LOCK_FILE)
+        lock = FileLock(self.lock_path)
         if not lock.acquire(PROBE_WAIT_S):
-            fix = "stop it first (a service: `cyxnode network stop`), or give another --home for a second network"
+            fix = "stop it first with `cyxnode network stop`, or give another --home for a second network"
             raise NetworkIsRunning(f"the network in {self.path} is already running", field="home", fix=fix)
         try:
             yield
