@@ -16,6 +16,7 @@ from ..client.network.display import MARKET, Display
 from ..client.profile import program_id
 from ..client.seeds import SeedSources, current_sources, no_peers_error, seeds
 from ..common.garbage import collecting_rarely
+from ..common.options import Duration
 from ..common.text import aligned, plain
 from ..protocol.limits.shared import MICRO
 from ..protocol.messages.presence import Capability, ModelOffer
@@ -130,10 +131,10 @@ def observer_options(command: Command) -> Command:
     as_json = click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
     wait = click.option(
         "--wait",
-        type=click.FloatRange(1, 60),
-        default=8.0,
+        type=Duration(1, 60),
+        default="8s",
         show_default=True,
-        help="Maximum seconds to wait for nodes to announce themselves.",
+        help="Maximum time to wait for nodes to announce themselves. A bare number is in seconds.",
     )
     return home_option(chain_options(seed_options(IN_HOME)(wait(as_json(command)))))
 
@@ -181,7 +182,7 @@ def node_lines(live_nodes: list[tuple[NodeId, Capability]], display: Display = M
     """
     if not live_nodes:
         return [NO_NODES_HINT]
-    table = [("node", "CYX/s", "GFLOP/s", "device", "memory", "region", "sandbox", "models", "free")]
+    table = [("node", "member", "CYX/s", "GFLOP/s", "device", "memory", "region", "sandbox", "models", "free")]
     for node, capability in live_nodes:
         price = format_cyx(MicroCyx(capability.rate_micro_per_s))
         speed = capability.mflop_per_s / 1_000
@@ -195,8 +196,10 @@ def node_lines(live_nodes: list[tuple[NodeId, Capability]], display: Display = M
         )
         minutes = (capability.free_at_ms / 1_000 - time.time()) / 60
         free = "now" if minutes <= 0 else display.busy_text(minutes)
-        table.append((base58(node), price, f"{speed:.0f}", *details, free))
-    return aligned(table)
+        node_id = base58(node)
+        member = display.with_names(node_id)
+        table.append((node_id, "-" if member == node_id else member, price, f"{speed:.0f}", *details, free))
+    return aligned(table if display.policy.is_group else [(row[0], *row[2:]) for row in table])
 
 
 @collecting_rarely()

@@ -22,10 +22,14 @@ from __future__ import annotations
 import dataclasses
 import functools
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from enum import Enum
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 import click
+
+from ..protocol.errors import LocalError
+from .text import duration_seconds
 
 Command = Callable[..., Any]
 Decorator = Callable[[Command], Command]
@@ -139,6 +143,26 @@ class DeclaredOption(click.Option):
         value = super().type_cast_value(ctx, value)
         ctx.meta.setdefault(_UNPARSED, {})[self.name] = value
         return value if self.parse is None or value is None else self.parse(value)
+
+
+class Duration(click.ParamType[float]):
+    """The type of a duration such as 90s or 2h. A bare number, the bounds and the result are in `unit`."""
+
+    name = "duration"
+
+    def __init__(self, low: float, high: float, unit: Literal["seconds", "minutes"] = "seconds") -> None:
+        self._low = low
+        self._high = high
+        self._unit = unit
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        seconds = duration_seconds(str(value))
+        with suppress(ValueError):
+            number = float(value) if seconds is None else seconds / (60 if self._unit == "minutes" else 1)
+            if self._low <= number <= self._high:
+                return number
+        fix = f"give {self._low:g} to {self._high:g} {self._unit}, as a number or with a unit, such as 30s or 1m"
+        raise LocalError(f"{value!r:.60} is not allowed", field=param.opts[0].lstrip("-") if param else "", fix=fix)
 
 
 class AliasOption(click.Option):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import io
+import re
 import unicodedata
 from collections.abc import Sequence
 from datetime import UTC, datetime
@@ -12,6 +13,9 @@ from typing import TYPE_CHECKING, TextIO
 
 if TYPE_CHECKING:
     from rich.text import Text
+
+_DURATION = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9})?) ?(s|m|min|h|d)")
+_UNIT_S = {"s": 1, "m": 60, "min": 60, "h": 3_600, "d": 86_400}
 
 _ASCII = str.maketrans({"…": "...", "×": "x", "·": ".", "→": "->", "─": "-", "≤": "<=", "≥": ">="})
 _ASCII |= {ord(char): fallback for char, fallback in zip("▁▂▃▄▅▆▇█━≈", "_.:-=+*#-~", strict=True)}
@@ -73,6 +77,12 @@ def size_text(size: int) -> str:
     if size >= 1e9:
         return f"{size / 1e9:.2f} GB"
     return f"{size / 1e6:.1f} MB" if size >= 1e6 else f"{-(-size // 1000)} kB"
+
+
+def duration_seconds(text: str) -> float | None:
+    """Return the seconds of a number with a unit, such as '90s' or '1.5h', or None for any other text."""
+    match = _DURATION.fullmatch(text.strip())
+    return None if match is None else float(match[1]) * _UNIT_S[match[2]]
 
 
 def duration_text(seconds: float) -> str:

@@ -13,6 +13,7 @@ import trio
 
 from ...client.profile import Profile, identity_folder, load_key
 from ...client.programs import ProgramFiles
+from ...common.options import Duration
 from ...common.text import utc_text
 from ...node.network import local, staking
 from ...node.network.provider_service import UserService
@@ -33,15 +34,14 @@ from ..options.settings import profile_options
 @click.option("--unstake", is_flag=True, help="Also move the free stake and the earnings to the node's wallet.")
 @click.option(
     "--timeout",
-    metavar="SECONDS",
-    type=click.IntRange(0, DRAIN_MAX_S),
-    default=900,
+    type=Duration(0, DRAIN_MAX_S),
+    default="15m",
     show_default=True,
     help="Maximum time that the node stays for its own claims and its juries. With 0 it makes no claim, and its "
-    "contracts continue after `cyxnode up`.",
+    "contracts continue after `cyxnode up`. A bare number is in seconds.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def down(profile: Profile, unstake: bool, timeout: int, as_json: bool) -> None:
+def down(profile: Profile, unstake: bool, timeout: float, as_json: bool) -> None:
     """Stop the node gracefully, and show when its stake comes back.
 
     The node stops bidding, leaves the juror registries, and finishes the claims that are being verified. On a network

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from functools import partial, wraps
+from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
@@ -101,8 +101,7 @@ def job_control_options(command: Command) -> Command:
     setting = TERM_SETTINGS["replace_after"]
     replace_after = option(
         "--replace-after",
-        type=int,
-        parse=partial(setting.type.check, "replace_after"),
+        parse=lambda text: setting.type.check("replace_after", setting.type.from_text(text)),
         metavar=setting.metavar,
         help=setting.help,
         group=setting.group,

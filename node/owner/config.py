@@ -8,9 +8,7 @@ import re
 from dataclasses import dataclass
 from functools import partial
 
-import click
-
-from ...common.options import setting
+from ...common.options import Duration, setting
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
 from ...protocol.slots import SLOT_MEMORY_MIN_MB
@@ -72,10 +70,8 @@ class OwnerConfig:
     )
     when_idle: float | None = setting(
         None,
-        "Work only after nobody else has used this machine for this long.",
-        metavar="MINUTES",
-        type=click.FloatRange(0, 1_440),
-        parse=partial(_in_range, field="when-idle", low=0, high=1_440, unit="minutes"),
+        "Work only after nobody else has used this machine for this long. A bare number is in minutes.",
+        type=Duration(0, 1_440, "minutes"),
     )
     max_memory: int | None = setting(
         None,

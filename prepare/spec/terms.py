@@ -10,7 +10,7 @@ from ...common.options import Heading
 from ...protocol.units import amount_text
 from ...scheduler.buyer.terms import TERMS, Term
 from .setting import Setting
-from .value_types import Choice, Integer, Names, Switch, ValueType
+from .value_types import Choice, Integer, Names, Switch, ValueType, number_or_text
 
 _AMOUNTS = ("budget", "max_cost", "value_of_time")
 _GROUPS = (  # Any other term is listed under Job.
@@ -25,7 +25,7 @@ class TermValue(ValueType):
 
     def __init__(self, term: Term) -> None:
         self._term = term
-        self.flag_type = term.kind
+        self.flag_type = str if term.metavar == "DURATION" else term.kind
         self.repeats = term.repeats
         if (similar := _similar_type(term)) is not None:
             self.description = similar.description
@@ -39,6 +39,8 @@ class TermValue(ValueType):
 
     def canonical(self, value: Any) -> Any:
         parsed = self._term.parse(self._term.name, value)
+        if self._term.kind is int:
+            return parsed
         if isinstance(value, timedelta):
             return f"{parsed}s"
         if self.repeats:
@@ -46,6 +48,9 @@ class TermValue(ValueType):
         if isinstance(parsed, str):
             return parsed
         return amount_text(value) if self._term.name in _AMOUNTS else value
+
+    def from_text(self, text: str) -> Any:
+        return number_or_text(text) if self._term.kind is int else text
 
 
 def _similar_type(term: Term) -> ValueType | None:

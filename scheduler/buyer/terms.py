@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from datetime import timedelta
 from functools import partial
 from typing import Any, Literal, TypedDict
 
+from ...common.text import duration_seconds
 from ...protocol.contract.draw import JURORS_MAX, JURORS_MIN
 from ...protocol.errors import LocalError
 from ...protocol.limits.job import NODE_NAME_MAX_CHARS, WAIT_MAX_S
@@ -20,8 +20,6 @@ NODES_MAX = 64
 EPOCHS_MAX = 10_000
 REPLACE_AFTER_MIN_S = 30  # a worker reports every 10 s, and is dialled after 15
 REPORTERS = ("tensorboard", "wandb")
-_DURATION = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9})?) ?(s|m|min|h|d)")
-_UNIT_S = {"s": 1, "m": 60, "min": 60, "h": 3_600, "d": 86_400}
 
 
 def _parse_amount(name: str, value: Any) -> MicroCyx:
@@ -44,15 +42,26 @@ def _parse_switch(name: str, value: Any) -> bool:
 def parse_duration(max_s: int, examples: str, name: str, value: Any) -> int:
     """Parse a duration into seconds. A bare number is refused, since it could mean seconds, minutes or steps."""
     fix = f"give a duration with its unit, from 1s to {examples}"
-    if isinstance(value, timedelta):
-        seconds = value.total_seconds()
-    elif isinstance(value, str) and (match := _DURATION.fullmatch(value.strip())):
-        seconds = float(match[1]) * _UNIT_S[match[2]]
-    else:
+    if (seconds := _seconds_with_unit(value)) is None:
         raise LocalError(f"{value!r:.60} is not a duration", field=name, fix=fix)
     if not 1 <= seconds <= max_s:
         raise LocalError(f"{value} is too {'short' if seconds < 1 else 'long'}", field=name, fix=fix)
     return round(seconds)
+
+
+def _parse_seconds(low: int, high: int, name: str, value: Any) -> int:
+    """Parse a whole number of seconds, or a duration with its unit."""
+    seconds = value if type(value) is int else _seconds_with_unit(value)
+    if seconds is None or not low <= seconds <= high:
+        fix = f"give {low} to {high} seconds, as a whole number or with a unit, such as 90s or 5m"
+        raise LocalError(f"{value!r:.60} is not allowed", field=name, fix=fix)
+    return round(seconds)
+
+
+def _seconds_with_unit(value: Any) -> float | None:
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    return duration_seconds(value) if isinstance(value, str) else None
 
 
 def _parse_region(name: str, value: Any) -> str:
@@ -212,11 +221,11 @@ class JobTerms:
     replace_after_s: int = _term(
         0,
         "replace_after",
-        partial(_parse_int, REPLACE_AFTER_MIN_S, 86_400),
-        "Seconds after which an unresponsive worker is replaced, if another can take the job (default: 3 to 30 "
-        "minutes, by the job's length).",
+        partial(_parse_seconds, REPLACE_AFTER_MIN_S, 86_400),
+        "Time after which an unresponsive worker is replaced, if another can take the job, such as 5m (default: 3 to "
+        "30 minutes, by the job's length). A bare number is in seconds.",
         int,
-        metavar="SECONDS",
+        metavar="DURATION",
     )
     wait_s: int = _term(
         0,
@@ -288,6 +297,6 @@ class TermKeywords(TypedDict, total=False):
     node: str | Sequence[str]
     region: str
     no_jury: bool
-    replace_after: int
+    replace_after: int | str | timedelta
     wait: str | timedelta
     required_device: Literal["cpu", "cuda"]

@@ -9,6 +9,7 @@ import pytest
 from msgspec import structs
 from rich.console import Console
 
+from cyxnode.cli.market import node_lines
 from cyxnode.cli.submit.render import JobView, last_lines
 from cyxnode.client.network.display import Display
 from cyxnode.client.network.membership import JOINED_INVITE_FILE
@@ -61,6 +62,10 @@ async def test_a_whole_job_names_its_worker_and_no_money(autojump_clock, has_jur
         quote = await service.with_jury(Quote.of(request))
         estimate = str(estimate_of(service, quote))
         assert estimate.startswith("runs on ann's CPU") and estimate.endswith("; verified") == has_jury
+        heading, *rows = node_lines(list(service.presence.alive().items()), Display(service.party.policy))
+        assert heading.split()[:2] == ["node", "member"]
+        assert {row.split()[0] for row in rows} == set(map(base58, service.presence.alive()))
+        assert "ann" in {row.split()[1] for row in rows}
         assert "CYX" in str(estimate_of(service, quote.with_terms(budget=10**7)))
         assert "online sells a GPU (fix: " in str(estimate_of(service, quote.with_terms(device="cuda")))
         await run.run(await service.priced(request))
