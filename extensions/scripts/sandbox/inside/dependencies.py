@@ -26,7 +26,8 @@ from .environment import SetupFailed, create_environment, say, site_packages
 from .layers import cached_layer, file_digest, installer_inputs
 from .lock import locked_requirements, pins_for_other_pythons, pylock_text, version_of
 from .old_projects import Unlocked, install_unlocked
-from .packages import accepts, installed_packages, name_of, needs, parse_requirements
+from .other_python import say_fallback
+from .packages import accepts, applies, installed_packages, name_of, needs, parse_requirements
 from .poetry import poetry_pins
 from .project import Project, shown
 from .pytorch import TORCH_COMPANIONS, TORCH_FAMILY, TORCH_LIBRARIES, names_unreachable_index, without_build
@@ -123,6 +124,7 @@ class _Installation:
         )
         self._python = self._resolver.python
         self._torch_version = self._resolver.torch_version
+        self._freed_pins = list[Requirement]()  # the locked versions that the node's Python cannot install
 
     def install(self, project: Project, lock: Path | None, unlocked: Unlocked) -> list[str]:
         """Return the layer, and words for what it follows."""
@@ -132,7 +134,7 @@ class _Installation:
         python_versions = SpecifierSet(self._root.get("project", "requires-python") or "")
         fits_python = python_versions.contains(platform.python_version(), prereleases=True)
         if not fits_python:
-            say(f"The project asks for Python {python_versions}, and gets the node's {platform.python_version()}.")
+            say_fallback(f"The project asks for Python {python_versions}, which is not used here")
         if names_unreachable_index([self._resolver.indexes(sources), sources, self._root.get("tool", "uv")]):
             requirements = [Requirement(without_build(str(each))) for each in requirements]
             sources = {
@@ -160,12 +162,23 @@ class _Installation:
                 else:
                     say(f"uv could not follow {followed}.")
                 self._resolver.clear()
+                self._freed_pins.clear()
                 continue
             create_environment(self._environment, [])
             if lock is not None and self._keeps_torch(requirements):
                 followed += f" with the node's PyTorch {self._torch_version}"
-            return [self._own_layer, followed]
+            return [self._own_layer, followed + self._exceptions_text()]
         raise SetupFailed(failure.reason)
+
+    def _exceptions_text(self) -> str:
+        """Name the versions that the job has got in place of locked ones."""
+        installed = installed_packages([self._own_layer, *self._layers])
+        exceptions = [
+            f"{name} {installed[name].version} (locked: {version_of(pin)})"
+            for pin in self._freed_pins
+            if (name := name_of(pin)) in installed and not accepts(pin, installed[name].version)
+        ]
+        return f", except for {', '.join(sorted(exceptions))}" if exceptions else ""
 
     def _keeps_torch(self, requirements: list[Requirement]) -> bool:
         packages = installed_packages([self._own_layer])
@@ -254,6 +267,7 @@ class _Installation:
         if old_names := old_names - free_names:
             say(f"The locked versions of {', '.join(sorted(old_names))} have no wheel for the node's Python.")
         free_names |= old_names
+        self._freed_pins += [pin for pin in parse_requirements(texts) if name_of(pin) in old_names and applies(pin)]
         return [
             str(pin)
             for pin in parse_requirements(texts)
@@ -271,5 +285,6 @@ class _Installation:
                 if pin is None:
                     raise
                 say(f"{pin} cannot be built, so another version is chosen.")
+                self._freed_pins.append(Requirement(pin))
                 pins = [other for other in pins if other != pin]
         return self._resolver.install(requirements, sources, pins)

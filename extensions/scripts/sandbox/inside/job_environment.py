@@ -9,7 +9,6 @@ Most modules are imported only when they are needed, so that a job without requi
 from __future__ import annotations
 
 import os
-import platform
 import shlex
 import sys
 from collections.abc import Sequence
@@ -130,7 +129,7 @@ def _plain_if_needed(needs: Needs) -> Path | None:
     """Return the Python of an environment without layers, if the Python or a setting demands one."""
     if not (needs.metadata is not None or needs.project or "UV_PYTHON" in os.environ):
         return None
-    from .other_python import find_python, python_requests
+    from .other_python import find_python, python_requests, say_fallback
     from .plain import inexpressible_setting, remove_earlier_environment
     from .uv import UvFailed
 
@@ -144,7 +143,7 @@ def _plain_if_needed(needs: Needs) -> Path | None:
         try:
             return _install_plain(needs, interpreter)
         except UvFailed:
-            say(f"uv could not install the packages for it, so the job gets the node's {platform.python_version()}.")
+            say_fallback("uv could not install the packages for it")
             remove_earlier_environment()
     if setting := inexpressible_setting(needs.project, needs.metadata):
         say(f"uv installs all packages itself, without the node's, because of the setting {setting}.")

@@ -29,6 +29,7 @@ from .uv import find_uv
 
 _MINOR_VERSIONS = range(8, 30)  # uv has no Python before 3.8.
 _PATCH_VERSIONS = range(40)
+_fallback_reasons = list[str]()
 
 
 def python_requests(project: Project | None, metadata: str | None = None, chosen: str = "") -> list[str]:
@@ -69,13 +70,17 @@ def find_python(requests: Sequence[str]) -> Path | None:
         return None
     python = _get_python(requests)
     if python is None:
-        say(
-            f"The job asks for Python {requests[-1]}, which uv can neither find nor download from GitHub, "
-            f"so it gets the node's {platform.python_version()}."
-        )
+        say_fallback(f"The job asks for Python {requests[-1]}, which uv can neither find nor download from GitHub")
         verdict.parent.mkdir(exist_ok=True)
         verdict.write_text(requests[0])
     return python
+
+
+def say_fallback(reason: str) -> None:
+    """Say why the job gets the node's Python instead of another, unless an earlier step of the setup has."""
+    if not _fallback_reasons:
+        say(f"{reason}, so the job gets the node's {platform.python_version()}.")
+    _fallback_reasons.append(reason)
 
 
 def _get_python(requests: Sequence[str]) -> Path | None:

@@ -84,6 +84,7 @@ async def test_a_job_that_cannot_be_installed_on_another_python_gets_the_nodes(n
     files = pyproject(f"=={other_version}", "plots")  # Only the node has it.
     log = await node.output(SCRIPT, files, command=("main.py", "plots"), variables=NO_DOWNLOAD)
     assert f"so the job gets the node's {NODE_VERSION}" in log and log.endswith(f"\n{NODE_VERSION}\n1.0\n")
+    assert log.count("gets the node's") == 1
 
 
 @needs_bubblewrap
@@ -98,3 +99,12 @@ async def test_without_a_fitting_python_a_job_gets_the_nodes_and_is_told(node, s
     options = {"runs": "command" if launcher else "script", "command": (*launcher, "main.py", "plots")}
     log = await node.output(header + SCRIPT, files, variables=NO_DOWNLOAD, **options)
     assert "3.8.1, which uv can neither find nor download" in log and log.endswith(f"\n{NODE_VERSION}\n1.0\n")
+
+
+@needs_bubblewrap
+@pytest.mark.slow
+@pytest.mark.parametrize("launcher", [(), ("uv", "run")], ids=["script", "uv run"])
+async def test_the_fallback_to_the_nodes_python_is_announced_once(node, launcher) -> None:
+    options = {"runs": "command" if launcher else "script", "command": (*launcher, "main.py", "plots")}
+    log = await node.output(SCRIPT, pyproject("==3.8.1", "einops"), variables=NO_DOWNLOAD, **options)
+    assert log.count(f"gets the node's {NODE_VERSION}") == 1, log

@@ -332,7 +332,10 @@ async def test_a_script_gets_its_imports_if_the_pins_of_its_requirements_cannot_
 async def test_a_locked_version_with_wheels_only_for_other_pythons_is_not_compiled(node, table) -> None:
     wheels = '[{file = "tool-1.0-cp37-cp37m-manylinux1_x86_64.whl"}, {file = "tool-1.0.tar.gz"}]'
     lock = f'[[package]]\nname = "tool"\nversion = "1.0"\n{table} = {wheels}\n'
-    assert await node.versions("tool", files={"pyproject.toml": pyproject("tool"), "poetry.lock": lock}) == "2.0"
+    files = {"pyproject.toml": pyproject("tool"), "poetry.lock": lock}
+    for _ in ("installed", "cached"):
+        log = await node.output(VERSIONS, files, command=("main.py", "tool"))
+        assert log.endswith("follow the versions in poetry.lock, except for tool 2.0 (locked: 1.0).\n2.0\n")
 
 
 async def test_an_undeclared_import_does_not_replace_a_version_of_the_project(node, tmp_path) -> None:
