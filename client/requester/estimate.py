@@ -50,9 +50,8 @@ class Estimate:
     def __str__(self) -> str:
         if self.reason:
             return self.reason
-        text = self._price_text() if self.shows_prices else f"runs on {' or '.join(self.providers)}"
-        if self.needs_consent and not self.shows_prices:
-            text += ", if its owner allows your scripts"
+        verb = "fits" if self.needs_consent else "runs"
+        text = self._price_text() if self.shows_prices else f"{verb} on {' or '.join(self.providers)}"
         if self.duration_low_s is not None and self.duration_high_s is not None:
             times = dict.fromkeys(map(duration_text, (self.duration_low_s, self.duration_high_s)))
             text += f"; about {' to '.join(times)} in all"

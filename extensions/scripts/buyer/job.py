@@ -155,7 +155,8 @@ class CheckedScript:
         start = self.program.start
         notes = [f"the job starts in {start}/, and its result's paths begin at the top of the upload"] if start else []
         notes += [
-            f"the lent folder {mount.name} is at {mount.place}, read-only{'; nothing there is sent' * bool(mount.path)}"
+            f"the job asks for the lent folder {mount.name}, to read it at {mount.place}"
+            + "; nothing there is sent" * bool(mount.path)
             for mount in self.order.lent or ()
         ]
         if self.selection.named_inputs:

@@ -33,7 +33,8 @@ def check(tmp_path, monkeypatch):
 def test_a_name_alone_changes_nothing_of_the_upload(check):
     checked = check("train.py --data /lent/scans/train", lent="scans")
     assert checked.order.lent == (LentMount("scans"),) and set(checked.selection.sizes) == SENT
-    assert "the lent folder scans is at /lent/scans, read-only" in checked.notes() and not checked.warnings
+    assert "the job asks for the lent folder scans, to read it at /lent/scans" in checked.notes()
+    assert not checked.warnings
 
 
 @pytest.mark.parametrize(

@@ -71,7 +71,7 @@ async def test_a_running_and_a_queued_script_and_their_dead_node(autojump_clock,
             assert (report.state, report.progress) == (JobState.RUNNING, None)
 
             estimate = estimate_of(service, Quote.of(sleeping_script(1).with_terms(budget=0)))
-            assert "CPU, if its owner allows your scripts" in str(estimate)
+            assert str(estimate).partition(";")[0] == "fits on pc0's CPU"
 
             explanation = explain(queued_job.log, 0, running=False, report=reports[queued_job.number])
             print_explanation(queued_job.log, explanation, 0, as_json=False)
