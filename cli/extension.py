@@ -15,8 +15,8 @@ class CommandExtension:
     def extend(self, name: str, command: click.Command) -> None:
         """Add subcommands or options to the command `cyxnode NAME`."""
 
-    def adapter_hints(self, folder: str) -> list[str]:
-        """Return the lines that tell a buyer what to do next with the adapter in this folder."""
+    def adapter_hints(self, folder: str, run_name: str) -> list[str]:
+        """Return the lines that tell a buyer what to do next with an adapter. They use its `run_name`, if any."""
         return []
 
 
@@ -27,5 +27,5 @@ def extend_command(name: str, command: click.Command) -> None:
         extension.extend(name, command)
 
 
-def adapter_hints(folder: str) -> list[str]:
-    return [line for extension in parts(CommandExtension) for line in extension.adapter_hints(folder)]
+def adapter_hints(folder: str, run_name: str = "") -> list[str]:
+    return [line for extension in parts(CommandExtension) for line in extension.adapter_hints(folder, run_name)]

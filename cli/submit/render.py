@@ -51,14 +51,17 @@ COLOURS = {
 class JobView:
     """Shows the events of one job. Everything goes to `console`, so results on standard output stay clean."""
 
-    def __init__(self, console: Console | None = None, display: Display | None = None) -> None:
+    def __init__(
+        self, console: Console | None = None, display: Display | None = None, *, start_s: float | None = None
+    ) -> None:
+        """`start_s` is the time on trio's clock from which the lines count, by default that of the first event."""
         self.console = console or Console(stderr=True)
         self.progress = JobProgress(display=display or current_display())
         self._display = display
         self._bar: Show | None = None
         self._bar_context = ExitStack()
         self._draws_bar = False
-        self._start_s: float | None = None
+        self._start_s = start_s
 
     @asynccontextmanager
     async def live_display(self) -> AsyncIterator[None]:

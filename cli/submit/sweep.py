@@ -157,7 +157,7 @@ def print_sweep(sweep: Sweep, *, as_json: bool, shows_prices: bool, is_detached:
     if (best := sweep.best) is not None:
         rows.append(("best so far" if open_count else "best", plain(best.name)))
         rows += [(kind, best.files[kind]) for kind in ("adapter", "weights") if kind in best.files][:1]
-        hints = adapter_hints(best.files["adapter"]) if "adapter" in best.files else []
+        hints = adapter_hints(best.files["adapter"], plain(best.name)) if "adapter" in best.files else []
     if is_detached and open_count and not sweep.errors:
         rows.append(("detached", "the workers have all that they need, so you can close this laptop or switch it off"))
     if open_count:

@@ -363,7 +363,9 @@ class JobProgress:
         return lines
 
     def _evaluation_lines(self, text: str, now_s: float) -> list[Line]:
-        if text in self._evaluations:
+        # Step 0 comes from the worker's metrics log, which a report can overtake. The summary has its loss anyway.
+        is_overtaken = bool(self._evaluations) and text.startswith(evaluation_text(0, {}))
+        if is_overtaken or text in self._evaluations:
             return []
         self._evaluations.append(text)
         self._evaluation_s = now_s

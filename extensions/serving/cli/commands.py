@@ -17,11 +17,12 @@ class ServingCommands(CommandExtension):
 
             command.add_command(submit_infer)
 
-    def adapter_hints(self, folder: str) -> list[str]:
+    def adapter_hints(self, folder: str, run_name: str) -> list[str]:
         """Return the commands that work with an adapter. The last is the chat, if any node can serve it."""
         from ..buyer.chat.adapter_folder import read_limitations
 
-        adapter = shell_line(folder)
+        is_plain_name = run_name[:1].isalnum() and "/" not in run_name  # Others are read as paths or as hub models.
+        adapter = shell_line(run_name if is_plain_name else folder)
         limitations = read_limitations(Path(folder))
         if limitations.gguf:
             return [f"to merge it   cyxnode export {adapter} --output FOLDER"]
@@ -29,4 +30,10 @@ class ServingCommands(CommandExtension):
             f"to serve it   cyxnode models add NAME --from {adapter}",
             f"for Ollama    cyxnode export {adapter} --format gguf --output NAME.gguf",
         ]
-        return hints if limitations.chat else [*hints, f"to chat       cyxnode chat --model {adapter}"]
+        if limitations.chat:
+            return hints
+        return [
+            *hints,
+            f"to score it   cyxnode eval {adapter} TEST_FILE",
+            f"to chat       cyxnode chat --model {adapter}",
+        ]

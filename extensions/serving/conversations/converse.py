@@ -50,7 +50,7 @@ async def converse(
             units = conversation.usage.units
             run.recorder.emit(ending(replace(outcome, paid_units=units, spent=earned(outcome.terms, units))))
             count = conversation.usage.number
-            run.recorder.stage("completed", f"the buyer signed for {count} response{'s' * (count != 1)}")
+            run.recorder.stage("completed", f"received {count} response{'s' * (count != 1)}")
 
 
 async def _auction(buyer: BuyerService, run: JobRun, request: JobRequest, withdrawn: trio.Event) -> Contract | Unsold:

@@ -123,7 +123,7 @@ class ConversationJob:
             await conversation.close()
             bookkeeper.closed(contract.job, conversation.usage.units)
         if self._responses:
-            detail = f"the buyer signed for {len(self._responses)} of {len(task.prompts)} responses"
+            detail = f"received {len(self._responses)} of {len(task.prompts)} responses"
             self.recorder.emit(Reached("carried", detail, unverified=True))
         await self._settle(contract, conversation.usage.units)
         await conversation.reset_stream()

@@ -143,9 +143,10 @@ class _Chat:
         from .....scheduler.wire.supervision import plain_nursery
         from ...buyer.chat.naming import resolve_model
 
+        self.started_at = trio.current_time()
         open_buyer, folder = self.options.join()
-        async with open_buyer(JobView().observe) as service, plain_nursery() as nursery:
-            training_view = JobView()
+        async with open_buyer(JobView(start_s=self.started_at).observe) as service, plain_nursery() as nursery:
+            training_view = JobView(start_s=self.started_at)
             session = JobSession(service, nursery, folder, training_view.observe)
             sellers = await service.resolve(self.options.node)
             async with training_view.live_display():
@@ -165,7 +166,6 @@ class _Chat:
 
         if isinstance(model, HostedModel):
             model = replace(model, is_sequential=True)
-        self.started_at = trio.current_time()
         self.history.system = self.options.system
         try:
             async with open_router(service, JobTerms(budget=self.budget)) as router:

@@ -6,7 +6,10 @@ import struct
 from dataclasses import replace
 
 from cyxnode.cli.submit.render import last_lines
+from cyxnode.cli.submit.sweep import print_sweep
+from cyxnode.client.record.states import JobState
 from cyxnode.client.requester.result import Result
+from cyxnode.client.runs.sweep_table import Sweep, SweepRun
 from cyxnode.protocol.evidence.verification import Verification
 from cyxnode.scheduler.buyer.log.account import Money
 from cyxnode.scheduler.buyer.log.phases import Outcome
@@ -38,12 +41,26 @@ def test_a_fine_tuning_ends_with_the_losses_of_its_first_and_last_claim() -> Non
     for unusable in (b"", b"abc", struct.pack("<f", float("nan"))):
         assert metrics.with_claimed_losses(22, 1, unusable) == metrics
     result = replace(ended(Outcome.COMPLETED, "", {}), files={"adapter": "out"}, training_loss=metrics.training_loss())
-    assert last_lines(result)[-5:] == [
+    assert last_lines(result)[-6:] == [
         "loss before   3.5 (training loss of the first step, as reported by the worker)",
         "loss after    0.5 (mean training loss of the last 2 steps)",
         "to serve it   cyxnode models add NAME --from out",
         "for Ollama    cyxnode export out --format gguf --output NAME.gguf",
+        "to score it   cyxnode eval out TEST_FILE",
         "to chat       cyxnode chat --model out",
+    ]
+
+
+def test_the_hints_of_a_sweep_name_its_best_run(capsys) -> None:
+    files = {"adapter": "/results/rates-2/4gwY.adapter"}
+    run = SweepRun("rates-2", {}, 0.5, JobState.ENDED, Outcome.COMPLETED, "", "", None, "4gwY", files)
+    print_sweep(Sweep("rates", (run,)), as_json=False, shows_prices=False)
+    assert capsys.readouterr().out.splitlines()[-5:] == [
+        "adapter       /results/rates-2/4gwY.adapter",
+        "to serve it   cyxnode models add NAME --from rates-2",
+        "for Ollama    cyxnode export rates-2 --format gguf --output NAME.gguf",
+        "to score it   cyxnode eval rates-2 TEST_FILE",
+        "to chat       cyxnode chat --model rates-2",
     ]
 
 

@@ -14,6 +14,7 @@ from rich.console import Console
 from cyxnode.cli.submit.prices import show_estimate
 from cyxnode.cli.submit.render import JobView, show_waterfall, waterfall
 from cyxnode.client.requester.estimate import NO_PROVIDER, Estimate, NoProviderEstimate
+from cyxnode.scheduler.buyer.recorder import evaluation_text
 from cyxnode.scheduler.buyer.request import Measured, Stage
 from cyxnode.scheduler.buyer.terms import JobTerms
 
@@ -103,6 +104,14 @@ async def test_each_evaluation_gets_one_line(autojump_clock) -> None:
             view.observe(report(step, validation=0.5))
         view.observe(Stage("evaluated", 0, "step 170: validation loss 0.5"))
     assert re.findall(r"evaluated +step (\d+): validation loss 0.5", text.getvalue()) == ["85", "170"]
+
+
+@pytest.mark.parametrize(("steps", "shown"), [((0, 44, 88), ["0", "44", "88"]), ((44, 0, 88), ["44", "88"])])
+async def test_the_evaluation_of_step_0_never_follows_a_later_one(autojump_clock, steps, shown) -> None:
+    async with logged("started") as (view, text):
+        for step in steps:
+            view.observe(Stage("evaluated", 0, evaluation_text(step, {"loss": 0.5})))
+    assert re.findall(r"evaluated +step (\d+):", text.getvalue()) == shown
 
 
 async def test_a_last_report_that_arrives_after_the_claim_does_not_hide_the_wait_for_jurors(autojump_clock) -> None:

@@ -150,7 +150,7 @@ def test_an_adapter_with_the_names_of_the_text_class_is_continued_and_exported(t
 @pytest.mark.parametrize(
     ("file", "changes", "settings", "problem", "commands"),
     [
-        ("config.json", {}, {}, "", ["models", "export", "chat"]),
+        ("config.json", {}, {}, "", ["models", "export", "eval", "chat"]),
         ("config.json", {"model_type": "gemma"}, {}, "architecture 'gemma'", ["export"]),
         ("config.json", {"hidden_act": "relu"}, {}, "hidden_act", ["export"]),
         ("tokenizer.json", {"normalizer": {"type": "Lowercase"}}, {}, "normalizer 'Lowercase'", ["export"]),

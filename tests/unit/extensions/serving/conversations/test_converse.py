@@ -45,7 +45,7 @@ async def test_a_conversation_is_sold_and_paid_by_usage(autojump_clock: MockCloc
         assert 0 < units < terms.units and gains == [cost - cost // 10]
         (job_log,) = read_job_logs(network.buyer.journal, 9)
         one = summarise(job_log, running=False)
-        assert explain(job_log, job_log.ended_at_ms, running=False).why.count("the buyer signed for 2 responses") == 1
+        assert explain(job_log, job_log.ended_at_ms, running=False).why.count("received 2 responses") == 1
         assert (one.outcome, one.cost_micro_cyx) == ("completed", cost)
         assert await network.service.party.ledger.contracts(network.buyer.node_id) == (), "its rent has come back"
 

@@ -1,8 +1,10 @@
 """Images go with the right prompt, reasoning stays out of the answer, and a used-up contract is renewed."""
 
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 
 import pytest
+import trio
 
 import cyxnode
 from cyxnode.extensions.serving.buyer.asking import find_model
@@ -13,6 +15,7 @@ from cyxnode.extensions.serving.text.writing import encode_prompts
 from cyxnode.protocol.errors import LocalError
 from cyxnode.protocol.inference import Image
 from cyxnode.protocol.limits.compute import IMAGES_MAX
+from cyxnode.scheduler.buyer.request import Stage
 from support.gateway.gateway_lines import LONG
 from support.market.talkers_world import talkers
 from support.serving.scripted_models import ScriptedModels
@@ -38,6 +41,22 @@ def test_reasoning_goes_to_standard_error(capsys):
     printer.text("Four")
     printer.finish("length")
     assert capsys.readouterr() == ("Four\n", "thinking: Two and two.\n(cut off by --num-predict)\n")
+
+
+async def test_the_lines_of_a_job_count_from_the_start_of_the_chat(autojump_clock, monkeypatch, capsys):
+    @asynccontextmanager
+    async def open_buyer(observe):
+        await trio.sleep(7)
+        observe(Stage("started", 0, "on ann"))
+        raise LocalError("the network is gone")
+        yield
+
+    monkeypatch.setattr(ChatOptions, "join", lambda self: (open_buyer, None))
+    await trio.sleep(100)
+    chat = _Chat(OPTIONS, 0, Lines([]))
+    with pytest.raises(LocalError):
+        await chat.run("sim")
+    assert capsys.readouterr().err.split()[:3] == ["7.00", "s", "started"] and chat.started_at == 100
 
 
 async def test_only_a_typed_line_attaches_an_image(tmp_path):
