@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 
@@ -34,6 +35,11 @@ class FollowedJob:
     def name(self) -> str:
         """The job's current id, or an empty string before it has one."""
         return self.run.job.log.name if self.run.job.log.jobs else ""
+
+    @property
+    def is_running(self) -> bool:
+        """Whether this process has announced or taken over the job, and still follows it."""
+        return bool(self.run.job.log.jobs) and not self.ended
 
     def add_event(self, event: JobUpdate) -> None:
         """Append an event and wake the readers."""
@@ -78,3 +84,8 @@ class FollowedJob:
     def _wake(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
+
+
+def latest_attempt(jobs: Sequence[FollowedJob], number: int) -> FollowedJob | None:
+    """Return the last of a process's attempts to follow the job with this number."""
+    return next((job for job in reversed(jobs) if number == (job.resumed_number or job.run.job.log.number)), None)

@@ -22,7 +22,7 @@ from ...protocol.units import Precision, base58, format_cyx, format_sol
 from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.job_run import JobRun
 from ...scheduler.buyer.log.blocker import BlockerCause, stage_of_cause
-from ...scheduler.buyer.log.job_log import JobLog, read_job_log
+from ...scheduler.buyer.log.job_log import JobLog, number_named, read_job_log
 from ...scheduler.buyer.log.phases import JobPhase
 from ...scheduler.buyer.purchase.unpaid import AcceptedWork
 from ...scheduler.buyer.quote import Quote
@@ -58,7 +58,7 @@ from .cancelling import store_cancellation, warn_of_undelivered
 from .estimate import Estimate, estimate_of, queued_start
 from .extension import KindClient, LogSource
 from .finishing import finish, keep_checkpoint
-from .followed import FollowedJob
+from .followed import FollowedJob, latest_attempt
 from .integrity import set_aside_damaged
 from .job_index import ALL, RESULTS, JobIndex, is_share
 from .locations import RESULTS_FOLDER, create_run_folder, release_if_empty, stored_location
@@ -350,8 +350,10 @@ class JobSession:
         Conversations, and jobs that ended before this process started, have no events. If another process follows the
         job, this first waits until it stops doing so.
         """
-        await self._wait_for_other_program(name)
-        job = self._find_or_resume(name)
+        job = latest_attempt(self.jobs, number_named(self.service.party.journal, name))
+        if job is None or not job.is_running:  # Looking a job up replays its log, which is too slow for every event.
+            await self._wait_for_other_program(name)
+            job = self._find_or_resume(name)
         return await job.events_after(cursor) if job is not None else (cursor, [])
 
     def checkpoints(self, name: str) -> dict[int, Path]:
@@ -542,11 +544,7 @@ class JobSession:
         return self._resume(job_log)
 
     def _find_followed(self, job_log: JobLog) -> FollowedJob | None:
-        """Return this process's latest attempt to follow a job."""
-        for job in reversed(self.jobs):
-            if job_log.number == (job.resumed_number or job.run.job.log.number):
-                return job
-        return None
+        return latest_attempt(self.jobs, job_log.number)
 
     def _resume(self, job_log: JobLog) -> FollowedJob:
         async def work(run: JobRun) -> JobResult:

@@ -1,6 +1,7 @@
 """A job from its estimate to its result, on a simulated network."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import numpy as np
 import trio
@@ -12,6 +13,7 @@ from cyxnode.client.requester.finishing import finish
 from cyxnode.client.requester.result import Result
 from cyxnode.client.requester.session import ESTIMATE_WAIT_S, JobSession
 from cyxnode.executor.data.tensors import read_tensors, write_tensors
+from cyxnode.scheduler.buyer.log.job_log import read_job_log
 from cyxnode.scheduler.buyer.log.phases import Outcome
 from cyxnode.scheduler.wire.supervision import plain_nursery
 from cyxnode.simulation.world.world import BALANCE, open_world
@@ -131,3 +133,22 @@ def test_unverified_bytes_that_are_no_weights_give_an_error_instead_of_an_adapte
     result = Result("job", Outcome.COMPLETED, "", 0, b"invented", (), None)
     (error,) = finish(result, adapter=AdapterPlan({}).encode(), folder=tmp_path).errors
     assert "no valid weights" in str(error)
+
+
+async def test_waiting_for_the_events_of_a_running_job_does_not_read_its_log(autojump_clock, tmp_path, monkeypatch):
+    reads = Mock(wraps=read_job_log)
+    monkeypatch.setattr("cyxnode.client.requester.job_index.read_job_log", reads)
+    async with open_world(PLAN) as world, plain_nursery() as nursery:
+        await add_nodes(world, 4)
+        await world.open_requester(buyer := world.new_peer("buyer", micro_cyx=BALANCE), print)
+        session = JobSession(buyer.service, nursery, tmp_path, (updates := []).append)
+        job = await session.submit(sample_request(400))
+        reads.reset_mock()
+        batches = []
+        cursor, events = await session.events(job, 0)
+        while events:
+            batches.append(events)
+            cursor, events = await session.events(job, cursor)
+    assert [event for batch in batches for event in batch] == updates
+    assert len(batches) > 10
+    assert reads.call_count <= 2  # Only the call after the job's end may look it up.
