@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ...client.training.preflight import check_data, check_path
+from ...common.library_imports import import_tracer
 from ...common.options import Heading, option
 from ...common.phases import begin_phase
 from ...protocol.errors import LocalError
@@ -22,7 +23,7 @@ from .child_process import LocalCall, start_in_child
 from .options import PROGRAM_TERMS, SubmitOptions, job_control_options, term_options
 from .placing import import_submission, submit_job
 from .prices import parse_budget
-from .startup import import_tracer, pausing_collector, show_phases
+from .startup import pausing_collector, show_phases
 
 if TYPE_CHECKING:
     from ...prepare.jobs.row_ids import RowIds

@@ -12,13 +12,14 @@ import click
 
 from ...client.requester.stored_limits import under_stored_limits
 from ...client.training.preflight import check_data, check_path
+from ...common.library_imports import import_tracer
 from ...common.options import was_given
 from ...common.phases import begin_phase
 from ...prepare.spec import TrainSpec
 from ..options.spec import spec_options, split_stored_limits
 from .placing import conclude, estimate_job, show_run
 from .predict import submit_predict
-from .startup import import_tracer, importing, show_phases
+from .startup import importing, show_phases
 from .sweep import Grid, submit_sweep
 from .train_options import TrainOptions, training_options
 

@@ -23,6 +23,7 @@ from ...client.record.describing import spec_settings
 from ...client.requester.adapter import AdapterPlan
 from ...common.frame_stack import reserves_frames
 from ...common.garbage import collecting_rarely
+from ...common.library_imports import import_tracer, import_transformers, without_unused_libraries
 from ...common.message_files import read_message, write_message
 from ...common.phases import begin_phase, reporting_phases
 from ...common.platforms import is_linux
@@ -58,6 +59,7 @@ class ModelService:
     def preview(self, task: CaptureTask) -> dict[str, Any]:
         """Load the tokenizer unless the last call has, and check the data if there is any. Returns a `DataReport`."""
         begin_phase(IMPORTING)
+        import_transformers()
         from ...prepare.finetuning.inspection import Inspector
         from .hub_access import check_hub_access
 
@@ -116,10 +118,12 @@ class ModelService:
         prepared: PreparedJob | CachedJob
         guessing = {}
         if isinstance(spec, GraphSpec):
-            from ...prepare.datasets.guessing import guessing_metrics
-            from ...prepare.jobs.graph_job import graph_job
-            from ...prepare.jobs.job import prepare
+            with collecting_rarely():
+                from ...prepare.datasets.guessing import guessing_metrics
+                from ...prepare.jobs.graph_job import graph_job
+                from ...prepare.jobs.job import prepare
 
+                import_tracer()
             job, terms = graph_job(spec)
             prepared = prepare(job)
             resolved = spec.resolved(precision=prepared.order.precision)
@@ -133,7 +137,8 @@ class ModelService:
             assert isinstance(spec, FinetuneSpec)
             if not task.is_owner:
                 check_hub_access(spec)
-            self._finetuning = Finetuning(spec, gpu_precision=lambda: task.gpu_precision, captures=Captures(task.home))
+            captures = Captures(task.home, before_capture=import_transformers)
+            self._finetuning = Finetuning(spec, gpu_precision=lambda: task.gpu_precision, captures=captures)
             prepared = self._finetuning.job
             terms = self._finetuning.terms
             resolved = self._finetuning.resolved
@@ -219,12 +224,11 @@ def _watch_memory() -> None:
     os._exit(1)
 
 
+@without_unused_libraries()
 @reserves_frames
 def _main(folder: Path) -> None:
     signals = os.dup(1)
     os.dup2(2, 1)  # What a library prints must not be taken for a reply.
-    # PEFT would import bitsandbytes and PyTorch's compiler, only to look for layers that no model here has.
-    sys.modules["bitsandbytes"] = None  # type: ignore[assignment]
     enable_postponing()  # The planning of a training imports libp2p, which this process never uses.
     service = ModelService(ProgressWriter(folder))
     is_first_call = True  # It imports the libraries.

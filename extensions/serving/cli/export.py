@@ -13,7 +13,8 @@ from typing import Literal
 import click
 
 from ....cli.options.settings import buyer_options
-from ....cli.submit.startup import import_transformers, importing, let_idle_threads_sleep, without_unused_libraries
+from ....cli.submit.startup import importing
+from ....common.library_imports import import_transformers, let_idle_threads_sleep, without_unused_libraries
 from ....common.screen import showing_phases
 from ....common.text import plain
 from ....protocol.errors import LocalError

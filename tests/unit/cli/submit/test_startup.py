@@ -9,7 +9,7 @@ pytest.importorskip("peft")
 
 IMPORTS = """
 import collections, sys
-from cyxnode.cli.submit.startup import import_transformers, without_unused_libraries
+from cyxnode.common.library_imports import import_transformers, without_unused_libraries
 
 reads = collections.Counter()
 sys.addaudithook(lambda event, arguments: event == "open" and reads.update([str(arguments[0])]))

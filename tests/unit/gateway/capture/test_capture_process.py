@@ -78,3 +78,21 @@ def test_a_second_finetuning_comes_from_the_homes_cache_with_all_that_the_gatewa
     assert second.value.settings.spec == first.value.settings.spec | {"learning_rate": 0.5}
     assert first.notes and first.value.cases
     assert (second.notes, second.value.cases) == (first.notes, first.value.cases)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", ["capture", "preview"])
+async def test_the_process_of_a_finetuning_skips_the_imports_that_the_command_skips(tmp_path, monkeypatch, method):
+    pytest.importorskip("peft")
+    monkeypatch.setenv("CYXNODE_HOME", str(tmp_path))
+    monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
+    (data := tmp_path / "chats.jsonl").write_bytes(conversations(12))
+    spec = FinetuneSpec(model=save_tiny_model(tmp_path / "tiny", layers=1), data=data)
+    process = CaptureProcess(tmp_path / "capture", print)
+    try:
+        await getattr(process, method)(CaptureTask(spec, is_owner=True))
+        imported = {line.rpartition("|")[2].strip() for line in (tmp_path / "capture/stderr").read_text().splitlines()}
+    finally:
+        await process.close()
+    assert "transformers.utils" in imported
+    assert not {name for name in imported if name.startswith(("bitsandbytes.", "scipy.", "sklearn."))}
