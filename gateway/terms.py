@@ -39,4 +39,6 @@ def _type_of(term: Term) -> Any:
         return Literal[term.kind] | None
     if term.repeats:
         return str | list[str] | None
+    if term.kind is int and term.metavar == "DURATION":
+        return int | str | None
     return (str | float if term.kind is str else term.kind) | None  # an amount may be a number
