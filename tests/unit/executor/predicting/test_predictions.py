@@ -84,7 +84,8 @@ def test_falsified_outputs_are_rejected(spoil: Spoil) -> None:
     assert found.status is ClaimStatus.INVALID and found.reason
 
 
-def test_bf16_outputs_are_valid_inconclusive_or_invalid() -> None:
+def test_bf16_outputs_are_valid_inconclusive_or_invalid(monkeypatch) -> None:
+    monkeypatch.setattr("secrets.randbits", lambda bits: 0)  # The juror's seed moves its tolerance, around 1.4 % here.
     torch.manual_seed(0)
     module = nn.Sequential(nn.Linear(6, 32), nn.GELU(), nn.Linear(32, 8))
     order = posted(prepare_request(PredictJob(model=module, data=torch.randn(16, 6), batch_size=8, precision="bf16")))
