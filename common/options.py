@@ -22,14 +22,12 @@ from __future__ import annotations
 import dataclasses
 import functools
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from enum import Enum
 from typing import Any, Literal, TypeVar
 
 import click
 
-from ..protocol.errors import LocalError
-from .text import duration_seconds
+from .text import bounded_duration
 
 Command = Callable[..., Any]
 Decorator = Callable[[Command], Command]
@@ -156,13 +154,8 @@ class Duration(click.ParamType[float]):
         self._unit = unit
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        seconds = duration_seconds(str(value))
-        with suppress(ValueError):
-            number = float(value) if seconds is None else seconds / (60 if self._unit == "minutes" else 1)
-            if self._low <= number <= self._high:
-                return number
-        fix = f"give {self._low:g} to {self._high:g} {self._unit}, as a number or with a unit, such as 30s or 1m"
-        raise LocalError(f"{value!r:.60} is not allowed", field=param.opts[0].lstrip("-") if param else "", fix=fix)
+        field = param.opts[0].lstrip("-") if param else ""
+        return bounded_duration(value, self._low, self._high, field=field, unit=self._unit)
 
 
 class AliasOption(click.Option):

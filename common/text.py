@@ -7,9 +7,12 @@ import io
 import re
 import unicodedata
 from collections.abc import Sequence
-from datetime import UTC, datetime
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from html import escape
-from typing import TYPE_CHECKING, TextIO
+from typing import TYPE_CHECKING, Literal, TextIO
+
+from ..protocol.errors import LocalError
 
 if TYPE_CHECKING:
     from rich.text import Text
@@ -79,10 +82,25 @@ def size_text(size: int) -> str:
     return f"{size / 1e6:.1f} MB" if size >= 1e6 else f"{-(-size // 1000)} kB"
 
 
-def duration_seconds(text: str) -> float | None:
-    """Return the seconds of a number with a unit, such as '90s' or '1.5h', or None for any other text."""
-    match = _DURATION.fullmatch(text.strip())
+def duration_seconds(value: object) -> float | None:
+    """Return the seconds of a timedelta or of a number with a unit, such as '90s' or '1.5h', and otherwise None."""
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    match = _DURATION.fullmatch(value.strip()) if isinstance(value, str) else None
     return None if match is None else float(match[1]) * _UNIT_S[match[2]]
+
+
+def bounded_duration(
+    value: object, low: float, high: float, *, field: str, unit: Literal["seconds", "minutes"] = "seconds"
+) -> float:
+    """Parse a duration, or raise LocalError. A bare number, the bounds and the result are in `unit`."""
+    seconds = duration_seconds(value)
+    with suppress(ValueError):
+        number = float(str(value)) if seconds is None else seconds / (60 if unit == "minutes" else 1)
+        if low <= number <= high:
+            return number
+    fix = f"give {low:g} to {high:g} {unit}, as a number or with a unit, such as 30s or 1m"
+    raise LocalError(f"{value!r:.60} is not allowed", field=field, fix=fix)
 
 
 def duration_text(seconds: float) -> str:

@@ -30,6 +30,9 @@ class TermValue(ValueType):
         if (similar := _similar_type(term)) is not None:
             self.description = similar.description
             self.schema = similar.schema
+            if term.metavar == "DURATION":
+                self.description += ", or a duration such as 5m"
+                self.schema = {"anyOf": [similar.schema, {"type": "string"}]}
         elif term.name in _AMOUNTS:
             self.description = "an amount of CYX"
             self.schema = {"anyOf": [{"type": "string"}, {"type": "number", "minimum": 0}]}

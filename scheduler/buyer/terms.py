@@ -8,7 +8,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, Literal, TypedDict
 
-from ...common.text import duration_seconds
+from ...common.text import bounded_duration, duration_seconds
 from ...protocol.contract.draw import JURORS_MAX, JURORS_MIN
 from ...protocol.errors import LocalError
 from ...protocol.limits.job import NODE_NAME_MAX_CHARS, WAIT_MAX_S
@@ -42,7 +42,7 @@ def _parse_switch(name: str, value: Any) -> bool:
 def parse_duration(max_s: int, examples: str, name: str, value: Any) -> int:
     """Parse a duration into seconds. A bare number is refused, since it could mean seconds, minutes or steps."""
     fix = f"give a duration with its unit, from 1s to {examples}"
-    if (seconds := _seconds_with_unit(value)) is None:
+    if (seconds := duration_seconds(value)) is None:
         raise LocalError(f"{value!r:.60} is not a duration", field=name, fix=fix)
     if not 1 <= seconds <= max_s:
         raise LocalError(f"{value} is too {'short' if seconds < 1 else 'long'}", field=name, fix=fix)
@@ -50,18 +50,7 @@ def parse_duration(max_s: int, examples: str, name: str, value: Any) -> int:
 
 
 def _parse_seconds(low: int, high: int, name: str, value: Any) -> int:
-    """Parse a whole number of seconds, or a duration with its unit."""
-    seconds = value if type(value) is int else _seconds_with_unit(value)
-    if seconds is None or not low <= seconds <= high:
-        fix = f"give {low} to {high} seconds, as a whole number or with a unit, such as 90s or 5m"
-        raise LocalError(f"{value!r:.60} is not allowed", field=name, fix=fix)
-    return round(seconds)
-
-
-def _seconds_with_unit(value: Any) -> float | None:
-    if isinstance(value, timedelta):
-        return value.total_seconds()
-    return duration_seconds(value) if isinstance(value, str) else None
+    return round(bounded_duration(value, low, high, field=name))
 
 
 def _parse_region(name: str, value: Any) -> str:

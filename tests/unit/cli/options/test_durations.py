@@ -1,7 +1,10 @@
 """An option that takes a bare number as a duration also takes a unit."""
 
+from datetime import timedelta
+
 import click
 import pytest
+from jsonschema import Draft202012Validator
 
 from cyxnode.cli.market import nodes
 from cyxnode.cli.provider.down import down
@@ -10,6 +13,7 @@ from cyxnode.cli.submit.predict import submit_predict
 from cyxnode.cli.submit.train import submit_train
 from cyxnode.prepare.spec import FinetuneSpec
 from cyxnode.protocol.errors import LocalError
+from cyxnode.scheduler.buyer.terms import terms_of
 
 
 def parsed(command, flag, text):
@@ -39,3 +43,21 @@ def test_a_job_stores_replace_after_in_seconds(text):
     value_type = FinetuneSpec.settings()["replace_after"].type
     spec = FinetuneSpec.parse({"replace_after": value_type.from_text(parsed(submit_train, "--replace-after", text))})
     assert spec.replace_after == spec.terms().replace_after_s == 300
+
+
+@pytest.mark.parametrize(("value", "is_valid"), [(300, True), ("5m", True), (5, False), (True, False)])
+def test_the_schema_of_replace_after_allows_a_unit(value, is_valid):
+    schema = FinetuneSpec.settings()["replace_after"].type.schema
+    assert Draft202012Validator(schema).is_valid(value) == is_valid
+
+
+@pytest.mark.parametrize("value", [300, "300", "5m", timedelta(minutes=5)])
+def test_a_term_reads_a_duration_as_a_flag_does(value):
+    assert terms_of({"replace_after": value}).replace_after_s == 300
+
+
+@pytest.mark.parametrize("value", [29, "2d", True, [300], float("nan"), 10**400, timedelta(0)], ids=range(7))
+def test_a_term_refuses_any_other_value(value):
+    with pytest.raises(LocalError, match="is not allowed") as raised:
+        terms_of({"replace_after": value})
+    assert raised.value.field == "replace_after" and "30 to 86400 seconds" in raised.value.fix
