@@ -36,7 +36,10 @@ def stop_network(folder: NetworkFolder) -> bool:
     if not holds_lock(pid, folder.lock_path):
         if not folder.is_running():
             return False
-        fix = "stop it where it was started: it is still starting, or runs as another user or in another container"
+        fix = (
+            "stop it with Ctrl-C where it was started: it is still starting, a release before 0.9.0 has started it, "
+            "or it runs as another user or in another container"
+        )
         raise LocalError(f"the network in {folder.path} cannot be signalled from here", field="home", fix=fix)
     with suppress(ProcessLookupError):
         os.kill(pid, signal.SIGTERM)

@@ -39,6 +39,12 @@ def test_only_the_holder_of_the_lock_is_signalled(command, folder, monkeypatch, 
     assert result.code == 2 and "cannot be signalled from here" in result.err
 
 
+def test_a_network_of_an_earlier_release_is_named_as_a_cause(command, folder):
+    with folder.locked():  # Such a release holds the lock, and stores no process id.
+        result = command("network", "stop")
+    assert result.code == 2 and "a release before 0.9.0" in result.err and "Ctrl-C" in result.err
+
+
 def test_a_stopped_network_is_no_error(command, folder):
     result = command("network", "stop")
     assert (result.code, result.out) == (0, "the network is not running\n")
