@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 
 import click
 
 from ....cli.extension import CommandExtension
 from ....common.installer import shell_line
+from ....protocol.errors import LocalError
 
 
 class ServingCommands(CommandExtension):
@@ -19,11 +21,17 @@ class ServingCommands(CommandExtension):
 
     def adapter_hints(self, folder: str, run_name: str) -> list[str]:
         """Return the commands that work with an adapter. The last is the chat, if any node can serve it."""
-        from ..buyer.chat.adapter_folder import read_limitations
+        from ....prepare.finetuning.saved_adapter import SavedAdapter
+        from ....prepare.finetuning.settings import Limitations
 
         is_plain_name = run_name[:1].isalnum() and "/" not in run_name  # Others are read as paths or as hub models.
         adapter = shell_line(run_name if is_plain_name else folder)
-        limitations = read_limitations(Path(folder))
+        limitations = Limitations()
+        is_plain_text = False
+        with suppress(LocalError):  # A folder that cannot be read gets all hints.
+            saved = SavedAdapter(Path(folder))
+            limitations = saved.limitations
+            is_plain_text = saved.prompting is not None and not saved.prompting.uses_template
         if limitations.gguf:
             return [f"to merge it   cyxnode export {adapter} --output FOLDER"]
         hints = [
@@ -32,8 +40,6 @@ class ServingCommands(CommandExtension):
         ]
         if limitations.chat:
             return hints
-        return [
-            *hints,
-            f"to score it   cyxnode eval {adapter} TEST_FILE",
-            f"to chat       cyxnode chat --model {adapter}",
-        ]
+        if not is_plain_text:
+            hints.append(f"to score it   cyxnode eval {adapter} TEST_FILE")
+        return [*hints, f"to chat       cyxnode chat --model {adapter}"]

@@ -14,7 +14,7 @@ import msgspec
 from .....common.files import read_or_map
 from .....common.text import plain, size_text
 from .....prepare.finetuning.saved_adapter import PICKLED_WEIGHTS, SavedAdapter, adapter_error
-from .....prepare.finetuning.settings import CONFIG, WEIGHTS, Limitations
+from .....prepare.finetuning.settings import CONFIG, WEIGHTS
 from .....prepare.finetuning.text_aliases import without_aliases
 from .....prepare.readers.default_system import split_default_system
 from .....protocol.envelope.cid import cid_of
@@ -103,14 +103,6 @@ def base_of(model: HostedModel) -> HostedModel:
         adapter, weights=cid_of(weights), size=len(weights), alpha_micro=MICRO, layer_alphas_micro=(), rslora=False
     )
     return replace(model, source=msgspec.structs.replace(model.source, adapter=adapter), weights=weights)
-
-
-def read_limitations(folder: Path) -> Limitations:
-    """Return the limitations that `finetune` recorded for an adapter. An unreadable folder has none."""
-    try:
-        return SavedAdapter(folder).limitations
-    except LocalError:
-        return Limitations()
 
 
 def _check_is_adapter(path: Path) -> None:

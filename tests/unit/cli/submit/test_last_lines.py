@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import struct
 from dataclasses import replace
+
+import pytest
 
 from cyxnode.cli.submit.render import last_lines
 from cyxnode.cli.submit.sweep import print_sweep
@@ -49,6 +52,15 @@ def test_a_fine_tuning_ends_with_the_losses_of_its_first_and_last_claim() -> Non
         "to score it   cyxnode eval out TEST_FILE",
         "to chat       cyxnode chat --model out",
     ]
+
+
+@pytest.mark.parametrize("uses_template", [True, False])
+def test_eval_is_not_suggested_after_plain_texts(tmp_path, uses_template) -> None:
+    (tmp_path / "adapter_config.json").write_text("{}")
+    (tmp_path / "prompting.json").write_text(json.dumps({"uses_template": uses_template}))
+    lines = last_lines(replace(ended(Outcome.COMPLETED, "", {}), files={"adapter": str(tmp_path)}))
+    assert any(line.startswith("to score it") for line in lines) == uses_template
+    assert lines[-1].startswith("to chat")
 
 
 def test_the_hints_of_a_sweep_name_its_best_run(capsys) -> None:
