@@ -30,8 +30,6 @@ class Address:
 
     host: str
     kind: str
-    rpc_port: int
-    peer_port: int
 
 
 def advertised_addresses(
@@ -49,7 +47,7 @@ def advertised_addresses(
         first = {}
     elif not first and state.listen not in ALL_INTERFACES:
         others[state.listen] = _kind_of_host(state.listen, local_addresses)
-    addresses = [Address(host, kind, state.rpc_port, state.peer_port) for host, kind in (first | others).items()]
+    addresses = [Address(host, kind) for host, kind in (first | others).items()]
     if router is not None and router not in addresses:
         addresses.insert(len(first), router)
     return addresses

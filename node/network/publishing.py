@@ -72,11 +72,9 @@ class AddressPublisher:
         record = read_record(folder.path / RECORD_FILE, terms.genesis, key.node_id)
         self.exchange = RecordExchange(terms.genesis, key.node_id, record)
 
-    def set_router_address(self, host: str | None, *, rpc_port: int = 0, peer_port: int = 0) -> None:
-        """Advertise the router's public address too, at the next poll; None withdraws it. The ports are the external
-        ones, by default the same as on this machine."""
-        ports = rpc_port or self._state.rpc_port, peer_port or self._state.peer_port
-        self._router = None if host is None else Address(host, "internet", *ports)
+    def set_router_address(self, host: str | None) -> None:
+        """Advertise the router's public address too, at the next poll; None withdraws it."""
+        self._router = None if host is None else Address(host, "internet")
 
     def change_terms(self, change: Callable[[Invite], Invite]) -> None:
         """Apply `change` to the invite's terms, and write the new invite at once if they differ."""
@@ -181,9 +179,8 @@ class AddressPublisher:
     def _last_addresses(self) -> list[Address]:
         """Return the last published addresses, which stay in use while the machine is offline."""
         record = self.exchange.record
-        state = self._state
         hosts = [parse_address(address).host for address in record.addresses.bootstrap] if record else [LOOPBACK]
-        return [Address(host, "lost", state.rpc_port, state.peer_port) for host in dict.fromkeys(hosts)]
+        return [Address(host, "lost") for host in dict.fromkeys(hosts)]
 
     def _current_addresses(self) -> list[Address]:
         addresses = advertised_addresses(self._state, usable_addresses(self._interfaces()), self._router)
@@ -196,8 +193,8 @@ class AddressPublisher:
         invite = self.invite
         rpc = ""
         if not (state.cluster_rpc or state.invite_rpc):
-            rpc = private_chain_url([(address.host, address.rpc_port) for address in addresses], "", state.certificate)
-        bootstrap = tuple(peer_address(address.host, address.peer_port, self._key.node_id) for address in addresses)
+            rpc = private_chain_url([(address.host, state.rpc_port) for address in addresses], "", state.certificate)
+        bootstrap = tuple(peer_address(address.host, state.peer_port, self._key.node_id) for address in addresses)
         content = NetworkAddresses(sequence=invite.sequence if invite else 0, rpc=rpc, bootstrap=bootstrap)
         if record is not None and record.sequence >= content.sequence:
             content = replace(content, sequence=record.sequence)

@@ -89,9 +89,9 @@ def test_vpn_and_global_ipv6_addresses_are_offered_and_containers_are_not():
 def test_members_get_every_address_and_the_own_home_gets_loopback(founder, tmp_path):
     founder.interfaces = [LAN, TAILSCALE]
     publisher = founder.start(host="lab.example.org")
-    publisher.set_router_address("11.0.0.1", rpc_port=18899)
+    publisher.set_router_address("11.0.0.1")
     publisher.publish()
-    hosts = ["lab.example.org:8899", "11.0.0.1:18899", "100.101.102.103:8899", "192.168.1.2:8899"]
+    hosts = ["lab.example.org:8899", "11.0.0.1:8899", "100.101.102.103:8899", "192.168.1.2:8899"]
     assert origins(founder.invite(tmp_path / "a")) == [f"https://{one}" for one in (*hosts, "[fd7a:115c:a1e0::1]:8899")]
     assert origins(founder.invite(founder.home)) == ["https://127.0.0.1:8899"]
     own, *others = settings(founder.home)["bootstrap"]
