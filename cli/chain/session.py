@@ -19,7 +19,6 @@ from ...protocol.envelope.identity import KeyPair
 from ...protocol.errors import CyxError, TransactionUnknown
 from ...protocol.units import NodeId, format_cyx, format_sol
 from ..options.paying import send_policy
-from ..options.settings import Command
 
 if TYPE_CHECKING:
     from ...ledger.client.json_rpc import JsonRpc
@@ -99,11 +98,9 @@ async def open_wallet(rpc: str, program: str | None, key: KeyPair) -> AsyncItera
             raise
 
 
-def yes_option(command: Command) -> Command:
-    """Add --yes to a command."""
-    return click.option(
-        "--yes", is_flag=True, help="Do not ask for confirmation. Without a terminal, the command never asks."
-    )(command)
+yes_option = click.option(
+    "--yes", is_flag=True, help="Do not ask for confirmation. Without a terminal, the command never asks."
+)
 
 
 def on_terminal() -> bool:
