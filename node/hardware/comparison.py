@@ -20,7 +20,7 @@ from ...executor.steps.model import State
 from ...executor.steps.order import CheckedOrder, check_order
 from ...protocol.units import Precision
 from .driving import result_of
-from .models import STEPS, USUAL_MODELS, fixed_order
+from .models import USUAL_MODELS, fixed_order
 
 MARGIN_RESOLUTION = 0.1
 """The share of the limit within which a report of the margin stops measuring. A smaller share is an upper bound."""
@@ -54,14 +54,6 @@ def compare_with_cpu(
         order = check_order(*fixed_order(name, precision))
         for worker, juror in ((device, CPU), (CPU, device)):
             yield compare(name, order, worker, juror, order.order.units, enough=enough)
-
-
-def judge_steps(
-    order: CheckedOrder, worker: torch.device, juror: torch.device, count: int = STEPS
-) -> tuple[float, str]:
-    """Return the `excess` and the `problem` of a comparison."""
-    comparison = compare("", order, worker, juror, count)
-    return comparison.excess, comparison.problem
 
 
 def compare(

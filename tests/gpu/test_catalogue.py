@@ -19,10 +19,10 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.training.trial import try_training
-from cyxnode.node.hardware.comparison import judge_steps
 from cyxnode.prepare.capture.capture import capture
 from cyxnode.prepare.jobs.order import Recipe, order_of
 from cyxnode.protocol.errors import LocalError
+from support.training.device_comparison import judge_steps
 from support.training.training_orders import CPU, result_of
 
 pytestmark = [pytest.mark.gpu, pytest.mark.filterwarnings("ignore")]

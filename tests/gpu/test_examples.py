@@ -16,11 +16,11 @@ from cyxnode.executor.predicting.work import PredictionWork
 from cyxnode.executor.steps.layout import array_of
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.training.work import TrainingWork
-from cyxnode.node.hardware.comparison import judge_steps
 from cyxnode.prepare.jobs.job import prepare
 from cyxnode.prepare.jobs.job_file import read_job
 from cyxnode.protocol.order import encode_order
 from cyxnode.protocol.ports.compute import Order
+from support.training.device_comparison import judge_steps
 from support.training.predict_orders import assert_outputs, posted, sample_prediction
 from support.training.training_orders import CPU, result_of
 

@@ -15,7 +15,6 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order, step_mflop, work_mflop
 from cyxnode.executor.steps.validation import evaluate
 from cyxnode.executor.training import trial
-from cyxnode.node.hardware.comparison import judge_steps
 from cyxnode.prepare.jobs.job import prepare
 from cyxnode.prepare.jobs.order import Recipe, order_of, request_of
 from cyxnode.prepare.spec import FinetuneSpec
@@ -23,6 +22,7 @@ from cyxnode.scheduler.buyer.terms import JobTerms
 from cyxnode.scheduler.worker.training.overrun import wait_for_overrun
 from support.models.tiny_families import tiny_config
 from support.models.tiny_model import save_tiny_model
+from support.training.device_comparison import judge_steps
 from support.training.training_orders import CPU, result_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.torch.jit.script_method")]

@@ -14,9 +14,10 @@ from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order, work_mflop
 from cyxnode.executor.training import trial
 from cyxnode.node.hardware import comparison, throughput
-from cyxnode.node.hardware.comparison import compare_with_cpu, judge_steps
+from cyxnode.node.hardware.comparison import compare_with_cpu
 from cyxnode.node.hardware.models import HARD_MODELS, MODELS, USUAL_MODELS
 from cyxnode.protocol.precision import PRECISIONS
+from support.training.device_comparison import judge_steps
 from support.training.fixed_orders import fixed_order
 from support.training.training_orders import CPU
 

@@ -16,7 +16,6 @@ from cyxnode.executor.program.check import read_program
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.steps.validation import evaluate
-from cyxnode.node.hardware.comparison import judge_steps
 from cyxnode.prepare.capture.fused_layers import fuse_layers
 from cyxnode.prepare.finetuning.batches import plan_batches
 from cyxnode.prepare.finetuning.loss import with_chunked_loss
@@ -25,6 +24,7 @@ from cyxnode.prepare.jobs.job import Job, prepare
 from cyxnode.prepare.jobs.recipe import Recipe
 from cyxnode.protocol.errors import LocalError
 from support.models.tiny_families import tiny_adapted, tiny_config
+from support.training.device_comparison import judge_steps
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:.*(tie_word_embeddings|fan_in_fan_out)")]
 LENGTHS = [13, 4, 21, 9]

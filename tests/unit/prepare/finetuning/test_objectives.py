@@ -18,7 +18,6 @@ from cyxnode.executor.program.recompute import _Segment
 from cyxnode.executor.steps.computation import Computation
 from cyxnode.executor.steps.order import check_order
 from cyxnode.executor.training.trial import try_training
-from cyxnode.node.hardware.comparison import judge_steps
 from cyxnode.prepare.datasets.token_examples import without_padding
 from cyxnode.prepare.finetuning.lora import lora_job
 from cyxnode.prepare.finetuning.objectives import ObjectiveChoice
@@ -32,6 +31,7 @@ from support.models.chat_tokenizers import assistant, tokenizer_of, tokenizer_wi
 from support.models.tiny_families import tiny_config
 from support.models.tiny_model import save_tiny_model
 from support.processes.commands import in_process
+from support.training.device_comparison import judge_steps
 from support.training.training_orders import CPU, finished, result_of
 
 pytestmark = [pytest.mark.slow]
