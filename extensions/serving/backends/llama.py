@@ -18,7 +18,7 @@ from __future__ import annotations
 import os
 import platform
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 from hashlib import sha256
 from importlib.metadata import version
@@ -157,12 +157,9 @@ class LlamaModel:
     def prepare(self) -> None:
         """Do nothing, because the process is already running."""
 
-    def session(self, task: InferTask, variant: Variant = BASE_VARIANT) -> AbstractAsyncContextManager[LlamaSession]:
-        """Open a session. Entering raises LocalError if the task or its schema is invalid."""
-        return self._session(task, variant)
-
     @asynccontextmanager
-    async def _session(self, task: InferTask, variant: Variant) -> AsyncIterator[LlamaSession]:
+    async def session(self, task: InferTask, variant: Variant = BASE_VARIANT) -> AsyncIterator[LlamaSession]:
+        """Open a session. Entering raises LocalError if the task or its schema is invalid."""
         check_task(task)
         if task.salt and variant.adapter:  # a cached prompt is valid only for the adapter that has read it
             task = msgspec.structs.replace(task, salt=sha256(repr((variant.adapter, task.salt)).encode()).hexdigest())
@@ -270,12 +267,9 @@ class LlamaInference:
             raise ExecutionFailed("the model process did not measure each context")
         return report.needs
 
-    def inference_session(self, model: ModelFiles, task: InferTask) -> AbstractAsyncContextManager[LlamaSession]:
-        """Open a session that loads the model on entry and frees it on exit."""
-        return self._inference_session(model, task)
-
     @asynccontextmanager
-    async def _inference_session(self, model: ModelFiles, task: InferTask) -> AsyncIterator[LlamaSession]:
+    async def inference_session(self, model: ModelFiles, task: InferTask) -> AsyncIterator[LlamaSession]:
+        """Open a session that loads the model on entry and frees it on exit."""
         check_task(task)
         loaded = await self.load(model, options=LoadOptions(sequences=1))
         try:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -184,12 +184,9 @@ class OllamaInference:
         """The server's version, plus placeholders for `device` and `sandbox`."""
         return {**self._server_info, "device": "server", "sandbox": "none"}
 
-    def inference_session(self, model: ModelFiles, task: InferTask) -> AbstractAsyncContextManager[OllamaSession]:
-        """Open a session. The server must have the model, and for kind `ollama` its digest must match the manifest."""
-        return self._inference_session(model, task)
-
     @asynccontextmanager
-    async def _inference_session(self, model: ModelFiles, task: InferTask) -> AsyncIterator[OllamaSession]:
+    async def inference_session(self, model: ModelFiles, task: InferTask) -> AsyncIterator[OllamaSession]:
+        """Open a session. The server must have the model, and for kind `ollama` its digest must match the manifest."""
         manifest = model.manifest
         check_manifest(manifest)
         check_task(task)

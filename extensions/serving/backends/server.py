@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, suppress
 from hashlib import sha256
 from typing import Any, TypeVar
 
@@ -163,12 +163,9 @@ class ServerInference:
         """The kind of server, plus placeholders for `device` and `sandbox`."""
         return {"server": "openai", "device": "server", "sandbox": "none"}
 
-    def inference_session(self, model: ModelFiles, task: InferTask) -> AbstractAsyncContextManager[ServerSession]:
-        """Open a session. Entering raises LocalError for a task that these servers do not support."""
-        return self._inference_session(model, task)
-
     @asynccontextmanager
-    async def _inference_session(self, model: ModelFiles, task: InferTask) -> AsyncIterator[ServerSession]:
+    async def inference_session(self, model: ModelFiles, task: InferTask) -> AsyncIterator[ServerSession]:
+        """Open a session. Entering raises LocalError for a task that these servers do not support."""
         # Servers name a model as they like, often by the path of its file.
         check_manifest(msgspec.structs.replace(model.manifest, name="model"))
         check_task(task)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager
 from hashlib import sha256
 
 import trio
@@ -93,12 +93,9 @@ class TorchLoaded:
         """Start a worker process for the upcoming session."""
         self._runner.prepare()
 
-    def session(self, task: InferTask) -> AbstractAsyncContextManager[InferenceSession]:
-        """Open a session in its own worker process."""
-        return self._session(task)
-
     @asynccontextmanager
-    async def _session(self, task: InferTask) -> AsyncIterator[InferenceSession]:
+    async def session(self, task: InferTask) -> AsyncIterator[InferenceSession]:
+        """Open a session in its own worker process."""
         # Reject prompts that are too long before using up a worker.
         encode_prompts(task, encode_prompt, self._files.manifest.context_length)
         async with self._runner.inference_session(self._files, task) as session:

@@ -32,12 +32,9 @@ class ServerLoaded:
     def prepare(self) -> None:
         """Do nothing, because the server manages the model."""
 
-    def session(self, task: InferTask) -> AbstractAsyncContextManager[InferenceSession]:
-        """Open a session with its own connection to the server."""
-        return self._session(task)
-
     @asynccontextmanager
-    async def _session(self, task: InferTask) -> AsyncIterator[InferenceSession]:
+    async def session(self, task: InferTask) -> AsyncIterator[InferenceSession]:
+        """Open a session with its own connection to the server."""
         record = self._registered.record
         check_dimensions(task, record.dimensions)
         files = ModelFiles(msgspec.structs.replace(record.manifest, name=record.server_model))
