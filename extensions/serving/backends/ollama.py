@@ -23,7 +23,7 @@ import trio
 from ....executor.device.class_digest import class_digest
 from ....executor.limits import MODEL_CONTEXT_DEFAULT, MODEL_POLL_TIMEOUT_S, OLLAMA_UNLOAD_POLL_S
 from ....protocol.errors import ExecutionFailed, LocalError, TransientError
-from ....protocol.inference import Generated, InferTask, StopReason, TokensGenerated
+from ....protocol.inference import Generated, InferTask, StopReason
 from ....protocol.language_model import ModelFiles, ModelManifest, check_manifest, check_task
 from ....protocol.limits.compute import CONTEXT_MAX, MODEL_SERVER_BUSY_S, MODEL_SERVER_SILENCE_S
 from . import ollama_api as api
@@ -160,11 +160,7 @@ class OllamaSession(RepeatingSession):
             stop = "context"
         vector = np.array(response.embeddings[0], "<f4").tobytes()
         prompt_tokens = max(1, response.prompt_eval_count)
-        if len(vector) != 4 * self._task.dimensions:
-            raise ExecutionFailed(f"the model server now returns embeddings of {len(vector) // 4} dimensions")
-        if emit is not None:
-            await emit(TokensGenerated(index, 0, (), "", True, prompt_tokens, stop, vector))
-        return Generated(index, "", (), prompt_tokens, 0, stop, _ms_since(started), b"", vector)
+        return await self._embedding(index, emit, vector, prompt_tokens, stop, started)
 
 
 class OllamaInference:
@@ -320,7 +316,3 @@ def _parse_digest(text: str | None) -> bytes:
         return bytes.fromhex((text or "").removeprefix("sha256:"))
     except ValueError:
         return b""
-
-
-def _ms_since(started_s: float) -> int:
-    return round(1000 * (trio.current_time() - started_s))

@@ -12,11 +12,10 @@ from msgspec import Meta
 
 from ....executor.limits import MODEL_IDLE_MAX_S
 from ....protocol.chat_messages import tool_definition
-from ....protocol.inference import InferTask, Penalties, Turn
+from ....protocol.inference import InferTask, Turn
 from ....protocol.json_text import replace_lone_surrogates
 from ....protocol.limits.compute import CONTEXT_MAX
-from ....protocol.limits.shared import MICRO
-from .openai_api import Delta, Logprobs, ServerCall, ServerChoice, Token, server_error
+from .openai_api import Delta, Logprobs, ServerCall, ServerChoice, Token, sampling_fields, server_error
 
 _SEEDS = 2**31
 
@@ -121,20 +120,11 @@ def completion_request(task: InferTask, index: int, model: str, num_ctx: int | N
 
     Every sampling option is set, because otherwise the Modelfile's would apply.
     """
-    penalties = task.penalties or Penalties()
     digest = sha256(b"cyx/infer/ollama" + struct.pack("<2Q", task.seed, index)).digest()
     # By default Ollama drops old turns that do not fit.
     request = load_request(model, num_ctx) | {"stream": True, "truncate": False}
     request["options"] |= {
-        "temperature": task.temperature_micro / MICRO,
-        "top_k": task.top_k,
-        "top_p": task.top_p_ppm / MICRO,
-        "min_p": task.min_p_ppm / MICRO,
-        "frequency_penalty": penalties.frequency_micro / MICRO,
-        "presence_penalty": penalties.presence_micro / MICRO,
-        "repeat_penalty": penalties.repetition_micro / MICRO,
-        # -1 is documented as the whole context, but turns all penalties off
-        "repeat_last_n": penalties.window or num_ctx or CONTEXT_MAX,
+        **sampling_fields(task, num_ctx or CONTEXT_MAX),
         "num_predict": task.num_predict,
         "seed": int.from_bytes(digest[:8], "little") % _SEEDS,
     }

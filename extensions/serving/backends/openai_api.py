@@ -157,24 +157,33 @@ class ServerModels(msgspec.Struct):
     data: list[ServerModel]
 
 
-def request_of(task: InferTask, index: int, model: str) -> tuple[str, dict[str, Any]]:
-    """Return the path and body of the request for one prompt."""
-    digest = sha256(b"cyx/infer/server" + struct.pack("<2Q", task.seed, index)).digest()
+def sampling_fields(task: InferTask, context: int) -> dict[str, Any]:
+    """Return the sampling settings under the names of llama.cpp, which Ollama and LM Studio share.
+
+    Every penalty is set, since a server would otherwise apply its own default or the model's. Unless the task has a
+    window, penalties cover `context` tokens: Ollama documents -1 as the whole context, but it turns them all off.
+    """
     penalties = task.penalties or Penalties()
-    repetition = penalties.repetition_micro / MICRO
-    body: dict[str, Any] = {
-        "model": model,
+    return {
         "temperature": task.temperature_micro / MICRO,
         "top_k": task.top_k,
         "top_p": task.top_p_ppm / MICRO,
         "min_p": task.min_p_ppm / MICRO,
-        # Set every penalty. vLLM and SGLang default to the model's generation_config.json, and others to their
-        # settings.
         "frequency_penalty": penalties.frequency_micro / MICRO,
         "presence_penalty": penalties.presence_micro / MICRO,
-        "repetition_penalty": repetition,  # vLLM, SGLang
-        "repeat_penalty": repetition,  # llama-server, LM Studio
-        "repeat_last_n": penalties.window or CONTEXT_MAX,
+        "repeat_penalty": penalties.repetition_micro / MICRO,
+        "repeat_last_n": penalties.window or context,
+    }
+
+
+def request_of(task: InferTask, index: int, model: str) -> tuple[str, dict[str, Any]]:
+    """Return the path and body of the request for one prompt."""
+    digest = sha256(b"cyx/infer/server" + struct.pack("<2Q", task.seed, index)).digest()
+    sampling = sampling_fields(task, CONTEXT_MAX)
+    body: dict[str, Any] = {
+        "model": model,
+        **sampling,
+        "repetition_penalty": sampling["repeat_penalty"],  # its name in vLLM and SGLang
         "max_tokens": task.num_predict,
         "seed": int.from_bytes(digest[:8], "little") % _SEEDS,
         "stream": True,

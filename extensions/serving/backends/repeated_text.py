@@ -13,8 +13,8 @@ from typing import Any
 
 import trio
 
-from ....protocol.errors import LocalError
-from ....protocol.inference import Generated, InferenceCheck, InferTask, TokensGenerated
+from ....protocol.errors import ExecutionFailed, LocalError
+from ....protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokensGenerated
 from ....protocol.language_model import ModelFiles
 from ....protocol.limits.shared import MICRO
 from ....protocol.tool_text import task_with_text_tools
@@ -33,6 +33,17 @@ class RepeatingSession(ABC):
     @abstractmethod
     async def _answer(self, index: int, emit: Emit | None) -> Generated:
         """Generate the response to one prompt, streaming its pieces to `emit` if that is given."""
+
+    async def _embedding(
+        self, index: int, emit: Emit | None, vector: bytes, prompt_tokens: int, stop: StopReason, started_s: float
+    ) -> Generated:
+        """Check the size of a server's embedding, emit it, and return it as the response to one prompt."""
+        if len(vector) != 4 * self._task.dimensions:
+            raise ExecutionFailed(f"the model server now returns embeddings of {len(vector) // 4} dimensions")
+        if emit is not None:
+            await emit(TokensGenerated(index, 0, (), "", True, prompt_tokens, stop, vector))
+        elapsed_ms = round(1000 * (trio.current_time() - started_s))
+        return Generated(index, "", (), prompt_tokens, 0, stop, elapsed_ms, b"", vector)
 
     async def generate(self, emit: Emit) -> tuple[Generated, ...]:
         """Respond to all prompts in order.

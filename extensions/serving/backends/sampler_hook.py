@@ -20,9 +20,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from ....protocol.inference import InferTask, Penalties, max_prompt_tokens
-from ....protocol.limits.shared import MICRO
+from ....protocol.inference import InferTask, max_prompt_tokens
 from ..text.draw import Draw
+from .openai_api import sampling_fields
 
 Complete = Callable[[dict[str, Any]], Any]
 
@@ -167,17 +167,9 @@ def _passes_test(hook: SamplerHook, complete: Complete) -> bool:
 
 def server_sampling(task: InferTask, index: int) -> dict[str, Any]:
     """Return the request fields with which llama.cpp samples by itself. No juror can verify the result."""
-    penalties = task.penalties or Penalties()
     return {
         "seed": (task.seed + index) % _SERVER_SEEDS,
         "samplers": ["penalties", "top_k", "temperature", "top_p", "min_p"],
         "mirostat": 0,
-        "temperature": task.temperature_micro / MICRO,
-        "top_k": task.top_k,
-        "top_p": task.top_p_ppm / MICRO,
-        "min_p": task.min_p_ppm / MICRO,
-        "repeat_penalty": penalties.repetition_micro / MICRO,
-        "repeat_last_n": penalties.window or max_prompt_tokens(task) + task.num_predict,
-        "frequency_penalty": penalties.frequency_micro / MICRO,
-        "presence_penalty": penalties.presence_micro / MICRO,
+        **sampling_fields(task, max_prompt_tokens(task) + task.num_predict),
     }

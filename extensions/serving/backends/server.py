@@ -21,7 +21,7 @@ import trio
 from ....executor.device.class_digest import class_digest
 from ....executor.limits import MODEL_POLL_TIMEOUT_S
 from ....protocol.errors import ExecutionFailed, LocalError
-from ....protocol.inference import Generated, InferenceCheck, InferTask, StopReason, TokensGenerated
+from ....protocol.inference import Generated, InferenceCheck, InferTask, StopReason
 from ....protocol.language_model import ModelFiles, check_manifest, check_task
 from ....protocol.limits.compute import MODEL_SERVER_SILENCE_S
 from .features import ModelFeatures, require_text
@@ -83,12 +83,7 @@ class ServerSession(RepeatingSession):
                 # Servers have no common truncation option and report no lengths, so shorten and retry.
                 text = text[: len(text) * 3 // 4]
                 stop = "context"
-        if len(vector) != 4 * self._task.dimensions:
-            raise ExecutionFailed(f"the model server now returns embeddings of {len(vector) // 4} dimensions")
-        if emit is not None:
-            await emit(TokensGenerated(index, 0, (), "", True, prompt_tokens, stop, vector))
-        elapsed_ms = round(1000 * (trio.current_time() - started))
-        return Generated(index, "", (), prompt_tokens, 0, stop, elapsed_ms, b"", vector)
+        return await self._embedding(index, emit, vector, prompt_tokens, stop, started)
 
     async def _complete(self, index: int, emit: Emit | None) -> Generated:
         task = self._task
