@@ -26,18 +26,6 @@ ROOT_RISK = """\
 _FIELD = "scripts-from"
 
 
-def apply_script_consent(ctx: click.Context, options: NodeConfig) -> None:
-    """Store the owner's answers. Withdrawals come first, so that a mistake in another option does not prevent them."""
-    for name in ("scripts_from", "no_scripts_from"):
-        if ctx.get_parameter_source(name) is click.core.ParameterSource.DEFAULT_MAP:
-            fix = f"remove it, and give --{name.replace('_', '-')} once on the command line; the node remembers it"
-            raise LocalError(f"{name} cannot be set in a settings file", field="config", fix=fix)
-    if options.no_scripts_from:
-        _withdraw(options)
-    if options.scripts_from:
-        _allow(options)
-
-
 def risk_text(name: str) -> str:
     """Return what the owner gives away by allowing a member's scripts."""
     return RISK.format(name=name) + ("" if os.geteuid() else f"\n{ROOT_RISK}")
@@ -92,4 +80,12 @@ def _check_node(options: NodeConfig) -> None:
 
 class ConsentOptions(RunOptions):
     def apply(self, ctx: click.Context, options: NodeConfig) -> None:
-        apply_script_consent(ctx, options)
+        """Store the owner's answers. Withdrawals come first, so that a mistake in another option cannot stop them."""
+        for name in ("scripts_from", "no_scripts_from"):
+            if ctx.get_parameter_source(name) is click.core.ParameterSource.DEFAULT_MAP:
+                fix = f"remove it, and give --{name.replace('_', '-')} once on the command line; the node remembers it"
+                raise LocalError(f"{name} cannot be set in a settings file", field="config", fix=fix)
+        if options.no_scripts_from:
+            _withdraw(options)
+        if options.scripts_from:
+            _allow(options)

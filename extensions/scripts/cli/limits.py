@@ -23,7 +23,12 @@ class ScriptSteps(UpSteps):
         withdraw_all(folder)
 
     def report_start(self, folder: Path, options: UpConfig) -> None:
-        report_hosts_at_start(folder, options)
+        """Confirm the hosts of --add-script-host for a node that is about to start, and warn of unreachable ones."""
+        if options.add_script_host:
+            _tell(f"scripts will reach {', '.join(['the default hosts', *options.scripts.script_host])}")
+        is_local_host = options.local and not (options.judge_only or options.simulated is not None)
+        if is_local_host or script_consent(folder)[0]:
+            _warn_of_private_hosts(options.scripts.script_host)
 
     def change_running_node(
         self, folder: Path, pid: int, options: UpConfig, values: Mapping[str, Any], changed: list[str]
@@ -32,7 +37,8 @@ class ScriptSteps(UpSteps):
             changed = [key for key in changed if key not in LIMIT_KEYS]
         elif options.add_script_host:
             changed = [*changed, "add_script_host"]
-        report_running_hosts(folder, pid)
+        if script_consent(folder)[0] and (limits := read_limits(folder, pid)) is not None:
+            _warn_of_private_hosts(limits.hosts)
         return changed
 
 
@@ -59,21 +65,6 @@ def change_running_limits(folder: Path, pid: int, options: UpConfig, values: Map
     if "script_time_limit" in choices:
         _tell(f"scripts that start from now on may run for {duration_text(time_limit_s)}")
     return True
-
-
-def report_hosts_at_start(folder: Path, options: UpConfig) -> None:
-    """Confirm the hosts of --add-script-host for a node that is about to start, and warn of unreachable ones."""
-    if options.add_script_host:
-        _tell(f"scripts will reach {', '.join(['the default hosts', *options.scripts.script_host])}")
-    is_local_host = options.local and not (options.judge_only or options.simulated is not None)
-    if is_local_host or script_consent(folder)[0]:
-        _warn_of_private_hosts(options.scripts.script_host)
-
-
-def report_running_hosts(folder: Path, pid: int) -> None:
-    """Warn of the default hosts that a running node's scripts cannot reach."""
-    if script_consent(folder)[0] and (limits := read_limits(folder, pid)) is not None:
-        _warn_of_private_hosts(limits.hosts)
 
 
 def _warn_of_private_hosts(hosts: Sequence[str]) -> None:

@@ -32,7 +32,7 @@ from ....protocol.inference import InferTask
 from ....protocol.limits import conversation as limits
 from ....protocol.limits.deal import LEAVING_S
 from ....protocol.limits.shared import FRAME_MAX_BYTES
-from ....protocol.messages.conversation import Answered, Outcome, Prompt, PromptPart, Replay, Stop
+from ....protocol.messages.conversation import Answered, Prompt, PromptPart, Replay, Stop
 from ....protocol.messages.deal import AcceptAnswer
 from ....protocol.order import AnyOrder, ConversationOrder, decode_order, encode_order
 from ....protocol.pool_ids import model_pool
@@ -192,7 +192,17 @@ class ServedConversation:
         return self._start_response(prompt)
 
     def _failure(self, request: Prompt | PromptPart | Replay, reason: str) -> Answered:
-        return _unanswered(request, "failed", self.usage.units, reason)
+        return Answered(
+            job=request.job,
+            number=request.number,
+            outcome="failed",
+            prompt_tokens=0,
+            generated_tokens=0,
+            units=self.usage.units,
+            digest=ResponseOutput("").digest,
+            excess_ppm=0,
+            reason=reason,
+        )
 
     async def _deliver(self, response: Pending | Answered, stream: Stream, delivery_slot: trio.Semaphore) -> None:
         seal = self.wire.seal
@@ -303,14 +313,9 @@ class ServedConversation:
         log.info("conversation settled", job=base58(job), units=self.usage.units, answers=self.usage.number)
 
 
-def stored_conversations(journal: Journal) -> tuple[JobId, ...]:
-    """Return the contract ids of all unsettled conversations."""
-    return tuple(JobId(key.removeprefix(INTERACTIVE_PREFIX)) for key, _ in journal.items(INTERACTIVE_PREFIX))
-
-
 @dataclass(slots=True)
 class ConversationWorker:
-    """Serves all conversations of one node. Create it with `open_worker`."""
+    """Serves all conversations of one node. `ConversationSelling` starts it."""
 
     chain: ContractWatcher
     wire: Wire
@@ -364,7 +369,8 @@ class ConversationWorker:
 
     async def resume(self) -> None:
         """Resume the previous process's open conversations in the background."""
-        for job in stored_conversations(self.journal):
+        for key, _ in list(self.journal.items(INTERACTIVE_PREFIX)):
+            job = JobId(key.removeprefix(INTERACTIVE_PREFIX))
             contract = await self.chain.read(job)
             if contract is None or contract.closed:
                 self.journal.put(INTERACTIVE_PREFIX + job, b"")
@@ -412,29 +418,11 @@ class ConversationWorker:
         await conversation.serve_stream(stream)
 
 
-def _unanswered(request: Prompt | PromptPart | Replay, outcome: Outcome, units: int, reason: str) -> Answered:
-    return Answered(
-        job=request.job,
-        number=request.number,
-        outcome=outcome,
-        prompt_tokens=0,
-        generated_tokens=0,
-        units=units,
-        digest=ResponseOutput("").digest,
-        excess_ppm=0,
-        reason=reason,
-    )
-
-
-async def open_worker(chain: ContractWatcher, models: Models) -> ConversationWorker:
-    """Start serving conversations, and resume those that a crash interrupted."""
-    wire = chain.party.wire
-    worker = ConversationWorker(chain, wire, chain.party.journal, models)
-    wire.transport.serve_stream(CONVERSATION, worker.answer)
-    await worker.resume()
-    return worker
-
-
 class ConversationSelling(InteractiveSelling):
     async def start(self, chain: ContractWatcher, models: Models) -> ConversationWorker:
-        return await open_worker(chain, models)
+        """Start serving conversations, and resume those that a crash interrupted."""
+        wire = chain.party.wire
+        worker = ConversationWorker(chain, wire, chain.party.journal, models)
+        wire.transport.serve_stream(CONVERSATION, worker.answer)
+        await worker.resume()
+        return worker
