@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
 from statistics import median_low
+from typing import TypeVar
 
+import msgspec
 import trio
 from msgspec import structs
 
@@ -48,12 +50,22 @@ from ..router.providers import (
     with_date,
 )
 
+T = TypeVar("T")
 OWN_MODEL_HINT = "for a fine-tuning of yours, give its job's id or run name"
 FIND_REGISTERED_TIMEOUT_S = 45.0  # for a model of this home's registry, which a running node may not have announced yet
 NAMES_SHOWN_MAX = 8
 ID_DIGITS_MIN = 8
 CONVERSATION_UNITS_MIN = 256  # Release 0.5.0 declines a conversation that is smaller than its own trial.
 FIRST_TOKEN_S = 1.0  # allowance for the time to first token on a busy node
+
+
+def checked_arguments(fields: Mapping[str, object], kind: type[T], fix: str) -> T:
+    """Convert the arguments of a function or command to `kind`. Raises a LocalError that names the invalid one."""
+    try:
+        return msgspec.convert(fields, kind)
+    except msgspec.ValidationError as error:
+        problem, _, path = str(error).partition(" - at `$.")
+        raise LocalError(problem, field=path.rstrip("`"), fix=fix) from None
 
 
 async def find_model(

@@ -15,7 +15,6 @@ from ....client.requester.result import Result
 from ....client.requester.session import JobSession
 from ....client.requester.stored_limits import with_stored_limits
 from ....common.screen import print_notes
-from ....protocol.errors import LocalError
 from ....protocol.evidence.verification import NOT_VERIFIED
 from ....protocol.inference import InferTask
 from ....protocol.language_model import check_task
@@ -26,7 +25,7 @@ from ....scheduler.buyer.terms import JobTerms, terms_of
 from ..models.home_registry import registered_model
 from ..router.hosts import Hosts
 from ..router.providers import HostedModel, ModelProviders
-from .asking import check_model_kind, inference_request, prompts_draft, prompts_request
+from .asking import check_model_kind, checked_arguments, inference_request, prompts_draft, prompts_request
 from .chat.naming import find_own_model
 
 
@@ -74,11 +73,7 @@ def infer(
         "seed": seed,
         "stop": [stop] if isinstance(stop, str) else stop,
     }
-    try:
-        arguments = msgspec.convert(fields, _Arguments)
-    except msgspec.ValidationError as error:
-        problem, _, path = str(error).partition(" - at `$.")
-        raise LocalError(problem, field=path.rstrip("`"), fix="see help(cyxnode.infer)") from None
+    arguments = checked_arguments(fields, _Arguments, "see help(cyxnode.infer)")
     task = InferTask(
         prompts=arguments.prompts,
         system=arguments.system,

@@ -27,6 +27,7 @@ from ...router.output_limit import NO_LIMIT
 from ...router.providers import HostedModel
 from ...router.response_stream import ResponseStream
 from ...router.router import open_router
+from ..asking import checked_arguments
 from .images import read_image
 from .loading import showing_loading
 from .naming import is_path, read_folder, resolve_model
@@ -98,11 +99,7 @@ def chat(
         "seed": seed,
         "thinking": thinking,
     }
-    try:
-        arguments = msgspec.convert(fields, _Arguments)
-    except msgspec.ValidationError as error:
-        problem, _, path = str(error).partition(" - at `$.")
-        raise LocalError(problem, field=path.rstrip("`"), fix="see help(cyxnode.chat)") from None
+    arguments = checked_arguments(fields, _Arguments, "see help(cyxnode.chat)")
     task = _task(arguments, [images] if isinstance(images, str | os.PathLike) else images)
     client = client or Client()
     terms = terms_of(with_stored_limits(home_of(client), ("chat",), {"node": node, "budget": budget}))

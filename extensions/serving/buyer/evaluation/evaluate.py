@@ -7,14 +7,13 @@ from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
-import msgspec
-
 from .....client.requester.client import Client, home_of, in_session
 from .....client.requester.job_index import open_job_index
 from .....client.requester.stored_limits import with_stored_limits
 from .....prepare.datasets.eval_cases import CASES_DEFAULT
 from .....protocol.errors import LocalError
 from .....scheduler.buyer.terms import terms_of
+from ..asking import checked_arguments
 from .comparing import plan_evaluation, run_evaluation
 from .evaluator import EvalSettings
 from .results import Comparison, Evaluation, comparison_of
@@ -61,11 +60,7 @@ def evaluate(
 
 def eval_settings(**fields: object) -> EvalSettings:
     """Check the fields of `EvalSettings`. Raises LocalError."""
-    try:
-        return msgspec.convert(fields, EvalSettings)
-    except msgspec.ValidationError as error:
-        problem, _, path = str(error).partition(" - at `$.")
-        raise LocalError(problem, field=path.rstrip("`"), fix="see cyxnode eval --help") from None
+    return checked_arguments(fields, EvalSettings, "see cyxnode eval --help")
 
 
 def _name_of(adapter: object) -> str:
