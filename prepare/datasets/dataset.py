@@ -22,7 +22,7 @@ from ...executor.data.mapped import map_file
 from ...executor.data.tensors import TYPES, Array, bytes_of_array, type_name
 from ...executor.limits import DATASET_MAX_BYTES, EXAMPLES_MAX, NOTE_MAX_CHARS, NOTES_MAX, PIECE_MAX_BYTES
 from ...protocol.causes import shortened
-from ...protocol.envelope.cid import CHUNK_BYTES, cid_of_leaves, leaf_of
+from ...protocol.envelope.cid import cid_of_stream
 from ...protocol.errors import ExecutionFailed, LocalError
 from .cell_values import is_missing
 from .manifest import Column, Manifest, decode_manifest
@@ -116,8 +116,7 @@ def _column_filename(column: int) -> str:
 
 def _cid(path: Path) -> str:
     with path.open("rb", buffering=0) as file:
-        leaves = [leaf_of(chunk) for chunk in iter(lambda: file.read(CHUNK_BYTES), b"")] or [leaf_of(b"")]
-    return cid_of_leaves(b"".join(leaves), path.stat().st_size)
+        return cid_of_stream(file, path.stat().st_size)
 
 
 class Dataset:

@@ -15,7 +15,7 @@ from ...executor.data import scratch
 from ...executor.limits import DATASET_MAX_BYTES
 from ...protocol.errors import LocalError
 from .compression import expanded_bytes_max, reporting_damage
-from .data_file import data_suffix, name_suffix, split_options
+from .data_file import data_suffix, file_version, name_suffix, split_options
 from .pictures import SUFFIXES as PICTURE_SUFFIXES
 
 ENTRIES_MAX = 1_000_000
@@ -76,8 +76,7 @@ def _unpacked_bytes(entries: list[zipfile.ZipInfo]) -> int:
 
 def unpack(path: Path) -> Path:
     """Return the archive's only file, or else its folder, as a copy that is deleted at exit. Raises LocalError."""
-    status = path.stat() if path.is_file() else None
-    return _unpack(path, status and (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
+    return _unpack(path, file_version(path) if path.is_file() else None)
 
 
 @cache

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Hashable
 from contextlib import suppress
 from functools import lru_cache
 
 from ...protocol.errors import LocalError
-from .data_file import DATA_SUFFIXES, DataFile
+from .data_file import DATA_SUFFIXES, DataFile, file_version
 from .decoding import open_text
 from .layout.prose import holds_table
 
@@ -22,13 +23,12 @@ def format_of(source: DataFile) -> str:
         return stated_format
     if source.path.is_file():  # A pipe can be read only once.
         with suppress(OSError, LocalError):  # The file's reader reports it.
-            status = source.path.stat()
-            return _detect(source, (status.st_ino, status.st_size, status.st_ctime_ns)) or source.suffix
+            return _detect(source, file_version(source.path)) or source.suffix
     return source.suffix
 
 
 @lru_cache(maxsize=64)
-def _detect(source: DataFile, version: tuple[int, ...]) -> str | None:
+def _detect(source: DataFile, version: Hashable) -> str | None:
     with open_text(source) as file:
         text = file.read(_SAMPLE_CHARS)
     suffix = source.suffix

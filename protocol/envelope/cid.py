@@ -14,7 +14,7 @@ import re
 from base64 import b32encode
 from functools import lru_cache
 from hashlib import sha256
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
 import varint  # type: ignore[import-untyped]
 
@@ -40,6 +40,12 @@ def cid_of(data: bytes | memoryview) -> str:
     view = memoryview(data)
     chunks = (view[start : start + CHUNK_BYTES] for start in range(0, max(1, len(view)), CHUNK_BYTES))
     return cid_of_leaves(b"".join(map(leaf_of, chunks)), len(view))
+
+
+def cid_of_stream(file: IO[bytes], size: int) -> str:
+    """Return the CID of a file's next `size` bytes, with only one chunk in memory at a time."""
+    chunks = (file.read(min(CHUNK_BYTES, size - start)) for start in range(0, max(1, size), CHUNK_BYTES))
+    return cid_of_leaves(b"".join(map(leaf_of, chunks)), size)
 
 
 def leaf_of(chunk: bytes | memoryview) -> bytes:

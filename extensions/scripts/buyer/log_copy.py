@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 
 import trio
 
 from ....client.requester.script_results import StoredScript
 from ....common.files import move_durably
-from ....protocol.envelope.cid import CHUNK_BYTES, cid_of_leaves, leaf_of
+from ....protocol.envelope.cid import cid_of_stream
 from ....protocol.errors import RemoteError, TransientError
 from ....protocol.scripts import ScriptResult
 from ....scheduler.wire.wire import Wire
@@ -59,5 +58,4 @@ class LogCopy:
 
     def _cid(self) -> str:
         with self._path.open("rb") as file:
-            leaves = b"".join(map(leaf_of, iter(partial(file.read, CHUNK_BYTES), b"")))
-            return cid_of_leaves(leaves or leaf_of(b""), file.tell())
+            return cid_of_stream(file, self._path.stat().st_size)

@@ -24,7 +24,7 @@ from typing import IO, NamedTuple
 
 from ....common.text import plain
 from ....protocol.envelope import codec
-from ....protocol.envelope.cid import CHUNK_BYTES, cid_of, cid_of_leaves, leaf_of
+from ....protocol.envelope.cid import CHUNK_BYTES, cid_of, cid_of_leaves, cid_of_stream, leaf_of
 from ....protocol.errors import LocalError, file_errors
 from ....protocol.limits.scripts import INPUT_BLOBS_MAX, MANIFEST_MAX_BYTES
 from ....protocol.scripts import EMPTY_FOLDER_FILE, FileEntry, Manifest
@@ -93,11 +93,11 @@ def pack_folder(selection: Selection, scratch: Path, executables: Collection[str
             start = copies.tell()
             files = [_copy_unchanged(f"{folder}{os.sep}{path}", copies) for path in paths]
             end = copies.tell()
-            cid = (
-                cid_of_leaves(files[0].leaves, end - start)
-                if len(files) == 1
-                else _cid_of_range(copies, start, end - start)
-            )
+            if len(files) == 1:
+                cid = cid_of_leaves(files[0].leaves, end - start)
+            else:  # It is read, since the pages of a map would count as this process's memory.
+                copies.seek(start)
+                cid = cid_of_stream(copies, end - start)
             spans[cid] = slice(start, end)
             offset = 0
             for path, (size, leaves, status) in zip(paths, files, strict=True):
@@ -162,13 +162,6 @@ def _read_chunks(path: str, statuses: list[os.stat_result]) -> Iterator[bytes]:
     except OSError:
         with file_errors(plain(path), field="folder", fix=READ_FIX):
             raise
-
-
-def _cid_of_range(file: IO[bytes], start: int, size: int) -> str:
-    """Hash a part of a file by reading it, since the pages of a map would count as this process's memory."""
-    file.seek(start)
-    offsets = range(0, max(1, size), CHUNK_BYTES)
-    return cid_of_leaves(b"".join(leaf_of(file.read(min(CHUNK_BYTES, size - offset))) for offset in offsets), size)
 
 
 def _mapped(file: IO[bytes]) -> memoryview:
