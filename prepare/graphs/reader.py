@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import math
 import re
-from collections import deque
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from graphlib import CycleError, TopologicalSorter
 from typing import Any, Literal, NoReturn
 
 from ...protocol.errors import LocalError, LocatedError
@@ -244,20 +245,15 @@ def output_shape(node: JsonGraphNode, input_shapes: tuple[Shape, ...]) -> Shape:
 
 def topological_order(nodes: dict[str, JsonGraphNode]) -> list[JsonGraphNode]:
     """Order nodes after their inputs, without recursion. Nodes in or after a cycle are left out."""
-    pending_inputs = {name: len({source for source in node.inputs if source != INPUT}) for name, node in nodes.items()}
-    users: dict[str, list[str]] = {name: [] for name in nodes}
+    sorter = TopologicalSorter[str](dict.fromkeys(nodes, ()))  # The file's order decides among nodes that are ready.
     for name, node in nodes.items():
-        for source in sorted(set(node.inputs) - {INPUT}):
-            users[source].append(name)
-    ready = deque(name for name, count in pending_inputs.items() if count == 0)
-    ordered: list[JsonGraphNode] = []
-    while ready:
-        name = ready.popleft()
-        ordered.append(nodes[name])
-        for user in users[name]:
-            pending_inputs[user] -= 1
-            if pending_inputs[user] == 0:
-                ready.append(user)
+        sorter.add(name, *set(node.inputs) - {INPUT})
+    with suppress(CycleError):  # The nodes before a cycle still become ready.
+        sorter.prepare()
+    ordered = list[JsonGraphNode]()
+    while names := sorter.get_ready():
+        ordered += (nodes[name] for name in names)
+        sorter.done(*names)
     return ordered
 
 
