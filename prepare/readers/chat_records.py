@@ -23,7 +23,6 @@ from .data_file import (
     DataFile,
     parse_file,
 )
-from .decoding import encoding_notes
 from .json_records import json_records
 from .parts import SPLIT_FIX, part_of, splits_of
 from .record import ChatRecord as ChatRecord
@@ -180,7 +179,7 @@ def _folder_records(folder: Path, files: SplitFiles, on_bad_line: OnBadLine) -> 
 
 def _file_records(file: DataFile, suffix: str, on_bad_line: OnBadLine) -> Iterator[ChatRecord]:
     if read := _FILE_READERS.get(suffix):
-        notes = encoding_notes(file)
+        notes = file.encoding_notes
         return (
             replace(record, source_notes=(*record.source_notes, *notes)) if notes else record
             for record in read(file, on_bad_line)

@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from ...protocol.causes import cause_of
@@ -45,6 +45,8 @@ class DataFile:
     path: Path
     suffix: str  # Such as ".jsonl" for `chats.JSONL.gz`.
     options: FileOptions
+    # `open_text` adds a note as soon as it meets a code page that the user has not named.
+    encoding_notes: list[str] = field(default_factory=list, compare=False)
 
     @property
     def stated_format(self) -> str | None:

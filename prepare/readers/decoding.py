@@ -9,15 +9,14 @@ from __future__ import annotations
 import codecs
 import io
 import re
-from collections.abc import Hashable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import lru_cache
 from itertools import chain, islice
 from typing import Any, TextIO
 
 from ...protocol.errors import LocalError, LocatedError
 from .compression import open_decompressed
-from .data_file import DataFile, file_version
+from .data_file import DataFile
 
 _UNICODE = ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32")
 _CODE_PAGES = (
@@ -38,7 +37,7 @@ def open_text(source: DataFile) -> Iterator[TextIO]:
     try:
         with open_decompressed(source.path) as binary:
             if not source.options.encoding and source.path.is_file():  # A pipe must be in UTF-8.
-                stream = _Utf8Stream(binary, encoding_notes(source))
+                stream = _Utf8Stream(binary, source.encoding_notes)
             content = binary if stream is None else io.BufferedReader(stream, _CHUNK_BYTES)
             with io.TextIOWrapper(content, "utf-8-sig" if encoding == "utf-8" else encoding, newline="") as file:
                 yield file
@@ -48,18 +47,6 @@ def open_text(source: DataFile) -> Iterator[TextIO]:
         raise _undecodable(source, encoding if stream is None else stream.encoding) from None
     except OSError as error:
         raise LocalError(f"cannot be read: {error.strerror}", field=source.name, fix="check the path") from None
-
-
-def encoding_notes(source: DataFile) -> list[str]:
-    """Return a list that gets a note as soon as `open_text` meets a code page that the file's user has not named."""
-    if source.options.encoding or not source.path.is_file():
-        return []
-    return _notes_of(file_version(source.path))
-
-
-@lru_cache(maxsize=64)
-def _notes_of(version: Hashable) -> list[str]:
-    return []
 
 
 class _Utf8Stream(io.RawIOBase):

@@ -30,7 +30,6 @@ from .byte_windows import text_pieces
 from .chat_examples import RecordFormat
 from .chats import chat_pieces, chat_tokens
 from .data_file import ARROW_SUFFIXES, CSV_SUFFIXES, DATA_SUFFIXES, EXCEL_SUFFIXES, JSON_SUFFIXES, DataFile, parse_file
-from .decoding import encoding_notes
 from .detection import is_chats, with_lookahead
 from .examples import example_pieces, has_transform
 from .folders import folder_pieces
@@ -207,7 +206,7 @@ def _file_pieces(file: DataFile, reading: ReadOptions) -> Iterator[Columns]:
         )
         raise LocalError("is not a dataset", field=file.name[:_PATH_MAX_CHARS] or "data", fix=fix)
     return (
-        replace(piece, notes=(*piece.notes, *notes)) if (notes := encoding_notes(file)) else piece
+        replace(piece, notes=(*piece.notes, *notes)) if (notes := file.encoding_notes) else piece
         for piece in file_pieces
     )
 

@@ -8,19 +8,22 @@ from __future__ import annotations
 
 import re
 import tempfile
+import threading
 import warnings
 from collections.abc import Hashable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from copy import deepcopy
 from dataclasses import dataclass
-from functools import lru_cache
 from itertools import islice
 from typing import IO, TYPE_CHECKING
 from zipfile import ZipFile
 
+from msgspec import UNSET
+
 from ....common.hints import extra_command
 from ....executor.data import scratch
 from ....executor.limits import COLUMNS_MAX
+from ....protocol.bounded_dict import BoundedDict
 from ....protocol.errors import LocalError, LocatedError
 from ...datasets.notes import summarize_names
 from ..archives import open_archive
@@ -37,6 +40,8 @@ _ROWS_MAX = 1_048_576  # Excel's own limit
 _CHUNK_BYTES = 1 << 20
 _OLD_FORMAT = b"\xd0\xcf\x11\xe0"
 _AWAITS_CALCULATION = re.compile(rb"fullCalcOnLoad=[\"'](1|true)")
+_known_merges = BoundedDict[Hashable, Merges | None](2)  # By the file's version and the sheet's title.
+_known_merges_lock = threading.Lock()  # A server reads files in several threads.
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,12 +175,12 @@ class _Workbook:
         Those are listed after the rows, so the first reading of a file unpacks the whole sheet into a temporary file.
         Later ones know them, and unpack only the rows that they need.
         """
-        known = _known_merges(file_version(self.source.path), title)
+        key = file_version(self.source.path), title
         with _reporting_damage(self.source):
             packed_xml = self.archive.open(self.entries[title])
         with packed_xml, tempfile.TemporaryFile(dir=scratch.folder()) as file:
-            if known:
-                yield packed_xml, known[0]
+            if (known_merges := _known_merges.get(key, UNSET)) is not UNSET:
+                yield packed_xml, known_merges
                 return
             with _reporting_damage(self.source):
                 while chunk := packed_xml.read(_CHUNK_BYTES):
@@ -185,9 +190,11 @@ class _Workbook:
                     except OSError as error:
                         raise scratch.no_space_error(error, self.archive.getinfo(packed_xml.name).file_size) from None
                 file.seek(0)
-                known.append(vertical_merges(file))
+                merges = vertical_merges(file)
+            with _known_merges_lock:
+                _known_merges[key] = merges
             file.seek(0)
-            yield file, known[0]
+            yield file, merges
 
     def rows(self, sheet_xml: IO[bytes], cells: SheetCells) -> Iterator[SheetRow]:
         with _reporting_damage(self.source):
@@ -216,11 +223,6 @@ class _Workbook:
         with _reporting_damage(self.source), self.archive.open(self.entries[title]) as sheet_xml:
             rows = islice(self.cells(as_shown=False).rows(sheet_xml), count)
             return [(row.number, row.cells[:COLUMNS_MAX], "") for row in rows]
-
-
-@lru_cache(maxsize=2)
-def _known_merges(version: Hashable, title: str) -> list[Merges | None]:
-    return []
 
 
 @contextmanager

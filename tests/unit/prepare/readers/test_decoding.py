@@ -4,7 +4,7 @@ import pytest
 
 from cyxnode.prepare.readers.chat_records import read_records
 from cyxnode.prepare.readers.data_file import parse_file
-from cyxnode.prepare.readers.decoding import encoding_notes, open_text
+from cyxnode.prepare.readers.decoding import open_text
 from cyxnode.protocol.errors import LocalError
 
 TOWNS = [
@@ -29,9 +29,13 @@ def test_a_code_page_is_told_by_a_few_names_among_numbers(tmp_path, encoding, to
     assert {record.value["town"] for record in read_records(path)} == set(towns.split())
 
 
+def text_and_notes(source):
+    with open_text(data_file := parse_file(source)) as file:
+        return file.read(), data_file.encoding_notes
+
+
 def text_of(source):
-    with open_text(parse_file(source)) as file:
-        return file.read()
+    return text_and_notes(source)[0]
 
 
 @pytest.mark.parametrize("towns", ["Genève Tromsø", "José £2", "café £1", "Coruña Málaga Cádiz"])
@@ -39,9 +43,9 @@ def test_the_note_shows_the_guessed_words_and_the_option_that_overrules_them(tmp
     text = "".join(f"{town};1\n" for town in towns.split())
     (path := tmp_path / "a.csv").write_bytes(text.encode("cp1252"))
     first_word = text_of(path).partition(";")[0]
-    (note,) = encoding_notes(parse_file(path))
+    (note,) = text_and_notes(path)[1]
     assert repr(first_word) in note and "?encoding=cp1252" in note
-    assert text_of(f"{path}?encoding=cp1252") == text and not encoding_notes(parse_file(f"{path}?encoding=cp1252"))
+    assert text_and_notes(f"{path}?encoding=cp1252") == (text, [])
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
@@ -49,7 +53,7 @@ def test_the_note_shows_the_guessed_words_and_the_option_that_overrules_them(tmp
 def test_unicode_is_read_without_a_note(tmp_path, encoding, town):
     text = "town,count\r\n" + f"{town},12\r\n" * 9
     (path := tmp_path / "a.csv").write_bytes(text.encode(encoding))
-    assert (text_of(path), encoding_notes(parse_file(path))) == (text, [])
+    assert text_and_notes(path) == (text, [])
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "cp1252"])
@@ -104,7 +108,7 @@ def test_a_damaged_byte_in_utf8_is_refused_with_its_line(tmp_path, town, count):
 )
 def test_utf8_is_read_as_it_is_whatever_it_says(tmp_path, line):
     (path := tmp_path / "a.txt").write_bytes(f"{line}\n".encode())
-    assert (text_of(path), encoding_notes(parse_file(path))) == (f"{line}\n", [])
+    assert text_and_notes(path) == (f"{line}\n", [])
 
 
 @pytest.mark.parametrize(("encoding", "towns"), [("cp1251", "Москва Новосибирск"), ("cp1253", "Αθήνα Θεσσαλονίκη")])
@@ -118,4 +122,4 @@ def test_a_code_page_is_found_below_many_rows_of_ascii(tmp_path, encoding, towns
 def test_a_nul_among_ascii_is_utf8(tmp_path, count):
     text = "a,b\0\n" + "".join(f"{number},order of the day\n" for number in range(count)) + "3,é\n" * (count > 50)
     (path := tmp_path / "a.csv").write_bytes(text.encode())
-    assert (text_of(path), encoding_notes(parse_file(path))) == (text, [])
+    assert text_and_notes(path) == (text, [])
