@@ -12,7 +12,6 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
-import msgspec
 import numpy as np
 from msgspec import UNSET
 
@@ -25,7 +24,7 @@ from ...protocol.causes import shortened
 from ...protocol.envelope.cid import cid_of_stream
 from ...protocol.errors import ExecutionFailed, LocalError
 from .cell_values import is_missing
-from .manifest import Column, Manifest, decode_manifest
+from .manifest import Column, Manifest, decode_manifest, encode_manifest
 from .number_formats import NumberFormat
 from .problem_groups import valid_unicode
 from .statistics import RunningMoments
@@ -41,7 +40,7 @@ def write_dataset(folder: Path, pieces: Iterable[Columns]) -> Manifest:
         shutil.rmtree(temporary_folder, ignore_errors=True)
         temporary_folder.mkdir(parents=True)
         manifest = _write(temporary_folder, pieces)
-        (temporary_folder / MANIFEST).write_bytes(msgspec.json.encode(manifest))
+        (temporary_folder / MANIFEST).write_bytes(encode_manifest(manifest))
         move_durably(temporary_folder, folder)
     except OSError as error:
         raise LocalError(

@@ -90,6 +90,11 @@ DATASET_VERSION = 1
 _DECODER = msgspec.json.Decoder(Manifest)
 
 
+def encode_manifest(manifest: Manifest) -> bytes:
+    """Encode a manifest as JSON."""
+    return msgspec.json.encode(manifest)
+
+
 def decode_manifest(data: bytes, source: str = "manifest") -> Manifest:
     """Decode and validate a manifest from untrusted bytes. Raises LocalError."""
     try:

@@ -12,11 +12,12 @@ from pyarrow import parquet
 from ...executor.data.columns import Columns
 from ...executor.limits import CLASS_NAME_MAX_CHARS, DATASET_MAX_BYTES, EXAMPLE_MAX_BYTES, EXAMPLES_MAX, PIECE_MAX_BYTES
 from ...protocol.errors import LocalError
-from .arrow import PAD_LISTS, ROWS_MAX, ArrowSource, chosen_columns, is_text
+from .arrow import PAD_LISTS, ArrowSource, chosen_columns, is_text
 from .arrow_records import BUFFER_BYTES, reporting_arrow_errors
 from .reading import ReadOptions
 from .values import LEAVE_OUT
 
+_ROWS_MAX = 65_536  # The maximum number of rows per piece.
 ROW_MAX_BYTES = 64 * 1024**2  # decoding takes several times as much
 _RATIO_MAX = 100  # A column chunk with a higher compression ratio may be a decompression bomb.
 _VALUE_BYTES = 8  # The size of a decoded number.
@@ -53,7 +54,7 @@ class _Footer:
         groups = [metadata.row_group(number) for number in range(metadata.num_row_groups)]
         if (count := max(metadata.num_rows, sum(group.num_rows for group in groups))) > EXAMPLES_MAX:
             raise LocalError(f"has {count} rows", field=source, fix=too_large)
-        rows = ROWS_MAX
+        rows = _ROWS_MAX
         values = 0
         dictionary_paths = set[str]()
         delta_paths = set[str]()

@@ -13,7 +13,7 @@ import msgspec
 import trio
 
 from contract_model.chain import CYX, ModelChain, ModelLedger
-from cyxnode.extensions.serving.conversations.worker import ConversationWorker, open_worker
+from cyxnode.extensions.serving.conversations.worker import ConversationSelling, ConversationWorker
 from cyxnode.ledger.journal import MemoryJournal
 from cyxnode.p2p.memory.network import MemoryNetwork
 from cyxnode.p2p.memory.transport import MemoryTransport
@@ -101,7 +101,7 @@ class ConversationWorld:
                 party = Party(wire, ledger, journal, SeededRandomness(random.Random(name)), nursery)
                 watcher = self.offices[name] = await open_watcher(party)
                 if models is not None:
-                    self.workers[name] = await open_worker(watcher, models)
+                    self.workers[name] = await ConversationSelling().start(watcher, models)
                 task_status.started(watcher)
                 await trio.sleep_forever()
 
