@@ -255,10 +255,11 @@ class Client(BaseClient):
 
         Events are counted from when this process began to follow the job, and the first `after` of them are skipped.
         """
-        cursor, events = self._call_session(JobSession.events, job, after)
+        job_id = self._call_session(JobSession.id_of, job)
+        cursor, events = self._call_session(JobSession.events, job_id, after)
         while events:
             yield from events
-            cursor, events = self._call_session(JobSession.events, job, cursor)
+            cursor, events = self._call_session(JobSession.events, job_id, cursor)
 
     def logs(
         self, job: str, *, follow: bool = False, tail: int | None = None, timestamps: bool = False
@@ -423,11 +424,12 @@ class AsyncClient(BaseClient):
 
     async def watch(self, job: str, *, after: int = 0) -> AsyncIterator[JobUpdate]:
         """Yield the job's events until it ends, like `Client.watch`."""
-        cursor, events = await self._call_session(JobSession.events, job, after)
+        job_id = await self._call_session(JobSession.id_of, job)
+        cursor, events = await self._call_session(JobSession.events, job_id, after)
         while events:
             for event in events:
                 yield event
-            cursor, events = await self._call_session(JobSession.events, job, cursor)
+            cursor, events = await self._call_session(JobSession.events, job_id, cursor)
 
     async def logs(
         self, job: str, *, follow: bool = False, tail: int | None = None, timestamps: bool = False

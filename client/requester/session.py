@@ -344,6 +344,10 @@ class JobSession:
             self.statuses[number] = summary
         return summary
 
+    async def id_of(self, name: str) -> str:
+        """Return the id of the job that `name` stands for. `events` finds a running job by it without a lookup."""
+        return self.job_index.find(name).name
+
     async def events(self, name: str, cursor: int) -> tuple[int, list[JobUpdate]]:
         """Wait for a job's events after the first `cursor`, and return the next cursor and those events.
 

@@ -1,13 +1,14 @@
 """A job from its estimate to its result, on a simulated network."""
 
 from dataclasses import replace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import numpy as np
 import trio
 from msgspec import structs
 
 from cyxnode.client.requester.adapter import WEIGHTS, AdapterPlan
+from cyxnode.client.requester.client import AsyncClient
 from cyxnode.client.requester.estimate import Estimate, scale_estimate
 from cyxnode.client.requester.finishing import finish
 from cyxnode.client.requester.result import Result
@@ -152,3 +153,20 @@ async def test_waiting_for_the_events_of_a_running_job_does_not_read_its_log(aut
     assert [event for batch in batches for event in batch] == updates
     assert len(batches) > 10
     assert reads.call_count <= 2  # Only the call after the job's end may look it up.
+
+
+async def test_watching_a_job_by_its_name_looks_it_up_only_at_the_start_and_end(autojump_clock, tmp_path, monkeypatch):
+    reads = Mock(wraps=read_job_log)
+    monkeypatch.setattr("cyxnode.client.requester.job_index.read_job_log", reads)
+    monkeypatch.setattr("cyxnode.client.requester.client.find_account", Mock())
+    monkeypatch.setattr("cyxnode.client.requester.client.call_async", lambda function: function())
+    async with open_world(PLAN) as world, plain_nursery() as nursery:
+        await add_nodes(world, 4)
+        await world.open_requester(buyer := world.new_peer("buyer", micro_cyx=BALANCE), print)
+        session = JobSession(buyer.service, nursery, tmp_path, (updates := []).append)
+        monkeypatch.setattr(AsyncClient, "_join", AsyncMock(return_value=session))
+        await session.submit(sample_request(400).with_terms(name="first-try"))
+        reads.reset_mock()
+        events = [event async for event in AsyncClient().watch("first-try")]
+    assert events == updates
+    assert reads.call_count <= 3
