@@ -20,6 +20,7 @@ from ...executor.data.columns import Columns, blob, check_finite
 from ...executor.program.document import decode_document
 from ...executor.steps.predictions import check_predictions
 from ...protocol.errors import LocalError
+from ...protocol.limits.compute import STEPS_MAX
 from ...protocol.order import OUTPUTS, PredictOrder, mixed_precision_of
 from ...protocol.units import Precision
 from ...scheduler.buyer.request import JobRequest, OrderSize
@@ -235,12 +236,15 @@ def prediction_request(
         raise LocalError(f"{batch_size!r} is not allowed", field="batch_size", fix="a whole number from 1")
     columns = examples.columns
     rows = min(batch_size, columns.rows)
+    batches = -(-columns.rows // rows)
+    if batches > STEPS_MAX:
+        message = f"{columns.rows:,} examples make {batches:,} batches, but at most {STEPS_MAX:,} are allowed"
+        raise LocalError(message, field="batch_size", fix=f"use at least {-(-columns.rows // STEPS_MAX)}")
     captured = capture_use(module, tensors_of(columns, slice(rows)), examples.use, OUTPUTS, precision)
     captured = with_quantization(captured)
     frozen = frozen_sources(decode_document(captured.document), captured.tensors, captured.parameters)
     (program, fixed, data), blobs = named_blobs((captured.document, frozen.upload, blob(columns)))
     assert program is not None and data is not None
-    batches = -(-columns.rows // rows)
     order = PredictOrder(
         program=program,
         fixed=fixed,

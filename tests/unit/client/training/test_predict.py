@@ -122,6 +122,14 @@ def test_remote_predictions_equal_local_ones(tmp_path: Path) -> None:
     assert prepare_request(PredictJob(model=Mean(), data=x), budget="2 CYX").units == 4
 
 
+def test_too_many_batches_are_refused_with_the_batch_size_that_fits() -> None:
+    x = torch.ones(2_000_001, 1)
+    with pytest.raises(LocalError, match=r"2,000,001 examples make 1,000,001 batches.*1,000,000") as refusal:
+        prepare_request(PredictJob(model=Mean(), data=x, batch_size=2), budget="2 CYX")
+    assert (refusal.value.field, refusal.value.fix) == ("batch_size", "use at least 3")
+    assert prepare_request(PredictJob(model=Mean(), data=x[1:], batch_size=2), budget="2 CYX").units == 1_000_000
+
+
 def test_predictions_of_an_untrained_module_are_not_bought() -> None:
     def buy(module: nn.Module) -> None:
         predict(module, torch.ones(4, 3), budget=1, client=cast(Client, Worker()))
