@@ -55,7 +55,7 @@ def _convert(content: memoryview, suffix: str, ids: RowIds | None) -> Iterator[b
         header = BytesIO()
         np.lib.format.write_array_header_1_0(header, np.lib.format.header_data_from_array_1_0(outputs))
         yield header.getvalue()
-        yield from _split(memoryview(bytes_of_array(outputs)))
+        yield from _split(bytes_of_array(outputs))
     else:
         yield from _csv_pieces(outputs.reshape(len(outputs), -1), ids)
 
