@@ -62,22 +62,27 @@ def duration_range_s(
     download_mb = in_mb(request.data_bytes)
     result_mb = (request.size.state_bytes + request.saved_bytes) / MICRO
     trial_steps = TRIAL_STEPS_MIN
-    verification_s = evidence_mb = 0.0
+    verification_s = evidence_mb = judged_mb = 0.0
     if request.terms.min_jury:
         claims = request.billed_size.instalments(*request.times_ms(offer), request.terms.instalment_s)
         trial_steps = min(
             max(TRIAL_STEPS_MIN, 2 + request.units // 5), GROUP_TRIAL_STEPS_MAX if is_group else TRIAL_STEPS_MAX
         )
         verification_s = step_s * verification_steps(request.units, claims)
-        download_mb += in_mb(request.size.judged_bytes)
+        judged_mb = in_mb(request.size.judged_bytes)
         majority = min(SIGNERS_MAX, max(request.terms.min_jury, live_nodes - 1) // 2 + 1)
         states_mb = juror_states_mb(request.kind, request.size.state_bytes // MICRO)
         evidence_mb = majority * (states_mb + in_mb(request.saved_bytes))
 
+    training_s = step_s * (trial_steps + request.units)
+
     def total_s(download_mb_per_s: float, upload_mb_per_s: float) -> int:
-        transfers_s = download_mb / max(download_mb_per_s, upload_mb_per_s) + result_mb / upload_mb_per_s
+        fetch_mb_per_s = max(download_mb_per_s, upload_mb_per_s)
+        transfers_s = download_mb / fetch_mb_per_s + result_mb / upload_mb_per_s
+        # A group's jurors download the weights while the worker trains.
+        juror_download_s = max(0.0, judged_mb / fetch_mb_per_s - (training_s if is_group else 0))
         jury_s = max(verification_s, evidence_mb / upload_mb_per_s)  # Jurors compute while further states arrive.
-        return math.ceil(TRADE_S + transfers_s + step_s * (trial_steps + request.units) + jury_s)
+        return math.ceil(TRADE_S + transfers_s + training_s + juror_download_s + jury_s)
 
     uplink = max(1, offer.uplink_kb_per_s) / 1_000
     is_assumed = 1_000 * offer.uplink_kb_per_s == UPLINK_DEFAULT_BYTES_PER_S

@@ -133,7 +133,7 @@ def _length_of(recipe: Recipe, steps_per_epoch: int) -> tuple[int, int]:
     epochs = whole("epochs", recipe.epochs, 1, EPOCHS_MAX)
     if recipe.max_steps is None:
         if epochs * steps_per_epoch > STEPS_MAX:
-            message = f"{epochs} epochs have {epochs * steps_per_epoch} steps, and {STEPS_MAX} are allowed"
+            message = f"the job has {epochs * steps_per_epoch} steps, and {STEPS_MAX} are allowed"
             raise LocalError(message, field="batch_size", fix="use a larger batch_size, or fewer epochs")
         return epochs, epochs * steps_per_epoch
     steps = whole("max_steps", recipe.max_steps, 1, min(STEPS_MAX, EPOCHS_MAX * steps_per_epoch))

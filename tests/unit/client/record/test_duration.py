@@ -22,12 +22,48 @@ from support.market.offers import gpu_offer
 
 
 def product_graph(rank):
-    """Return a captured graph that adds a product of this rank to 216 rows of width 576."""
-    weight = ModelTensor("weight", "float32", (rank, 576), "trained")
-    inputs = Input("base", "float32", (216, 576)), Input("low", "float32", (216, rank))
+    """Return a captured graph that adds a product of this rank to 216 rows of width 576. All operands are trained."""
+    shapes = {"weight": (rank, 576), "base": (216, 576), "low": (216, rank)}
+    tensors = tuple(ModelTensor(name, "float32", shape, "trained") for name, shape in shapes.items())
     node = GraphNode("addmm.default", [{"v": 1}, {"v": 2}, {"v": 0}], {}, None, TensorSpec("float32", (216, 576)))
-    graph = Graph(inputs, (node,), {"outputs": 3})
-    return encode_document(ProgramDocument(1, "2.9", (weight,), evaluation=graph, training=graph))
+    graph = Graph((Input("x", "float32", (1,)),), (node,), {"outputs": 4})
+    return encode_document(ProgramDocument(1, "2.9", tensors, evaluation=graph, training=graph))
+
+
+def two_layers(first, second, *, is_training=True):
+    """Return a captured graph of two linear layers, with these kinds of weights."""
+    weights = ModelTensor("first", "float32", (576, 576), first), ModelTensor("second", "float32", (576, 576), second)
+    rows = TensorSpec("float32", (216, 576))
+    nodes = [GraphNode("linear.default", [{"v": 2 + number}, {"v": number}], {}, None, rows) for number in range(2)]
+    graph = Graph((Input("x", "float32", rows.shape),), tuple(nodes), {"outputs": 4})
+    return encode_document(
+        ProgramDocument(1, "2.9", weights, evaluation=graph, training=graph if is_training else None)
+    )
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "products"),
+    [("trained", "trained", 5), ("trained", "fixed", 4), ("fixed", "trained", 3)],
+)
+def test_a_step_is_quoted_without_the_gradients_that_nothing_needs(first, second, products):
+    """The announced work counts six products: one forward and two backward for each layer."""
+    assert computed_share(*read_model(two_layers(first, second))) == pytest.approx(products / 6)
+
+
+def test_a_prediction_is_quoted_in_full_although_all_its_weights_are_frozen():
+    assert computed_share(*read_model(two_layers("fixed", "fixed", is_training=False))) == 1
+
+
+def test_a_group_s_jurors_download_while_the_worker_trains():
+    def quote_s(judged_mb, is_group):
+        job = (
+            sample_request(45).with_terms(min_jury=1).with_size(work_mflop=90 * 500_000, judged_bytes=judged_mb * 10**6)
+        )
+        return duration_range_s(job, gpu_offer(uplink_kb_per_s=25_000), 2, is_group=is_group)[0]
+
+    assert quote_s(5_000, True) == quote_s(0, True)
+    assert quote_s(20_000, True) - quote_s(0, True) == pytest.approx(200 - 98, abs=1)  # The trial and steps take 98 s.
+    assert quote_s(5_000, False) - quote_s(0, False) == pytest.approx(50, abs=1)
 
 
 def test_a_low_rank_product_is_quoted_at_its_rank():
