@@ -89,7 +89,7 @@ class Gossip:
         subscriber_count = len(self._pubsub.peer_topics.get(topic, ()))
         await self._pubsub.publish(topic, data)
         if not subscriber_count:
-            _log.info("gossip_unheard", topic=topic, peers=len(self._pubsub.peers))
+            _log.debug("gossip_unheard", topic=topic, peers=len(self._pubsub.peers))
 
     def mesh_peers(self) -> set[NodeId]:
         """Return the peers that this node has chosen for any mesh. Anybody can become one of the other mesh peers."""

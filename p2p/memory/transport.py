@@ -157,7 +157,7 @@ class MemoryTransport:
         check_message(topic, data)
         await trio.lowlevel.checkpoint()
         if not self._router.publish(topic, bytes(data)):
-            _log.info("gossip_unheard", topic=topic, peers=len(self._links))
+            _log.debug("gossip_unheard", topic=topic, peers=len(self._links))
 
     def serve(self, protocol: str, handler: RequestHandler) -> None:
         """Register the only request handler of `protocol`."""
