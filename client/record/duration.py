@@ -11,7 +11,7 @@ import math
 from ...executor.program.check import read_model
 from ...executor.program.work import computed_share
 from ...protocol.bounded_dict import BoundedDict
-from ...protocol.contract.draw import SIGNERS_MAX
+from ...protocol.contract.draw import JURORS_MAX, SIGNERS_MAX
 from ...protocol.contract.footprint import computing_ms, juror_states_mb
 from ...protocol.errors import LocalError
 from ...protocol.limits.shared import MICRO
@@ -75,12 +75,13 @@ def duration_range_s(
         evidence_mb = majority * (states_mb + in_mb(request.saved_bytes))
 
     training_s = step_s * (trial_steps + request.units)
+    # In a small group, the jurors are known in advance, and download the weights while the worker trains.
+    head_start_s = training_s if is_group and live_nodes - 1 <= JURORS_MAX else 0.0
 
     def total_s(download_mb_per_s: float, upload_mb_per_s: float) -> int:
         fetch_mb_per_s = max(download_mb_per_s, upload_mb_per_s)
         transfers_s = download_mb / fetch_mb_per_s + result_mb / upload_mb_per_s
-        # A group's jurors download the weights while the worker trains.
-        juror_download_s = max(0.0, judged_mb / fetch_mb_per_s - (training_s if is_group else 0))
+        juror_download_s = max(0.0, judged_mb / fetch_mb_per_s - head_start_s)
         jury_s = max(verification_s, evidence_mb / upload_mb_per_s)  # Jurors compute while further states arrive.
         return math.ceil(TRADE_S + transfers_s + training_s + juror_download_s + jury_s)
 

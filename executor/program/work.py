@@ -45,6 +45,8 @@ def computed_share(document: ProgramDocument, checked_graph: CheckedGraph) -> fl
     The announced work counts a LoRA like a training of all weights. It takes a matrix product's widest operand for its
     inner dimension, and a backward pass for two forward ones, although a frozen weight gets no gradient. Those rules
     have to stay, since nodes refuse an order whose work differs from their own count.
+
+    The share is that of a training step, so it is too low for the part of a job that validates.
     """
     flow = Dataflow(document.tensors, checked_graph.graph)
     with_gradient = _slots_with_gradient(document, checked_graph.graph, flow)

@@ -114,7 +114,7 @@ def _column_filename(column: int) -> str:
 
 
 def _cid(path: Path) -> str:
-    with path.open("rb", buffering=0) as file:
+    with path.open("rb") as file:
         return cid_of_stream(file, path.stat().st_size)
 
 

@@ -54,15 +54,16 @@ def test_a_prediction_is_quoted_in_full_although_all_its_weights_are_frozen():
     assert computed_share(*read_model(two_layers("fixed", "fixed", is_training=False))) == 1
 
 
-def test_a_group_s_jurors_download_while_the_worker_trains():
-    def quote_s(judged_mb, is_group):
+def test_only_a_small_group_s_jurors_download_while_the_worker_trains():
+    def quote_s(judged_mb, is_group, live_nodes=2):
         job = (
             sample_request(45).with_terms(min_jury=1).with_size(work_mflop=90 * 500_000, judged_bytes=judged_mb * 10**6)
         )
-        return duration_range_s(job, gpu_offer(uplink_kb_per_s=25_000), 2, is_group=is_group)[0]
+        return duration_range_s(job, gpu_offer(uplink_kb_per_s=25_000), live_nodes, is_group=is_group)[0]
 
     assert quote_s(5_000, True) == quote_s(0, True)
     assert quote_s(20_000, True) - quote_s(0, True) == pytest.approx(200 - 98, abs=1)  # The trial and steps take 98 s.
+    assert quote_s(5_000, True, 12) - quote_s(0, True, 12) == pytest.approx(50, abs=1)
     assert quote_s(5_000, False) - quote_s(0, False) == pytest.approx(50, abs=1)
 
 
