@@ -15,7 +15,7 @@ HEADLINE = [
     Comparison(
         "A verified fine-tuning of only three steps",
         "TRL",
-        Figure("", "end_to_end", "job_of_trl", "{:.2f} times the CPU time"),
+        replace(training_tables.SHORT_WALL_TIME, template=_AS_LONG),
     ),
     Comparison(
         "Training a CNN, ResNet-18 or GPT",

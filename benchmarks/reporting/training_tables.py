@@ -10,18 +10,13 @@ WALL_TIME = Figure("The README's job", "end_to_end", "wall_of_trl", TIMES, at_mo
 UNVERIFIED_WALL_TIME = Figure(
     "The README's job without a jury", "end_to_end", "unverified_wall_of_trl", TIMES, at_most=0.75
 )
+SHORT_WALL_TIME = Figure("A job of only three steps", "end_to_end", "short_finetune_of_trl", TIMES, at_most=0.7)
 
 TABLES = {
     "finetuning time": [
         WALL_TIME,
         UNVERIFIED_WALL_TIME,
-        Figure(
-            "A job of only three steps, in CPU time",
-            "end_to_end",
-            "job_of_trl",
-            TIMES,
-            at_most=2.5,
-        ),
+        SHORT_WALL_TIME,
         Figure(
             "A rerun of three steps with another learning rate",
             "end_to_end",
@@ -131,7 +126,7 @@ TABLES = {
 }
 
 OTHER_TARGETS = [
-    Figure("A fine-tuning of three steps, against TRL", "end_to_end", "short_finetune_of_trl", TIMES, at_most=0.7),
+    Figure("CPU time of a fine-tuning of three steps, against TRL", "end_to_end", "job_of_trl", TIMES, at_most=2.5),
     Figure(
         "That rerun's time from the command to the worker's bid, against the first run's",
         "end_to_end",
