@@ -14,21 +14,29 @@ from ...protocol.problems import Problem
 from ...protocol.units import format_cyx
 from ...scheduler.buyer.quote import Quote
 from ...scheduler.buyer.request import JobRequest
-from ..requester.estimate import Estimate
+from ..requester.estimate import Estimate, estimate_of
 from ..requester.session import JobSession
 
 
 async def run_estimates(session: JobSession, requests: Sequence[JobRequest]) -> list[Estimate]:
-    """Estimate each run on the same nodes. Raises LocalError if no live node can take one of them."""
+    """Estimate each run on the same offers, and the start of the first. Raises LocalError if no node can take a run."""
     service = session.service
-    estimates = [await session.estimate(requests[0])]
-    for request in requests[1:] if not estimates[0].reason else ():
-        quote = await service.with_jury(Quote.of(await service.resolved(request)))
-        estimates.append(await session.estimate_on_known_nodes(quote))
+    first = await session.estimate(requests[0])
+    _check_sellable([first], len(requests))
+    quotes = [await service.with_jury(Quote.of(await service.resolved(request))) for request in requests]
+    # Nothing is awaited between two prices. A node's new offer would otherwise distort the runs' shares of a limit.
+    estimates = [estimate_of(service, quote) for quote in quotes]
+    _check_sellable(estimates, len(requests))
+    estimates[0] = replace(
+        estimates[0], starts_in_s=first.starts_in_s, is_paused=first.is_paused, is_start_unknown=first.is_start_unknown
+    )
+    return estimates
+
+
+def _check_sellable(estimates: Sequence[Estimate], run_count: int) -> None:
     for number, estimate in enumerate(estimates, 1):
         if estimate.reason:
-            raise Problem(f"run {number} of {len(requests)}: {estimate.reason}", estimate.fix).as_error(LocalError)
-    return estimates
+            raise Problem(f"run {number} of {run_count}: {estimate.reason}", estimate.fix).as_error(LocalError)
 
 
 async def total_estimate(session: JobSession, request: JobRequest, estimates: Sequence[Estimate]) -> Estimate:

@@ -97,6 +97,33 @@ async def test_a_run_that_cannot_be_submitted_stops_no_other(autojump_clock, tmp
     assert "has changed since it was read" in sweep.runs[-1].reason
 
 
+async def test_equal_runs_get_equal_prices_although_the_offers_change_during_the_quote(
+    autojump_clock, tmp_path, monkeypatch
+):
+    async with open_session_world("group", tmp_path) as scene:
+        session = (await scene.start_process()).session
+        service_type = type(session.service)
+        with_jury = service_type.with_jury
+        offers = service_type.offers
+        rate_factor = 1
+
+        async def with_jury_while_rates_rise(service, quote):
+            nonlocal rate_factor
+            rate_factor += 1
+            return await with_jury(service, quote)
+
+        def current_offers(service, request):
+            return {
+                node: structs.replace(offer, rate_micro_per_s=rate_factor * offer.rate_micro_per_s)
+                for node, offer in offers(service, request).items()
+            }
+
+        monkeypatch.setattr(service_type, "with_jury", with_jury_while_rates_rise)
+        monkeypatch.setattr(service_type, "offers", current_offers)
+        first, second, third = await run_estimates(session, [plan(100).request] * 3)
+    assert 0 < first.price_low_micro_cyx == second.price_low_micro_cyx == third.price_low_micro_cyx
+
+
 async def test_all_runs_together_stay_below_max_cost(autojump_clock, tmp_path):
     steps = 100, 100, 400
     async with open_session_world("market", tmp_path) as scene:
