@@ -19,7 +19,8 @@ and every byte on its loopback counts: both directions, headers and the chain. I
 
 result: A script writes one large file. The memory of the node with all of its child processes, and that of the buyer's
 command, are sampled until the file has arrived. The larger peak counts. Shared pages count once (PSS), and the sum of
-the resident sizes (RSS) is reported beside that. It needs 20 GB of free disk space.
+the resident sizes (RSS) is reported beside that. It needs 20 GB of free disk space. If it takes over a minute, the peak
+includes the process in which a new node measures its throughput, which has about 0.28 GB whatever the result's size.
 
 The first five parts need an otherwise idle machine. Together they all take about a quarter of an hour.
 
