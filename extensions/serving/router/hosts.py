@@ -146,23 +146,33 @@ class Hosts:
     async def _prepare_anywhere(
         self, model: HostedModel, sellers: Sellers, on_progress: OnProgress
     ) -> tuple[NodeId, ModelOffer]:
-        """Try the nodes that already know the adapter, and only then tell other nodes about it."""
+        """Try the nodes that already know the adapter, and only then tell other nodes about it.
+
+        The model's host comes last if it has just failed. It is asked even if its heartbeats are missing, because it
+        may have stood still for a moment, and may be the only node that has the base model.
+        """
         journal = self.service.party.journal
         candidates = await self._candidates(model, sellers)
         queue = [node for node in self._familiar_nodes(model, candidates) if node not in sellers.last]
-        others = {node: offer for node, offer in candidates.items() if node not in queue}
+        is_admitted = limited_sellers(model, sellers).admit
+        failed_hosts = [
+            node for node in self._preparation_of(model).offers if node in sellers.last and is_admitted(node)
+        ]
+        others = {node: offer for node, offer in candidates.items() if node not in queue + failed_hosts}
         errors = list[CyxError]()
+        has_probed = False
         for _ in range(limits.HOSTS_TRIED_MAX):
-            if not queue:
-                queue = sorted(await self._willing_nodes(model, others, errors), key=sellers.turn)
-                others = {}
+            if not (queue or has_probed):
+                queue = sorted(await self._willing_nodes(model, others, errors), key=sellers.turn) + failed_hosts
+                has_probed = True
             if not queue:
                 break
             node = queue.pop(0)
             try:
                 offer = await self._prepare_on(node, model, on_progress)
             except CyxError as error:
-                errors.append(error)
+                is_host_away = node in failed_hosts and isinstance(error, _NoAnswer)  # It outranks any refusal.
+                errors.append(TransientError(error.message) if is_host_away else error)
                 continue
             if node != journal.get(LAST_HOST + _key(model)):
                 journal.put(LAST_HOST + _key(model), node)
