@@ -37,7 +37,6 @@ from ...protocol.envelope.cid import cid_of
 from ...protocol.errors import LocalError
 from ...protocol.limits.compute import ACCUMULATION_MAX, STEPS_MAX
 from ...protocol.limits.shared import MICRO
-from ...protocol.limits.trade import UNDERSTATED
 from ...protocol.order import TrainOrder, mixed_precision_of
 from ...scheduler.buyer.request import JobRequest, OrderSize
 from ...scheduler.buyer.terms import EPOCHS_MAX, JobTerms
@@ -163,10 +162,7 @@ def memory_of(needed_bytes: int, terms: JobTerms) -> dict[str, int]:
 
 def _unverified_memory_mb(checked_order: CheckedOrder, verified_bytes: int, terms: JobTerms) -> int:
     """Return `OrderSize.unverified_memory_mb`."""
-    # Workers up to release 0.5.0 always count a juror's memory, and decline an order that announces much less.
-    numerator, denominator = UNDERSTATED
-    accepted_bytes = -(-verified_bytes * denominator // numerator)
-    memory_mb = memory_of(memory_bytes(checked_order, accepted_bytes, has_jury=False), terms)["memory_mb"]
+    memory_mb = memory_of(memory_bytes(checked_order, has_jury=False), terms)["memory_mb"]
     return memory_mb if memory_mb < memory_of(verified_bytes, terms)["memory_mb"] else 0
 
 

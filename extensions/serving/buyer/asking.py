@@ -55,7 +55,6 @@ OWN_MODEL_HINT = "for a fine-tuning of yours, give its job's id or run name"
 FIND_REGISTERED_TIMEOUT_S = 45.0  # for a model of this home's registry, which a running node may not have announced yet
 NAMES_SHOWN_MAX = 8
 ID_DIGITS_MIN = 8
-CONVERSATION_UNITS_MIN = 256  # Release 0.5.0 declines a conversation that is smaller than its own trial.
 FIRST_TOKEN_S = 1.0  # allowance for the time to first token on a busy node
 
 
@@ -258,9 +257,9 @@ def _unverified_request(providers: ModelProviders, task: InferTask, terms: JobTe
         message = f"half or more of the nodes that serve {plain(providers.name)} say that jurors cannot verify it"
         raise LocalError(message, field="model", fix="buy it unverified with no_jury, or choose its worker with node")
     order = ConversationOrder(model=providers.model, secret=os.urandom(32))
-    units = max(CONVERSATION_UNITS_MIN, max_billable_tokens(task))
+    units = max_billable_tokens(task)
     units_per_s = GENERATED_TOKEN_UNITS * median_low(map(tokens_per_s, providers.nodes.values()))
-    # Release 0.5.0 declines if its trial is much slower than this implies. Only tokens are paid, so the margin is free.
+    # The contract's deadline follows the work, and the model may have to load first. Only tokens are paid.
     work = round((CONVERSATION_S + units / units_per_s) * REFERENCE_MFLOP_PER_S)
     size = OrderSize(work_mflop=work, state_bytes=0, memory_mb=1, weighed_tokens=units)
     return JobRequest(order, size, replace(terms, sellers=providers.sellers), model=providers.name, task=task)

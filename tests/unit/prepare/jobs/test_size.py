@@ -37,12 +37,14 @@ def test_frozen_weights_count_once_and_data_not_at_all() -> None:
     assert needed_mb(module, requested_mb=500) == 500
 
 
-def test_an_unverified_job_does_not_announce_a_jurors_memory() -> None:
+@pytest.mark.parametrize("workspace_bytes", [WORKSPACE_BYTES, 0])  # Without it, a juror needs twice as much.
+def test_an_unverified_job_does_not_announce_a_jurors_memory(workspace_bytes, monkeypatch) -> None:
+    monkeypatch.setattr("cyxnode.executor.steps.order.WORKSPACE_BYTES", workspace_bytes)
     module = nn.Sequential(nn.Linear(1_000, 2_500, bias=False).requires_grad_(False), nn.Linear(2_500, 1))
     prepared = prepare(Job(model=module, data=(torch.zeros(8, 1_000), torch.zeros(8, 1)), batch_size=4, validation=0))
     quote = Quote.of(training_request(prepared, JobTerms(min_memory_mb=1)))
     announced_mb = [quote.with_terms(min_jury=count).announce(0, bytes(32), 1).memory_mb for count in (3, 0)]
-    assert announced_mb == [WORKSPACE_BYTES // 10**6 + 22, WORKSPACE_BYTES // 10**6 + 11]
+    assert announced_mb == [workspace_bytes // 10**6 + 22, workspace_bytes // 10**6 + 11]
 
 
 @pytest.mark.parametrize(("held_out", "rows"), [(256, 8), (35, 7), (3, 3), (97, 8)])
