@@ -72,7 +72,8 @@ class _Preparation:
     lock: trio.Lock = field(default_factory=trio.Lock)
     access: bytes | None = None
     is_public: bool = False  # The hub has said so.
-    offers: dict[NodeId, ModelOffer] = field(default_factory=dict)
+    offers: dict[NodeId, ModelOffer] = field(default_factory=dict)  # of the host, if a node has prepared the model
+    host_silence: str = ""  # the error message, if the host did not answer the last request for the model
     ready_at: float = -math.inf
 
 
@@ -137,7 +138,11 @@ class Hosts:
             is_fresh = trio.current_time() < preparation.ready_at + limits.HOST_READY_TTL_S
             if not is_fresh or not all(map(limited_sellers(model, sellers).admit, preparation.offers)):
                 node, offer = await self._prepare_anywhere(model, sellers, on_progress)
+                journal = self.service.party.journal
+                if node != journal.get(LAST_HOST + _key(model)):
+                    journal.put(LAST_HOST + _key(model), node)
                 preparation.offers = {node: offer}
+                preparation.host_silence = ""
                 preparation.ready_at = trio.current_time()
             ((node, offer),) = preparation.offers.items()
         self.service.providers.private_offers[node, offer.model] = offer
@@ -148,35 +153,39 @@ class Hosts:
     ) -> tuple[NodeId, ModelOffer]:
         """Try the nodes that already know the adapter, and only then tell other nodes about it.
 
-        The model's host comes last if it has just failed. It is asked even if its heartbeats are missing, because it
-        may have stood still for a moment, and may be the only node that has the base model.
+        The host, which has served the model to this process, comes last if it has failed or its heartbeats are missing.
+        It may only have stood still, and may be the one node with the base model. Once it has not answered, it is asked
+        only while it is listed as alive.
         """
-        journal = self.service.party.journal
-        candidates = await self._candidates(model, sellers)
-        queue = [node for node in self._familiar_nodes(model, candidates) if node not in sellers.last]
-        is_admitted = limited_sellers(model, sellers).admit
-        failed_hosts = [
-            node for node in self._preparation_of(model).offers if node in sellers.last and is_admitted(node)
-        ]
-        others = {node: offer for node, offer in candidates.items() if node not in queue + failed_hosts}
+        preparation = self._preparation_of(model)
+        hosts = list(filter(limited_sellers(model, sellers).admit, preparation.offers))
         errors = list[CyxError]()
-        has_probed = False
-        for _ in range(limits.HOSTS_TRIED_MAX):
-            if not (queue or has_probed):
-                queue = sorted(await self._willing_nodes(model, others, errors), key=sellers.turn) + failed_hosts
-                has_probed = True
-            if not queue:
-                break
-            node = queue.pop(0)
-            try:
-                offer = await self._prepare_on(node, model, on_progress)
-            except CyxError as error:
-                is_host_away = node in failed_hosts and isinstance(error, _NoAnswer)  # It outranks any refusal.
-                errors.append(TransientError(error.message) if is_host_away else error)
-                continue
-            if node != journal.get(LAST_HOST + _key(model)):
-                journal.put(LAST_HOST + _key(model), node)
-            return node, offer
+        try:
+            candidates = await self._candidates(model, sellers)
+        except TransientError as error:
+            errors.append(error)
+            candidates = {}
+
+        async def first_ready(nodes: list[NodeId]) -> tuple[NodeId, ModelOffer] | None:
+            for node in nodes:
+                try:
+                    return node, await self._prepare_on(node, model, on_progress)
+                except CyxError as error:
+                    errors.append(error)
+                    if node in hosts:
+                        preparation.host_silence = error.message if isinstance(error, _NoAnswer) else ""
+            return None
+
+        familiar = [node for node in self._familiar_nodes(model, candidates) if node not in sellers.last]
+        if ready := await first_ready(familiar):
+            return ready
+        others = {node: offer for node, offer in candidates.items() if node not in familiar + hosts}
+        willing = sorted(await self._willing_nodes(model, others, errors), key=sellers.turn)
+        last = [node for node in hosts if node not in familiar and (node in candidates or not preparation.host_silence)]
+        if ready := await first_ready(willing[: limits.HOSTS_TRIED_MAX - len(familiar)] + last):
+            return ready
+        if hosts and preparation.host_silence:  # The request is valid, whatever the other nodes have said.
+            errors.append(TransientError(preparation.host_silence))
         raise _most_hopeful(errors)
 
     def _familiar_nodes(self, model: HostedModel, candidates: Offers) -> list[NodeId]:

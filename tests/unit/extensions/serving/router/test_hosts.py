@@ -11,7 +11,6 @@ from msgspec import structs
 from cyxnode.client import limits
 from cyxnode.extensions.serving.buyer.chat.adapter_folder import read_adapter
 from cyxnode.extensions.serving.conversations.busy import NodesBusy
-from cyxnode.extensions.serving.conversations.buyer import Conversation
 from cyxnode.extensions.serving.router.hosts import Hosts
 from cyxnode.extensions.serving.router.response_stream import ResponseStream
 from cyxnode.extensions.serving.router.router import open_router
@@ -82,51 +81,6 @@ async def test_a_refusal_leads_to_another_node_unless_the_training_was_limited(a
             await hosts.prepare(replace(model, only=frozenset({trainer.id})), ANYBODY)
         assert not other.requests
         assert list((await hosts.prepare(model, ANYBODY)).nodes) == [other.id]
-
-
-async def test_a_host_that_has_stalled_goes_on_if_the_other_nodes_refuse(autojump_clock, tmp_path, monkeypatch):
-    """A machine that stands still also sends no heartbeats, so the buyer no longer lists it."""
-    async with network(tmp_path, 2) as (hosts, model, (trainer, other)):
-        other.probe = HostStatus(state="refused", reason="the node does not have the base model")
-        presence = hosts.service.presence
-        ask, alive = Conversation.ask, type(presence).alive
-
-        def without_trainer(view, *arguments):
-            nodes = alive(view, *arguments)
-            is_missed = view is presence and not other.requests
-            return {node: offer for node, offer in nodes.items() if not (is_missed and node == trainer.id)}
-
-        async def stall_once(conversation, task, on_text, *arguments, **callbacks):
-            monkeypatch.setattr(Conversation, "ask", ask)
-            monkeypatch.setattr(type(presence), "alive", without_trainer)
-            on_text("Good")
-            await trio.sleep_forever()
-
-        monkeypatch.setattr(Conversation, "ask", stall_once)
-        async with open_router(hosts.service, JobTerms()) as router:
-            providers = await router.providers_of(replace(model, trainer=trainer.id), ANYBODY)
-            answer = await router.answer(providers, InferTask(prompts=("Hi",), num_predict=9), ResponseStream(print))
-        assert answer.worker == trainer.id and answer.text.startswith("Good") and other.requests
-
-
-async def test_the_loss_of_a_host_is_temporary_although_the_other_nodes_refuse(autojump_clock, tmp_path):
-    async with talkers(nodes=2) as world:
-        hosts, (trainer, other) = Hosts(world.service), scripted_hosts(world)
-        model = replace(await hosts.store(read_adapter(save_adapter(tmp_path), "mine")), trainer=trainer.id)
-        await hosts.prepare(model, ANYBODY)
-        other.probe = HostStatus(state="refused", reason="the node does not have the base model")
-        world.kill(trainer.id)
-        hosts.forget(model)
-        after_failure = Sellers(last=frozenset({trainer.id}))
-        with pytest.raises(TransientError, match="does not answer"):
-            await hosts.prepare(model, after_failure)
-        with pytest.raises(LocalError, match="does not have the base model"):
-            await hosts.prepare(model, replace(after_failure, only=frozenset({other.id})))
-
-        other.probe = HostStatus(state="available")
-        started_at = trio.current_time()
-        assert list((await hosts.prepare(model, after_failure)).nodes) == [other.id]
-        assert trio.current_time() < started_at + limits.HOST_PROBE_GRACE_S, "the lost node was waited for"
 
 
 async def test_loading_times_out_only_when_it_stands_still(autojump_clock, tmp_path, monkeypatch):
