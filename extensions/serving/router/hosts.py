@@ -153,7 +153,7 @@ class Hosts:
     ) -> tuple[NodeId, ModelOffer]:
         """Try the nodes that already know the adapter, and only then tell other nodes about it.
 
-        The host, which has served the model to this process, comes last if it has failed or its heartbeats are missing.
+        The host, which has served the model to this router, comes last if it has failed or its heartbeats are missing.
         It may only have stood still, and may be the one node with the base model. Once it has not answered, it is asked
         only while it is listed as alive.
         """
@@ -176,7 +176,8 @@ class Hosts:
                         preparation.host_silence = error.message if isinstance(error, _NoAnswer) else ""
             return None
 
-        familiar = [node for node in self._familiar_nodes(model, candidates) if node not in sellers.last]
+        known = dict.fromkeys(self._familiar_nodes(model, candidates) + hosts)
+        familiar = [node for node in known if node in candidates and node not in sellers.last]
         if ready := await first_ready(familiar):
             return ready
         others = {node: offer for node, offer in candidates.items() if node not in familiar + hosts}
@@ -184,7 +185,8 @@ class Hosts:
         last = [node for node in hosts if node not in familiar and (node in candidates or not preparation.host_silence)]
         if ready := await first_ready(willing[: limits.HOSTS_TRIED_MAX - len(familiar)] + last):
             return ready
-        if hosts and preparation.host_silence:  # The request is valid, whatever the other nodes have said.
+        is_buyers_fault = any(isinstance(error, LocalError) and error.field != "model" for error in errors)
+        if hosts and preparation.host_silence and not is_buyers_fault:  # It outranks the other nodes' refusals.
             errors.append(TransientError(preparation.host_silence))
         raise _most_hopeful(errors)
 

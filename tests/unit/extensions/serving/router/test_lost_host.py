@@ -11,9 +11,11 @@ import trio
 from cyxnode.client import limits
 from cyxnode.extensions.serving.buyer.chat.adapter_folder import read_adapter
 from cyxnode.extensions.serving.conversations.buyer import Conversation
+from cyxnode.extensions.serving.router.hosts import Hosts
 from cyxnode.extensions.serving.router.providers import ModelProviders
 from cyxnode.extensions.serving.router.response_stream import ResponseStream
 from cyxnode.extensions.serving.router.router import Router, open_router
+from cyxnode.protocol.envelope.cid import cid_of
 from cyxnode.protocol.errors import LocalError, TransientError
 from cyxnode.protocol.inference import InferTask
 from cyxnode.protocol.messages.hosting import HostRequest, HostStatus
@@ -148,3 +150,25 @@ async def test_the_refusal_of_a_host_that_is_back_is_final(autojump_clock, tmp_p
         await trio.sleep(15)
         with pytest.raises(LocalError, match="does not have the base model"):
             await chat.ask()
+
+
+async def test_a_healthy_host_stays_although_another_router_has_used_another_node(autojump_clock, tmp_path):
+    async with started_chat(tmp_path, 3) as chat:
+        used, unused = chat.others
+        used.probe = unused.probe = HostStatus(state="available")
+        model = replace(chat.providers.hosted, trainer=None)
+        await Hosts(chat.network.service).prepare(model, Sellers(only=frozenset({used.id})))
+        used.steps = repeat(REFUSAL)
+        chat.router.hosts.forget(model)
+        assert list((await chat.router.hosts.prepare(model, ANYBODY)).nodes) == [chat.host.id]
+        assert not unused.requests
+
+
+async def test_a_lost_host_does_not_hide_what_the_buyer_can_mend(autojump_clock, tmp_path):
+    async with started_chat(tmp_path, 2) as chat:
+        chat.others[0].probe = HostStatus(state="available", total_bytes=9)
+        chat.network.kill(chat.host.id)
+        await trio.sleep(40)
+        model = replace(chat.providers.hosted, base_paths={cid_of(b"weights"): tmp_path / "moved.safetensors"})
+        with pytest.raises(LocalError, match=r"moved\.safetensors"):
+            await chat.router.hosts.prepare(model, ANYBODY)
