@@ -102,12 +102,12 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     Flags override the job file. The worker and its jurors can read the model, inputs and outputs, and so can their
     replacements after a failover.
     """
-    if options.detach and options.output is not None and options.output.suffix in FORMATS:
+    file = _output_file(options.output)
+    if options.detach and file is not None:
         fix = "name a folder: `job result` puts the outputs there, as safetensors"
         raise LocalError("a detached job cannot write this file", field="output", fix=fix)
     parse_budget(options.terms.get("budget"))
     check_path(job, "job", "give the path of a Python file")
-    file = options.output if options.output is not None and options.output.suffix in FORMATS else None
     show_phases()
     read_job = partial(_read_job, job, options, with_ids=file is not None and file.suffix == ".csv")
     capture = (LocalCall if options.dry_run else start_in_child)(_import_capture, read_job)
@@ -130,6 +130,18 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     if file is not None:
         check_free_space(file.parent, request.size.state_bytes)
     return submit_job(options, request.with_terms(**options.waiting_terms), file=file, ids=ids)
+
+
+def _output_file(output: Path | None) -> Path | None:
+    """Return the file that --output names, or None for a folder. Raises LocalError for another kind of data file."""
+    from ...prepare.readers.data_file import data_suffix
+
+    if output is None or output.suffix in FORMATS:
+        return output
+    if data_suffix(output.name) and not output.is_dir():
+        fix = "end its name with .csv, .npy or .safetensors, or name a folder"
+        raise LocalError(f"the outputs cannot be saved as {output.name}", field="output", fix=fix)
+    return None
 
 
 @dataclass(frozen=True, slots=True)

@@ -254,6 +254,7 @@ class Client(BaseClient):
         """Yield the job's events (state changes and metrics) until it ends.
 
         Events are counted from when this process began to follow the job, and the first `after` of them are skipped.
+        Only one process follows a job. If another one does, such as the command that has submitted it, this waits.
         """
         job_id = self._call_session(JobSession.id_of, job)
         cursor, events = self._call_session(JobSession.events, job_id, after)

@@ -137,8 +137,8 @@ def _notes(job_log: JobLog, now_ms: int, why: str) -> tuple[str, ...]:
         report = detail.split(": ", 1)[-1]  # A worker's report follows its id.
         if job_log.blocker is None or report not in why:
             notes.append(f"last error{ago}: {detail}")
-    if len(job_log.jobs) > 1:
-        notes.append(f"it was announced {len(job_log.jobs)} times: each replaced worker closes its own contract")
+    if (count := len(job_log.account.started)) > 1:
+        notes.append(f"it has had {count} contracts: each replaced worker closes its own")
     if unpaid := _inconclusive_costs(job_log):
         fees = f"their workers were not paid, and the jurors' fees were {format_cyx(sum(unpaid))} CYX"
         notes.append(f"jurors found {len(unpaid)} of its claims inconclusive: {fees}")

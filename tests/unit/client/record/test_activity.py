@@ -4,6 +4,7 @@ from dataclasses import replace
 from datetime import datetime
 
 import pytest
+from msgspec import structs
 
 from cyxnode.cli.submit.render import waterfall
 from cyxnode.client.record.activity import JobActivity, entry_activity
@@ -14,7 +15,7 @@ from cyxnode.protocol.messages.queue import QueueEntry
 from cyxnode.scheduler.buyer.log.costs import ContractRecord
 from cyxnode.scheduler.buyer.log.delays import Delay, delay_blocker
 from cyxnode.scheduler.buyer.request import Measured, Stage
-from support.market.chronicles import AT_MS, CONTRACT, JOB, RUNNING, WORKER, job_log_of
+from support.market.chronicles import AT_MS, BOUND, CONTRACT, JOB, LOST, NAMED, NAMED_ONLY, RUNNING, WORKER, job_log_of
 
 EVENING_MS = int(1_000 * datetime(2027, 1, 15, 21, 0).timestamp())
 MINUTE_MS = 60_000
@@ -69,6 +70,15 @@ def test_the_contract_of_a_detached_job_counts_before_its_workers_report(changes
     assert explanation.view.activity.state == state
     assert explanation.view.activity.next_command.startswith(command)
     assert "is computing" not in explanation.why
+
+
+@pytest.mark.parametrize(
+    ("before", "notes"), [(NAMED_ONLY, ()), (LOST, ("it has had 2 contracts: each replaced worker closes its own",))]
+)
+def test_only_a_second_contract_is_explained_as_a_replaced_worker(before, notes):
+    """Each run of a sweep gets an id before its auction, and another one for it."""
+    job_log = job_log_of((*before, structs.replace(NAMED, job=WORKER), BOUND))
+    assert explain(job_log, AT_MS, running=True).notes == notes
 
 
 def test_an_old_report_is_not_shown_as_current():
