@@ -76,12 +76,14 @@ def interrupt_next_response(monkeypatch, interruption, error=None):
     monkeypatch.setattr(Conversation, "ask", interrupted)
 
 
-@pytest.mark.parametrize("nodes", [1, 2])
+@pytest.mark.parametrize(("nodes", "is_named"), [(1, False), (2, False), (2, True)])
 @pytest.mark.parametrize("duration_s", [35, 50])
-async def test_a_host_that_has_stood_still_continues(autojump_clock, tmp_path, monkeypatch, nodes, duration_s):
+async def test_a_host_that_has_stood_still_continues(
+    autojump_clock, tmp_path, monkeypatch, nodes, is_named, duration_s
+):
     async with started_chat(tmp_path, nodes) as chat, trio.open_nursery() as nursery:
         interrupt_next_response(monkeypatch, lambda: nursery.start_soon(chat.suspend_host, duration_s))
-        answer = await chat.ask()
+        answer = await chat.ask(Sellers(only=frozenset({chat.host.id})) if is_named else ANYBODY)
         assert answer.worker == chat.host.id and answer.text.startswith("Good")
 
 
