@@ -185,9 +185,8 @@ class Hosts:
         last = [node for node in hosts if node not in familiar and (node in candidates or not preparation.host_silence)]
         if ready := await first_ready(willing[: limits.HOSTS_TRIED_MAX - len(familiar)] + last):
             return ready
-        is_buyers_fault = any(isinstance(error, LocalError) and error.field != "model" for error in errors)
-        if hosts and preparation.host_silence and not is_buyers_fault:  # It outranks the other nodes' refusals.
-            errors.append(TransientError(preparation.host_silence))
+        if hosts and preparation.host_silence:
+            errors.append(_HostAway(preparation.host_silence))
         raise _most_hopeful(errors)
 
     def _familiar_nodes(self, model: HostedModel, candidates: Offers) -> list[NodeId]:
@@ -338,6 +337,10 @@ class _NoAnswer(TransientError):
     """A node is unreachable, which says nothing about the model."""
 
 
+class _HostAway(TransientError):
+    """The node that has served a model is unreachable, and will probably serve it again."""
+
+
 def _key(model: HostedModel) -> bytes:
     return sha256(msgspec.msgpack.encode(model.source) + (b"" if model.may_use_token else b"public")).digest()
 
@@ -350,6 +353,23 @@ def limited_sellers(model: HostedModel, sellers: Sellers) -> Sellers:
     return replace(sellers, only=model.only if model.is_private else sellers.only or model.only)
 
 
+def is_buyers_fault(error: CyxError) -> bool:
+    """Return whether only the buyer can mend an error, which is not true of a node's refusal of the model."""
+    return isinstance(error, LocalError) and error.field != "model"
+
+
 def _most_hopeful(errors: list[CyxError]) -> CyxError:
-    """Choose among the nodes' errors: a temporary one, then a refusal, and a missing answer last."""
-    return min(errors, key=lambda error: (isinstance(error, _NoAnswer), isinstance(error, LocalError)))
+    """Choose the error that says most about how the model can still be served."""
+
+    def rank(error: CyxError) -> int:
+        match error:
+            case _NoAnswer():
+                return 4
+            case LocalError():
+                return 1 if is_buyers_fault(error) else 3
+            case _HostAway():
+                return 2
+            case _:  # A willing node has failed for now.
+                return 0
+
+    return min(errors, key=rank)

@@ -34,7 +34,7 @@ from .connections import WorkerConnection
 from .connector import Connector
 from .exchange import ask_worker, unless_stopped
 from .failover import WORKER_ERRORS, Failures, WorkerFailed, with_failover
-from .hosts import Hosts, OnProgress
+from .hosts import Hosts, OnProgress, is_buyers_fault
 from .latency import LatencyHistory
 from .limits import SPOT_CHECK_ONE_IN
 from .output_limit import NO_LIMIT, OutputLimiter
@@ -127,7 +127,7 @@ class Router:
                 async with queues.unless_lost(node):
                     return await use(await self.hosts.prepare(model, Sellers(only=frozenset({node})), on_progress))
             except CyxError as error:
-                if isinstance(error, LocalError) and error.field != "model":
+                if is_buyers_fault(error):
                     raise
                 raise WorkerFailed(node, error, counts=not await queues.excuses(node, error)) from None
             finally:

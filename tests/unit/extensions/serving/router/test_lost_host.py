@@ -166,8 +166,9 @@ async def test_a_healthy_host_stays_although_another_router_has_used_another_nod
         assert not unused.requests
 
 
-async def test_a_lost_host_does_not_hide_what_the_buyer_can_mend(autojump_clock, tmp_path):
-    async with started_chat(tmp_path, 2) as chat:
+@pytest.mark.parametrize("nodes", [2, 3])
+async def test_neither_a_lost_host_nor_a_refusal_hides_what_the_buyer_can_mend(autojump_clock, tmp_path, nodes):
+    async with started_chat(tmp_path, nodes) as chat:
         chat.others[0].probe = HostStatus(state="available", total_bytes=9)
         chat.network.kill(chat.host.id)
         await trio.sleep(40)
