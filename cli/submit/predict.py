@@ -102,10 +102,7 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     Flags override the job file. The worker and its jurors can read the model, inputs and outputs, and so can their
     replacements after a failover.
     """
-    file = _output_file(options.output)
-    if options.detach and file is not None:
-        fix = "name a folder: `job result` puts the outputs there, as safetensors"
-        raise LocalError("a detached job cannot write this file", field="output", fix=fix)
+    file = _output_file(options.output, detach=options.detach)
     parse_budget(options.terms.get("budget"))
     check_path(job, "job", "give the path of a Python file")
     show_phases()
@@ -132,16 +129,19 @@ def submit_predict(job: Path, options: PredictOptions) -> int:
     return submit_job(options, request.with_terms(**options.waiting_terms), file=file, ids=ids)
 
 
-def _output_file(output: Path | None) -> Path | None:
-    """Return the file that --output names, or None for a folder. Raises LocalError for another kind of data file."""
+def _output_file(output: Path | None, *, detach: bool) -> Path | None:
+    """Return the file that --output names, or None for a folder. Raises LocalError if the job cannot write it."""
     from ...prepare.readers.data_file import data_suffix
 
-    if output is None or output.suffix in FORMATS:
-        return output
-    if data_suffix(output.name) and not output.is_dir():
-        fix = "end its name with .csv, .npy or .safetensors, or name a folder"
+    if output is None or not (output.suffix in FORMATS or (data_suffix(output.name) and not output.is_dir())):
+        return None
+    if detach:
+        fix = "name a folder: `job result` puts the outputs there, as safetensors"
+        raise LocalError("a detached job cannot write this file", field="output", fix=fix)
+    if output.suffix not in FORMATS:
+        fix = "end its name with .csv, .npy or .safetensors, or first create a folder of that name"
         raise LocalError(f"the outputs cannot be saved as {output.name}", field="output", fix=fix)
-    return None
+    return output
 
 
 @dataclass(frozen=True, slots=True)

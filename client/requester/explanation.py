@@ -137,7 +137,7 @@ def _notes(job_log: JobLog, now_ms: int, why: str) -> tuple[str, ...]:
         report = detail.split(": ", 1)[-1]  # A worker's report follows its id.
         if job_log.blocker is None or report not in why:
             notes.append(f"last error{ago}: {detail}")
-    if (count := len(job_log.account.started)) > 1:
+    if traits(job_log.kind).has_contracts and (count := len(job_log.account.started)) > 1:
         notes.append(f"it has had {count} contracts: each replaced worker closes its own")
     if unpaid := _inconclusive_costs(job_log):
         fees = f"their workers were not paid, and the jurors' fees were {format_cyx(sum(unpaid))} CYX"

@@ -206,7 +206,7 @@ class Evaluator:
             if _are_most(is_cut_off):
                 return (
                     f"There is no verdict, since the limit of {limit:,} tokens cut off most of the "
-                    f"{model}'s responses. Read them with --json to see why, before you raise --max-tokens."
+                    f"{model}'s responses. Read the responses to see why, before you raise --max-tokens."
                 )
         return ""
 

@@ -12,10 +12,22 @@ from cyxnode.client.record.run_view import contract_activity, job_activity
 from cyxnode.client.requester.explanation import explain
 from cyxnode.client.requester.progress import JobProgress
 from cyxnode.protocol.messages.queue import QueueEntry
-from cyxnode.scheduler.buyer.log.costs import ContractRecord
+from cyxnode.scheduler.buyer.log.costs import ContractRecord, write_contract
 from cyxnode.scheduler.buyer.log.delays import Delay, delay_blocker
 from cyxnode.scheduler.buyer.request import Measured, Stage
-from support.market.chronicles import AT_MS, BOUND, CONTRACT, JOB, LOST, NAMED, NAMED_ONLY, RUNNING, WORKER, job_log_of
+from support.market.chronicles import (
+    AT_MS,
+    BOUND,
+    CONTRACT,
+    JOB,
+    LOST,
+    NAMED,
+    NAMED_ONLY,
+    PLACED,
+    RUNNING,
+    WORKER,
+    job_log_of,
+)
 
 EVENING_MS = int(1_000 * datetime(2027, 1, 15, 21, 0).timestamp())
 MINUTE_MS = 60_000
@@ -79,6 +91,15 @@ def test_only_a_second_contract_is_explained_as_a_replaced_worker(before, notes)
     """Each run of a sweep gets an id before its auction, and another one for it."""
     job_log = job_log_of((*before, structs.replace(NAMED, job=WORKER), BOUND))
     assert explain(job_log, AT_MS, running=True).notes == notes
+
+
+def test_the_contracts_of_an_evaluation_are_not_explained_as_replaced_workers():
+    job_log = job_log_of((structs.replace(PLACED, kind="eval"),))
+    for job in (JOB, WORKER):
+        write_contract(job_log.journal, job_log.number, ContractRecord(job=job, status="ended", contract=CONTRACT))
+    job_log.read_costs()
+    assert len(job_log.account.started) == 2
+    assert explain(job_log, AT_MS, running=True).notes == ()
 
 
 def test_an_old_report_is_not_shown_as_current():
