@@ -38,7 +38,7 @@ class JobState(StrEnum):
     CANCELLING = "cancelling"
     """You have cancelled the job, but it has not ended yet. If it is detached, `job result` ends it."""
     READY = "ready"
-    """A detached job has ended, but is not fetched. It is shown by its outcome once its worker has told that."""
+    """A detached job has ended, but is not fetched. If its worker has reported the outcome, that is shown instead."""
     SAVING = "saving"
     """The gateway stores the result, or combines the weights of a round."""
     UNKNOWN = "unknown"

@@ -104,7 +104,7 @@ TABLES: dict[str, dict[str, str]] = {
             f"{size(captures.CACHE_FREE_DISK_MIN_BYTES)} of the disk free"
         ),
         "Your own journal, which also holds a model server's responses": (
-            f"Jobs until you delete them, and a chat's contract for {job.JOB_LOGS_MAX:,} later ones"
+            f"Jobs stay until you delete them. A chat's contract is dropped after {job.JOB_LOGS_MAX:,} newer entries."
         ),
     },
 }

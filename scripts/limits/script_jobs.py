@@ -33,7 +33,8 @@ TABLES: dict[str, dict[str, str]] = {
     },
     "Disk space of scripts": {
         "Folders, logs, caches and environments of all scripts on a node": (
-            "Half of `--max-disk`, less the checkpoints of captured jobs and the results beyond the other half"
+            "Half of `--max-disk`. The checkpoints of captured jobs count towards it, and so do results that do not "
+            "fit into the other half."
         ),
         "Disk space that scripts leave free": (
             f"{size(scripts.DISK_RESERVE_BYTES)}, and room for {node.INODES_RESERVE:,} files"
@@ -68,6 +69,6 @@ TABLES: dict[str, dict[str, str]] = {
         "Folders that a node lends": f"{lending.FOLDERS_PER_NODE_MAX}",
         "Lent folders of a job": f"{lending.FOLDERS_PER_JOB_MAX}",
         "A lent folder's name": f"{lending.NAME_MAX_CHARS} characters",
-        "Entries of the folders on the way to the mounts below a lent folder": f"{node.LENT_ENTRIES_MAX:,}",
+        "Entries in the folders that lead to a mount point inside a lent folder": f"{node.LENT_ENTRIES_MAX:,}",
     },
 }
