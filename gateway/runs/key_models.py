@@ -21,7 +21,9 @@ from ...extensions.serving.router.hosts import Hosts
 from ...extensions.serving.router.providers import HostedModel
 from ...prepare.spec import FinetuneSpec
 from ...protocol.errors import LocalError, TransientError
+from ...scheduler.buyer.auction.sellers import ANYBODY
 from ...scheduler.buyer.log.job_log import JobLog
+from ...scheduler.buyer.named_nodes import find_named_nodes
 from ..files.files import File
 from ..refusals import Refused
 from .adapters import PREFIX, adapter_file_ids, find_adapter, model_name, runs_of_model, unpack_adapter
@@ -95,9 +97,16 @@ class KeyModels:
 
     async def _of_merged(self, run: KeyRun, name: AdapterName, merged: HostedModel) -> HostedModel:
         """Return a run's private model. While its home's nodes are off, other nodes may serve its adapter."""
-        if merged.only.isdisjoint(self.session.service.presence.alive()):
+        presence = self.session.service.presence
+        if merged.only.isdisjoint(presence.alive()):
             with suppress(LocalError):  # The request then says that a node of the home has to run.
-                return await self._of_run(run, name)
+                adapter = await self._of_run(run, name)
+                # An idle buyer's list of live nodes expires. Searching for nodes that are off is slow, so it is
+                # skipped once another node has served the adapter.
+                if not self.hosts.known(adapter, ANYBODY).nodes:
+                    await find_named_nodes(presence, merged.only)
+                if merged.only.isdisjoint(presence.alive()):
+                    return adapter
         return replace(merged, name=name.text)
 
     async def _of_run(self, run: KeyRun, name: AdapterName) -> HostedModel:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from cyxnode.client.record.entries import RunSettings
 from cyxnode.client.record.lineage import link_start
 from cyxnode.client.record.store import RunRecord
+from cyxnode.extensions.serving.buyer.chat import naming
 from cyxnode.extensions.serving.buyer.evaluation.buying import Observer
 from cyxnode.extensions.serving.models.record import write_record
 from cyxnode.gateway.app import gateway
@@ -264,6 +265,45 @@ async def test_a_private_model_keeps_its_name_for_the_owner_alone_also_once_it_i
         manifest = replace(registered.record.manifest, name="published")
         write_record(tmp_path / "models", replace(registered.record, manifest=manifest))
         assert await models.find(NAME) == registered.id.hex()
+
+
+@asynccontextmanager
+async def merged_at_home(folder, monkeypatch):
+    """Yield the owner's market, the network and its two nodes. The first is of the home that has merged a run."""
+    async with opened(folder / "buyer", nodes=2) as service:
+        keys = service.context.keys
+        owner = keys.authenticate(keys.add("owner", sees_all=True))
+        runs = KeyRuns(keys, owner)
+        result = store_adapter(save_adapter(folder / "adapter"), RUN, None, runs.files)
+        merged = write_record(folder / "models", gguf_record(NAME))
+        add_run(runs, {"model": "me/Tiny"}, id=RUN, result_files=[result], merged_model=merged.id.hex())
+        hosts = scripted_hosts(service.world)
+        monkeypatch.setattr(naming, "home_identities", lambda home: frozenset({hosts[0].id}))
+        yield service.context.market_of(owner), service.world, hosts
+
+
+@pytest.mark.parametrize("idle_s", [0, 40, 90, 600, 3_600])
+async def test_an_idle_gateway_still_finds_the_node_of_its_merged_model(tmp_path, autojump_clock, monkeypatch, idle_s):
+    async with merged_at_home(tmp_path, monkeypatch) as (market, _, _), trio.open_nursery() as requests:
+        await market.refresh()
+        await trio.sleep(idle_s)
+
+        async def find_merged_model():
+            assert (await market.find(NAME)).hosted.is_private
+
+        for _ in range(3):
+            requests.start_soon(find_merged_model)
+
+
+async def test_other_nodes_serve_the_adapter_without_delay_while_the_home_is_off(tmp_path, autojump_clock, monkeypatch):
+    async with merged_at_home(tmp_path, monkeypatch) as (market, world, (own, other)):
+        world.kill(own.id)
+        await trio.sleep(90)
+        found = await market.find(NAME)
+        assert list((await market.hosts.prepare(found.hosted, found.sellers)).nodes) == [other.id]
+        started_at = trio.current_time()
+        assert list((await market.find(NAME)).nodes) == [other.id]
+        assert trio.current_time() == started_at
 
 
 async def test_the_start_of_a_continued_run_answers_only_its_own_key(autojump_clock, tmp_path):
