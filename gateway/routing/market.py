@@ -74,9 +74,10 @@ class Market:
         return Hosts(self.service, self._preparations)
 
     async def refresh(self) -> None:
-        """Survey the live nodes, unless the last survey is still fresh."""
-        if not self.service.presence.exchange.is_fresh(b""):
-            await self.service.presence.exchange.survey()
+        """Survey the live nodes unless the last survey is still fresh, and wait for one that is running."""
+        presence = self.service.presence
+        if self._survey_lock.locked() or not (presence.exchange.is_fresh(b"") and presence.alive()):
+            await self._force_survey()
 
     async def models(self) -> tuple[ModelProviders, ...]:
         """Return the served models sorted by name, and then the key's own."""

@@ -37,6 +37,7 @@ from ...scheduler.buyer.capacity import NoNodeFits
 from ...scheduler.buyer.draft import RunCancelled
 from ...scheduler.buyer.log.blocker import JobPaused
 from ...scheduler.buyer.log.phases import Outcome
+from ...scheduler.buyer.named_nodes import find_named_nodes
 from ...scheduler.buyer.request import JobRequest, Measured, Stage
 from ..auth.orders import Orders
 from ..capture.messages import CapturedRun
@@ -263,7 +264,11 @@ class ActiveRun:
         if registered_model(home, name) is not None:  # That happened before a restart.
             return
         await self._market.refresh()
-        has_live_node = not home_identities(home).isdisjoint(self._session.service.presence.alive())
+        presence = self._session.service.presence
+        own_nodes = home_identities(home) - {presence.wire.me}
+        if own_nodes.isdisjoint(presence.alive()):  # A survey is only a sample.
+            await find_named_nodes(presence, own_nodes)
+        has_live_node = not own_nodes.isdisjoint(presence.alive())
         if await self._is_taken_on_request(adapter, asks_nodes=has_live_node):
             return
         self._write_record(lambda record: record.add_note(f"adding {name} to this home's private models"))

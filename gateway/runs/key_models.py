@@ -99,10 +99,12 @@ class KeyModels:
         """Return a run's private model. While its home's nodes are off, other nodes may serve its adapter."""
         presence = self.session.service.presence
         if merged.only.isdisjoint(presence.alive()):
+            await self.hosts.refresh()
+        if merged.only.isdisjoint(presence.alive()):
             with suppress(LocalError):  # The request then says that a node of the home has to run.
                 adapter = await self._of_run(run, name)
-                # An idle buyer's list of live nodes expires. Searching for nodes that are off is slow, so it is
-                # skipped once another node has served the adapter.
+                # A survey is only a sample. Searching for nodes that are off is slow, so it is skipped once another
+                # node has served the adapter.
                 if not self.hosts.known(adapter, ANYBODY).nodes:
                     await find_named_nodes(presence, merged.only)
                 if merged.only.isdisjoint(presence.alive()):

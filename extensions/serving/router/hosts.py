@@ -108,6 +108,12 @@ class Hosts:
         """Make the next `prepare` ask again, because the node has failed or may have dropped the model."""
         self._preparation_of(model).ready_at = -math.inf
 
+    async def refresh(self) -> None:
+        """Survey the live nodes unless that was done just now. A buyer gets no gossip, so its list of them expires."""
+        presence = self.service.presence
+        if not presence.exchange.is_fresh(b"") or not presence.alive():
+            await presence.exchange.survey()
+
     async def check(self, model: HostedModel, sellers: Sellers) -> None:
         """Raise the error of `prepare` if no node is willing to serve a model. Nothing is sent or loaded."""
         errors = list[CyxError]()
@@ -197,8 +203,7 @@ class Hosts:
     async def _candidates(self, model: HostedModel, sellers: Sellers) -> Offers:
         presence = self.service.presence
         only = limited_sellers(model, sellers).only
-        if not presence.exchange.is_fresh(b"") or not presence.alive():
-            await presence.exchange.survey()
+        await self.refresh()
         # A bootstrap node's list may be outdated and show only a juror. The next survey asks that juror.
         with trio.move_on_after(FIND_TIMEOUT_S):
             while not only and all(offer.judge_only for offer in presence.alive().values()):

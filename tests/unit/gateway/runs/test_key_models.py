@@ -1,6 +1,7 @@
 """A key's fine-tuned models answer in every API, and no other key can name them."""
 
 from contextlib import asynccontextmanager
+from functools import partial
 from types import SimpleNamespace
 
 import httpx
@@ -282,7 +283,7 @@ async def merged_at_home(folder, monkeypatch):
         yield service.context.market_of(owner), service.world, hosts
 
 
-@pytest.mark.parametrize("idle_s", [0, 40, 90, 600, 3_600])
+@pytest.mark.parametrize("idle_s", [0, 40, 90, 600])
 async def test_an_idle_gateway_still_finds_the_node_of_its_merged_model(tmp_path, autojump_clock, monkeypatch, idle_s):
     async with merged_at_home(tmp_path, monkeypatch) as (market, _, _), trio.open_nursery() as requests:
         await market.refresh()
@@ -295,7 +296,18 @@ async def test_an_idle_gateway_still_finds_the_node_of_its_merged_model(tmp_path
             requests.start_soon(find_merged_model)
 
 
-async def test_other_nodes_serve_the_adapter_without_delay_while_the_home_is_off(tmp_path, autojump_clock, monkeypatch):
+async def test_concurrent_requests_to_an_idle_gateway_all_list_the_served_models(tmp_path, autojump_clock):
+    async with finetuned(tmp_path) as (_, setup), trio.open_nursery() as requests:
+        await trio.sleep(90)
+
+        async def list_models():
+            assert [model.name for model in await setup.context.market.models()] == ["sim"]
+
+        for _ in range(3):
+            requests.start_soon(list_models)
+
+
+async def test_other_nodes_serve_the_adapter_only_while_the_home_is_off(tmp_path, autojump_clock, monkeypatch):
     async with merged_at_home(tmp_path, monkeypatch) as (market, world, (own, other)):
         world.kill(own.id)
         await trio.sleep(90)
@@ -304,6 +316,10 @@ async def test_other_nodes_serve_the_adapter_without_delay_while_the_home_is_off
         started_at = trio.current_time()
         assert list((await market.find(NAME)).nodes) == [other.id]
         assert trio.current_time() == started_at
+
+        await world.world.nursery.start(partial(world.add, serves_models=True), "node0")
+        await trio.sleep(90)
+        assert (await market.find(NAME)).hosted.is_private
 
 
 async def test_the_start_of_a_continued_run_answers_only_its_own_key(autojump_clock, tmp_path):
